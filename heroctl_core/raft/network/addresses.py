@@ -177,6 +177,7 @@ class Dial:
     """One address."""
 
     next_s: float = 0.0
+    tried_s: float = 0.0
     tries: int = 0
     channel: Channel | None = None
     parked_at: str | None = None  # the member that another address reached first
@@ -184,6 +185,7 @@ class Dial:
 
     def try_again(self, now_s: float) -> int:
         """Counts a try, and says how many there were before."""
+        self.tried_s = now_s
         self.next_s = now_s + _RETRY_S[min(self.tries, len(_RETRY_S) - 1)]
         self.parked_at = None
         self.tries += 1
@@ -224,6 +226,11 @@ class Dials:
         """Tries every address at once."""
         for dial in self._dials.values():
             dial.next_s, dial.tries = 0.0, 0
+
+    def heard(self, address: str) -> None:
+        """A peer that we do not reach has reached us, and says that it is there."""
+        if dial := self._dials.get(address):
+            dial.next_s = min(dial.next_s, dial.tried_s + _RETRY_S[0])
 
     def reached(self, channel: Channel) -> None:
         """A peer answered there."""

@@ -338,6 +338,9 @@ class Transport:
                 return
         channel.become_peer(theirs)
         if channel.address is None:
+            if theirs.member_id not in self._out:  # it is back, and waits for what it has missed
+                self._dials.heard(theirs.address)
+                self._upkeep_s = 0.0
             return
         self._out[theirs.member_id] = channel
         self._dials.reached(channel)

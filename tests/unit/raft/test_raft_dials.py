@@ -45,6 +45,20 @@ def test_an_address_is_tried_less_often_and_anew_when_all_are_due() -> None:
     assert waits_ms(dials, 2) == [50, 100]
 
 
+def test_the_address_of_a_peer_that_was_heard_is_tried_soon() -> None:
+    """Not at once after a try: two whose connections always break would dial without a pause."""
+    dials = Dials()
+    dials.want({"b:1"})
+    for now_s in range(6):
+        assert due(dials, now_s) == ["b:1"]
+    dials.heard("c:1")
+    assert due(dials, 5.4) == []
+    dials.heard("b:1")
+    assert due(dials, 5.04) == []
+    assert due(dials, 5.06) == ["b:1"]
+    assert due(dials, 5.5) == []
+
+
 def test_a_second_address_is_tried_when_the_first_does_not_lead_to_the_member() -> None:
     """It waits half a minute otherwise."""
     dials = Dials()

@@ -88,6 +88,24 @@ def test_callers_may_come_before_the_network(pair: tuple[End, End]) -> None:
     run([one], lambda: one.transport.poll(0.001, callers_first=True) or one.frames)
 
 
+def test_a_peer_that_comes_back_is_dialed_before_its_next_try(make: Make) -> None:
+    """It was away for so long that tries are half a second apart, and its leader sends only on a
+    connection of its own."""
+    clock = ManualClock()
+    one, gone = make(hello("a"), clock), make(hello("b"))
+    address = gone.address
+    gone.transport.close()
+    one.transport.dial({address})
+    for tries in range(1, 7):
+        clock.advance(1.0)
+        run([one], lambda tries=tries: len(one.unreached) == tries)
+    clock.advance(0.06)
+    back = make(other(hello("b"), address=address), listen=address)
+    back.transport.dial({one.address})
+    run([one, back], lambda: one.peers)
+    assert one.peers == ["b"]
+
+
 def test_a_frame_for_nobody_is_dropped(pair: tuple[End, End]) -> None:
     """As a network would; the sender does not wait."""
     pair[0].transport.send("nobody", ["ping"])
