@@ -354,13 +354,9 @@ def free_ports(count: int) -> list[int]:
 
 
 def _own_ports() -> Iterator[int]:
-    """The ports of one slice, again and again. A name without a file keeps the others away."""
+    """The ports of one slice, again and again."""
     for first in _PORTS[::_PORTS_PER_PROCESS]:
-        with socket.socket(socket.AF_UNIX) as claim:
-            try:
-                claim.bind(f"\0heroctl ports {first}")
-            except OSError:
-                continue
+        if _claim(first):
             yield from itertools.cycle(range(first, first + _PORTS_PER_PROCESS))
     most = len(_PORTS) // _PORTS_PER_PROCESS
     raise UsageError(f"{most} processes of this machine have local clusters")
@@ -369,10 +365,22 @@ def _own_ports() -> Iterator[int]:
 _OWN_PORTS: Final = _own_ports()
 
 
+def _claim(first: int) -> bool:
+    """Whether the ports that begin there are this process's from now to its end. A name without a
+    file keeps the others away, also while no node listens."""
+    with socket.socket(socket.AF_UNIX) as claim:
+        try:
+            claim.bind(f"\0heroctl ports {first}")
+        except OSError:
+            return False
+        claim.detach()
+    return True
+
+
 def _addresses(machines: str, size: int, ports: Iterable[int] | None) -> list[dict[str, str]]:
     """Name and addresses of each node: from `ports` where all of them are free."""
     wanted = list(ports or ())[: 2 * size]
-    if len(wanted) < 2 * size or not all(_is_free(port) for port in wanted):
+    if len(wanted) < 2 * size or not all(map(_is_free, wanted)) or not _claim(wanted[0]):
         wanted = free_ports(2 * size)
     return [
         {"name": f"{machines}-{i + 1}", "api": f"127.0.0.1:{api}", "raft": f"127.0.0.1:{raft}"}

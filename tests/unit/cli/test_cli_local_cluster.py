@@ -31,6 +31,16 @@ def test_nobody_else_gets_the_ports_of_a_living_process() -> None:
     assert not mine & theirs and not mine & others and not theirs & others
 
 
+def test_of_two_that_are_planned_at_once_one_gets_the_usual_ports(tmp_path: Path) -> None:
+    """As two `heroctl dev` in different folders: nobody listens there yet when the second looks."""
+    usual = free_ports(3)[1:]  # the first may be the one by which this process holds them all
+    first = LocalCluster(tmp_path / "first", size=1, ports=usual)
+    plan = f"LocalCluster(Path('second'), size=1, ports={usual}).nodes['node-1'].api"
+    program = f"from heroctl_cli.cluster.local_cluster import *; print({plan})"
+    second = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True)
+    assert first.nodes["node-1"].api == f"127.0.0.1:{usual[0]}" != second.strip()
+
+
 def test_a_process_does_not_get_the_same_ports_twice_in_a_row() -> None:
     """A second cluster is planned while the nodes of the first one do not listen yet."""
     assert not set(free_ports(6)) & set(free_ports(6))
