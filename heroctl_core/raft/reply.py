@@ -77,8 +77,8 @@ class Reply:
         self._callers = callers
         self.has_left = False  # its caller had no patience, and will wake nobody
         self._end: Outcome | BaseException | None = None
-        self._gate = threading.Lock()
-        self._gate.acquire()
+        # No Lock: free-threaded Python spins at one before it waits, which halves the writes.
+        self._gate: SimpleQueue[None] = SimpleQueue()
 
     def done(self) -> bool:
         """Whether it has ended."""
@@ -93,11 +93,11 @@ class Reply:
         """It was not, or nobody knows; never None, which only a Future's signature allows."""
         assert exception is not None
         self._finish(exception)
-        self._gate.release()
+        self.wake()
 
     def wake(self) -> None:
         """Lets the caller go on."""
-        self._gate.release()
+        self._gate.put(None)
 
     def _finish(self, end: Outcome | BaseException) -> None:
         with _ENDING:
@@ -107,9 +107,11 @@ class Reply:
 
     def result(self, timeout_s: float) -> Outcome:
         """The outcome, or its failure; TimeoutError when there is none in time."""
-        if not self._gate.acquire(timeout=timeout_s):
+        try:
+            self._gate.get(timeout=timeout_s)
+        except Empty:
             self.has_left = True
-            raise TimeoutError(f"no outcome within {timeout_s:g} s")
+            raise TimeoutError(f"no outcome within {timeout_s:g} s") from None
         self._callers.wake_next()
         end = self._end
         assert end is not None
