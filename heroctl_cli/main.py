@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from heroctl_core.errors import HeroctlError, Interrupted, UsageError
+from heroctl_core.interpreter import without_collections
 
 from .terminal import output, streams
 
@@ -74,7 +75,8 @@ class LazyGroup(click.Group):
         """The command of that name, loaded now; None when there is none."""
         if cmd_name not in COMMANDS:
             return None
-        module = importlib.import_module(f"heroctl_cli.commands.{COMMANDS[cmd_name][0]}")
+        with without_collections():
+            module = importlib.import_module(f"heroctl_cli.commands.{COMMANDS[cmd_name][0]}")
         command: click.Command = module.command
         return command
 

@@ -34,8 +34,8 @@ def leave_out_of_collections() -> None:
 
 @contextmanager
 def without_collections() -> Iterator[None]:
-    """The collector rests in the `with` block: for a program that reads many rows, which are in no
-    cycles, and ends then. It saves a tenth of the time."""
+    """The collector rests in the `with` block: for a program that loads modules, which stay, or
+    reads many rows, which are in no cycles. It saves a tenth of the time."""
     gc.disable()
     try:
         yield

@@ -20,7 +20,11 @@ from heroctl_core.config.load import load_with_origins
 from heroctl_core.config.values import changes, reloaded
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import HeroctlError, UsageError
-from heroctl_core.interpreter import leave_out_of_collections, let_threads_alternate
+from heroctl_core.interpreter import (
+    leave_out_of_collections,
+    let_threads_alternate,
+    without_collections,
+)
 from heroctl_core.version import __version__
 
 from ..terminal import logs, output, signals
@@ -40,6 +44,29 @@ def command(settings: output.Settings, path: Path, *, bootstrap: bool) -> None:
     """SIGHUP reads the configuration again."""
     came = signals.queue_of(signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
     logs.to_stderr()
+    with without_collections():
+        plane = _open(path, settings, bootstrap=bootstrap)
+        leave_out_of_collections()
+    with plane:
+        plane.serve()
+        config = plane.config
+        _log.info(
+            "heroctl %s: node %s of cluster %s, api %s, socket %s, raft %s, data %s",
+            *(__version__, config.node.name, config.cluster.name, config.api.listen),
+            *(config.socket_path(), config.raft.listen, config.node.data_dir),
+        )
+        # Ready means that clients and peers are answered. A quorum may need nodes that are
+        # started after this one, so waiting for it here would never end.
+        notify("READY=1")
+        watchdog = Watchdog(os.environ, SystemClock())
+        while _next_signal(plane, watchdog, came) == signal.SIGHUP:
+            reload(path, plane)
+        notify("STOPPING=1")
+        _log.info("stopping")
+
+
+def _open(path: Path, settings: output.Settings, *, bootstrap: bool) -> ControlPlane:
+    """The node of that server.yaml, in a process that is set up for it."""
     loaded = load_with_origins(path)
     config = loaded.config
     logs.use(config.log, node=config.node.name)
@@ -50,22 +77,7 @@ def command(settings: output.Settings, path: Path, *, bootstrap: bool) -> None:
     _allow_connections(config.limits.api_connections)
     let_threads_alternate()
     _refuse_root(config.node.data_dir)
-    with ControlPlane.open(config, socket=True, bootstrap=bootstrap, wait_s=0) as plane:
-        plane.serve()
-        _log.info(
-            "heroctl %s: node %s of cluster %s, api %s, socket %s, raft %s, data %s",
-            *(__version__, config.node.name, config.cluster.name, config.api.listen),
-            *(config.socket_path(), config.raft.listen, config.node.data_dir),
-        )
-        leave_out_of_collections()
-        # Ready means that clients and peers are answered. A quorum may need nodes that are
-        # started after this one, so waiting for it here would never end.
-        notify("READY=1")
-        watchdog = Watchdog(os.environ, SystemClock())
-        while _next_signal(plane, watchdog, came) == signal.SIGHUP:
-            reload(path, plane)
-        notify("STOPPING=1")
-        _log.info("stopping")
+    return ControlPlane.open(config, socket=True, bootstrap=bootstrap, wait_s=0)
 
 
 def _allow_connections(count: int) -> None:

@@ -6,7 +6,6 @@ Where a service would be patient, each node is asked once here. Any thread.
 
 from __future__ import annotations
 
-import base64
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -24,7 +23,7 @@ from .dialing import ClientTls, Target
 from .finding import Found
 from .wire import Answer as Answer
 from .wire import Event as Event
-from .wire import Lost, answer_of, call_of, problem_of
+from .wire import Lost, answer_of, call_of, problem_of, repr_digest
 from .wire import path_of as path_of
 from .wire import with_query as with_query
 
@@ -255,8 +254,3 @@ def _read(source: Source) -> bytes:
     """The next bytes. What the disk says here is not of the connection."""
     with faults(getattr(source, "name", "the archive")):
         return source.read(limits.MIB)
-
-
-def repr_digest(sha256: bytes) -> str:
-    """The value of the Repr-Digest header (RFC 9530)."""
-    return f"sha-256=:{base64.b64encode(sha256).decode()}:"

@@ -5,6 +5,7 @@ docs/api.md says what they mean. What may be repeated is decided here, for every
 
 from __future__ import annotations
 
+import binascii
 import json
 import os
 import re
@@ -258,3 +259,8 @@ class Events:
             for each in fields
             if "data" in each
         ]
+
+
+def repr_digest(sha256: bytes) -> str:
+    """The value of the Repr-Digest header (RFC 9530)."""
+    return f"sha-256=:{binascii.b2a_base64(sha256, newline=False).decode()}:"

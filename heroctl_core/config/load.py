@@ -276,8 +276,9 @@ def _warnings(config: model.Config) -> list[str]:
         found.append("backup.enabled is true without backup.storage: copies stay on this machine")
     if backup.continuous and not backup.enabled:
         found.append("backup.continuous does nothing without backup.enabled: true")
-    gap_days = Schedule(backup.schedule, backup.timezone).longest_gap_ms() / _DAY_MS
-    if backup.enabled and backup.retention_days < 2 * gap_days:
+    schedule = Schedule(backup.schedule, backup.timezone)
+    gap_days = schedule.longest_gap_ms() / _DAY_MS if backup.enabled else 0
+    if backup.retention_days < 2 * gap_days:
         found.append(
             f"backup.retention_days is {backup.retention_days}, and up to {gap_days:.0f} days lie "
             f"between two snapshots: only backup.keep_at_least ({backup.keep_at_least}) keeps them"

@@ -16,7 +16,7 @@ from typing import Final
 
 from ... import limits
 from ...catalogue.access import Actor
-from ...client.http_client import repr_digest
+from ...client.wire import repr_digest
 from ...crypto.keys import KEY_BYTES, parse_key
 from ...errors import Overloaded
 from ...files import faults, write_all
