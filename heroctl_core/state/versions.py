@@ -20,16 +20,17 @@ VERSION_STAMP: Final = ("modified_ms", "revision", "version")
 
 def put(rows: Rows, kind: str, key: str, fields: Row, expect: object) -> None:
     """Writes a row, which remembers what it was. A put that changes no field is no new version."""
-    old = rows.current(kind, key, expect)
-    row = rows.stamp(old, fields)
-    if old is not None:
-        row = {**old, **row}
-        if rows.rules < 2:
-            pass
-        elif fields.items() <= old.items():
-            row["modified_ms"], row["version"] = old["modified_ms"], old["version"]
-        else:
-            row[HISTORY] = _kept([*old.get(HISTORY, ()), _former(old, fields)])
+    row = rows.current(kind, key, expect)
+    if row is None:
+        row = rows.stamp(None, fields)
+    elif rows.rules < 2:
+        row.update(rows.stamp(row, fields))
+    elif fields.items() <= row.items():
+        row.update(fields)
+        row["revision"] = rows.revision + 1
+    else:
+        row[HISTORY] = _kept([*row.get(HISTORY, ()), _former(row, fields)])
+        row.update(rows.stamp(row, fields))
     rows.put(kind, key, packed(row))
 
 
