@@ -27,7 +27,7 @@ _IDLE_S: Final = 8.0
 _SETTLE_S: Final = 2.0
 LINES: Final = (
     Line("import_ms", "import heroctl_core, in a running python", "ms", at_most=150),
-    Line("import_plane_ms", "from heroctl_core import ControlPlane, likewise", "ms"),
+    Line("import_plane_ms", "from heroctl_core import ControlPlane, likewise", "ms", at_most=100),
     Line("first_write_ms", "open an empty embedded node, first write", "ms", at_most=300),
     Line("alone_cpu_percent", "idle CPU, a node alone", "%", at_most=1),
     Line("alone_wakeups_per_s", "its wake-ups", "/s"),

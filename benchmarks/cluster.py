@@ -5,20 +5,22 @@ from __future__ import annotations
 import multiprocessing
 import os
 import socket
+import subprocess
+import sys
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
-from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from benchmarks.filled import CLUSTER, fill_folders
 from heroctl_core.client.http_client import Client
-from heroctl_core.config.model import Api, Backup, Cluster, Config, Node, Raft, Tls
+from heroctl_core.config.model import Api, Backup, Cluster, Config, Log, Node, Raft, Tls
+from heroctl_core.config.values import tree
+from heroctl_core.config.yaml_text import dump
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto import pki
 from heroctl_core.crypto.keys import generate_key_file
@@ -89,7 +91,7 @@ def run_on_leader(
 
 
 class Serving:
-    """Nodes that do nothing but serve, each in a process that can be killed and started again."""
+    """Nodes that do nothing but serve: each a `heroctl server`, to be killed and started again."""
 
     def __init__(
         self,
@@ -103,22 +105,23 @@ class Serving:
         configs = _configs(folder, size, tls=tls, election_ms=election_ms, backup=backup)
         self._configs = {c.node.name: c for c in configs}
         self.folder = folder
-        self._context = multiprocessing.get_context("spawn")
-        self._processes: dict[str, BaseProcess] = {}
+        self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self.names = list(self._configs)
+        for name, config in self._configs.items():
+            quiet = replace(config, log=Log(level="error"))
+            (folder / f"{name}.yaml").write_text(dump(tree(quiet)))
 
     def start(self, *names: str) -> None:
         """Starts the named nodes, or all."""
         for name in names or self.names:
-            process = self._context.Process(target=_serve, args=(self._configs[name],))
-            process.start()
-            self._processes[name] = process
+            words = ["server", "--bootstrap", "--config", self.folder / f"{name}.yaml"]
+            self._processes[name] = subprocess.Popen([sys.executable, "-m", "heroctl_cli", *words])
 
     def kill(self, name: str) -> None:
         """SIGKILL to one node."""
         process = self._processes.pop(name)
         process.kill()
-        process.join()
+        process.wait()
 
     def stop(self) -> None:
         """SIGKILL to all: their folders are thrown away."""
@@ -168,14 +171,6 @@ def serving(
             yield nodes
         finally:
             nodes.stop()
-
-
-def _serve(config: Config) -> None:
-    let_threads_alternate()
-    with ControlPlane.open(config, bootstrap=not config.raft.peers, socket=True) as plane:
-        plane.serve()
-        leave_out_of_collections()
-        threading.Event().wait()
 
 
 def _configs(
