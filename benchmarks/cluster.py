@@ -11,7 +11,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -233,7 +233,8 @@ def keep_to_one_core() -> None:
     """All threads of this process run on one core from now on, as docs/embedding.md advises."""
     core = {min(os.sched_getaffinity(0))}
     for thread in Path("/proc/self/task").iterdir():
-        os.sched_setaffinity(int(thread.name), core)
+        with suppress(ProcessLookupError):  # it has just ended
+            os.sched_setaffinity(int(thread.name), core)
 
 
 def wait_until_ready(plane: ControlPlane, timeout_s: float = TIMEOUT_S) -> None:
