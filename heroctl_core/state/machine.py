@@ -262,8 +262,7 @@ class StateMachine:
     def current_rows(self, kind: str) -> TableView:
         """The rows of one kind as they are, now and later. From any thread, but only `get` is safe
         while others write."""
-        # What is sorted in the middle of a write lacks rows: no view may ever get it.
-        return replace(self._rows.tables[kind].current_rows(), orders=None)
+        return replace(self._rows.tables[kind].current_rows(), stands_still=False)
 
     @property
     def size_bytes(self) -> int:

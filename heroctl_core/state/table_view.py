@@ -68,6 +68,7 @@ class TableView:
     fingerprint: int
     version: int = 0  # see Table
     orders: list[Order] | None = None  # of the parts; None: each read sorts anew
+    stands_still: bool = True  # else what is sorted may lack a row, and is for nobody else
 
     def get(self, key: str) -> bytes | None:
         """The row, or None."""
@@ -118,8 +119,8 @@ class TableView:
         self, place: int, prefix: str, after: str | None = None
     ) -> tuple[Sequence[str], range]:
         """All keys of one part in order, and which of them are meant."""
-        part = self.parts[place]
-        keys = tuple(sorted(part)) if self.orders is None else self.orders[place].of(part)
+        order = Order() if self.orders is None else self.orders[place]
+        keys = (order if self.stands_still else Order(order.keys)).of(self.parts[place])
         begin = bisect_left(keys, prefix)
         if after is not None:
             begin = max(begin, bisect_right(keys, after))

@@ -147,6 +147,19 @@ def test_who_looks_in_the_middle_of_a_write_changes_no_view() -> None:
         pytest.fail("a write has no end")
 
 
+def test_who_looks_meanwhile_sorts_only_what_has_changed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Or each call of an extension that lists some rows would sort all of them."""
+    machine = StateMachine()
+    table = machine._rows.tables["jobs"]
+    table.fill((f"job-{number}", b"row") for number in range(5000))
+    assert table.view().number_of("job-49") == 111
+    table.put("job-49x", b"row")
+    parts: list[object] = []
+    monkeypatch.setattr(table_view, "sorted", lambda p: parts.append(p) or sorted(p), raising=False)
+    assert machine.current_rows("jobs").number_of("job-49") == 112
+    assert len(parts) == 1
+
+
 def test_a_dict_is_copied_only_while_a_view_lives() -> None:
     """A write copies the dict of a living view once, and none when the view is gone."""
     table = filled(10)
