@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -22,13 +23,15 @@ from ..cluster import connection
 from ..terminal import output
 from .reading import Document, collection
 
+_NEGATIVE: Final = re.compile(r"-[0-9][0-9.eE+-]*")
+
 
 class Put(click.Command):
     """The command `put`. A negative number is a value, though it begins as an option does."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Takes apart what was typed."""
-        ctx.ignore_unknown_options = any(arg[:1] == "-" and arg[1:2].isdigit() for arg in args)
+        ctx.ignore_unknown_options = any(map(_NEGATIVE.fullmatch, args))
         return super().parse_args(ctx, args)
 
 
