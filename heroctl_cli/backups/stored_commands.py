@@ -10,6 +10,7 @@ import click
 
 from heroctl_core.client.http_client import (
     DESTINATIONS_TIMEOUT_S,
+    TRANSFER_TIMEOUT_S,
     Client,
     path_of,
     with_query,
@@ -120,19 +121,22 @@ def _prune(client: Client, place: str, plan: Mapping[str, Any]) -> dict[str, Any
     """What became of the deletions of a plan, the oldest first; each is told before it is done."""
     going = [each for each in reversed(plan["archives"]) if each["delete"]]
     done: dict[str, Any] = {"deleted": [], "skipped": {}, "warning": None}
-    most = _DELETED_AT_ONCE
+    path, most = path_of("backup", "retention", place), _DELETED_AT_ONCE
     while going:
-        some, going, began_s = going[:most], going[most:], time.monotonic()
+        # Where another object is there instead, the node fetches and opens that: one a request.
+        count = next((n for n, each in enumerate(going[:most], 1) if each.get("instead")), most)
+        some, going, began_s = going[:count], going[count:], time.monotonic()
+        timeout_s = TRANSFER_TIMEOUT_S if some[-1].get("instead") else None
         for each in some:
             output.say(f"{place}: delete {each['name']}: {each['reason']}")
         body = {"delete": [each["name"] for each in some]}
-        answer = client.write("POST", path_of("backup", "retention", place), body).body
+        answer = client.write("POST", path, body, timeout_s=timeout_s).body
         done["deleted"] += answer["deleted"]
         done["skipped"] |= answer["skipped"]
         done["keeps_versions"] = answer.get("keeps_versions", False)
         if answer["warning"]:
             return {**done, "warning": answer["warning"]}
-        if time.monotonic() - began_s < _QUICK_S:
+        if count == most and time.monotonic() - began_s < _QUICK_S:
             most *= 2  # the node makes the whole plan anew for each request
     return done
 

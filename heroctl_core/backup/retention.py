@@ -96,6 +96,7 @@ class Plan:
             "error": self.error,
             "archives": [
                 {"name": each.name, "delete": each.delete, "reason": each.reason}
+                | ({"instead": each.instead} if each.instead else {})
                 for each in self.verdicts
             ],
             "changes": self.pieces.to_json() if self.pieces else None,

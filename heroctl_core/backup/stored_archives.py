@@ -53,6 +53,7 @@ from .retention import Plan
 from .storage.sources import fetch
 
 _SILENCE_MAX_S: Final = 20.0  # somebody waits for the answer
+_OPENING_MAX_S: Final = 540.0  # for a whole archive, fetched and read; a client waits ten minutes
 T = TypeVar("T")
 
 log: Final = logging.getLogger("heroctl.backup")
@@ -190,7 +191,8 @@ class StoredBackups:
         """Deletes exactly these, which the plan of a destination named. CommandRejected conflict
         when it would keep one of them by now."""
         [retention] = self._chosen(place, "delete", actor)
-        return self._done(retention, partial(_pruned, retention, names, actor))
+        silence_s = _OPENING_MAX_S if any(VERSION in name for name in names) else _SILENCE_MAX_S
+        return self._done(retention, partial(_pruned, retention, names, actor), silence_s)
 
     def prune_pieces(
         self, place: str, base: str, *, versions: bool = False, actor: Actor = OPERATOR
@@ -200,9 +202,11 @@ class StoredBackups:
         [retention] = self._chosen(place, "delete", actor)
         return self._done(retention, partial(_pruned_pieces, retention, base, versions=versions))
 
-    def _done(self, retention: Retention, call: Callable[[], Deleted]) -> Deleted:
+    def _done(
+        self, retention: Retention, call: Callable[[], Deleted], silence_s: float = _SILENCE_MAX_S
+    ) -> Deleted:
         # A thread of its own: one that belongs to the server would hold its end until it is done.
-        done = ask_all({retention.name: call})[retention.name]
+        done = ask_all({retention.name: call}, silence_s)[retention.name]
         if isinstance(done, HeroctlError):
             raise done
         # On record, so that the alert about what was left ends.

@@ -165,6 +165,7 @@ def test_a_former_version_goes_once_the_new_one_was_opened(tmp_path: Path, held:
     keys = [OLD] if held == "another key" else [NEW]
     retention = shop.retention(storage, keys=keys)
     [version] = retention.plan_versions().deletes
+    assert [each["instead"] for each in retention.plan_versions().to_json()["archives"]] == [new]
     done = StoredBackups(shop.replicator, shop.backups, [retention], {}).prune("far", [version])
     assert done.names == ((version,) if held == "our key" else ())
     assert [listed.name for listed in storage.former()] == ([] if done.names else [version])

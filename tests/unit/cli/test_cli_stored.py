@@ -10,12 +10,16 @@ from collections.abc import Callable
 from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
+import click
 import pytest
 from click.shell_completion import ShellComplete
 
+from heroctl_cli.backups import stored_commands
 from heroctl_cli.main import heroctl
+from heroctl_cli.terminal import output
 from heroctl_cli.terminal.output import Settings
 from heroctl_core.backup.facts import archive_of, metadata_of
 from heroctl_core.backup.names import archive_name, parse_name
@@ -32,6 +36,7 @@ from heroctl_core.catalogue.backup_records import (
 )
 from heroctl_core.catalogue.backups import TESTS
 from heroctl_core.client import tries
+from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S
 from heroctl_core.clock import rfc3339
 from heroctl_core.config.model import Backup
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable
@@ -414,3 +419,22 @@ def test_a_moment_is_looked_up_by_the_node(
         assert asked.pop() == found
     refused = cli("snapshot", "restore", "--online", "--dry-run", "--before", 1)
     assert refused.code == 6 and "no such archive: --before 1" in refused.err
+
+
+def test_a_request_of_a_prune_has_the_node_open_one_backup_at_most() -> None:
+    """Before a former version goes, what took its place is fetched and read: that takes long."""
+    asked = []
+
+    def write(method: str, path: str, body: Any, *, timeout_s: float | None) -> Any:
+        asked.append((body["delete"], timeout_s))
+        return SimpleNamespace(body={"deleted": body["delete"], "skipped": {}, "warning": None})
+
+    newest_first = {"e": None, "d": "new d", "c": "new c", "b": None, "a": None}
+    plan = [
+        {"name": n, "delete": True, "reason": "", "instead": i} for n, i in newest_first.items()
+    ]
+    with click.Context(click.Command("prune"), obj=output.Settings()):
+        done = stored_commands._prune(SimpleNamespace(write=write), "far", {"archives": plan})
+    long = TRANSFER_TIMEOUT_S
+    assert asked == [(["a", "b", "c"], long), (["d"], long), (["e"], None)]
+    assert done["deleted"] == [*"abcde"]
