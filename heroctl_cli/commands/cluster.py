@@ -103,10 +103,12 @@ def join(address: str) -> None:
 @output.output_option
 def bootstrap(config_file: Path | None) -> None:
     """Its data folder has to be empty, and the node is started afterwards."""
-    from heroctl_core.node import offline
+    from heroctl_core.node import first_start, offline
 
-    here = local.resolve(None, config_file=config_file).stopped()
-    offline.bootstrap(here)
+    machine = local.resolve(None, config_file=config_file)
+    offline.bootstrap(here := machine.stopped())
+    if machine.config and (warning := first_start.old_backups(machine.config)):
+        output.warn(warning)
     text = f"cluster {here.cluster_name} is made of node {here.node_name}: start its server"
     output.emit(
         {"cluster": here.cluster_name, "node": here.node_name}, text=lambda: output.line(text)

@@ -26,25 +26,31 @@ def check_first_start(config: Config, folder: DataFolder, *, alone: bool, bootst
     joins = folder.mark("join") is not None or promise(folder) is not None
     if folder.header is not None or alone or joins:
         return ""
-    newest, name = _newest_backup(config), config.cluster.name
-    backups = ""
-    if newest is not None:
-        when = rfc3339(newest.says.created_ms)
-        backups = f"there are backups of cluster {name}, the newest of {when}"
     if config.expected_voters == 1 and not bootstrap:
+        newest = _newest_backup(config)
         raise UsageError(
-            f"{folder.path} is empty{f', but {backups}' if backups else ''}",
+            f"{folder.path} is empty{f', but {_there_are(newest)}' if newest else ''}",
             hint="for a new cluster: heroctl cluster bootstrap, or start with --bootstrap, from "
             "Python open(..., bootstrap=True); to join one: heroctl cluster join ADDR; after a "
             "loss: heroctl snapshot restore FILE, or --latest",
         )
-    if newest is None:
+    return old_backups(config)
+
+
+def old_backups(config: Config) -> str:
+    """The warning for a new cluster beside the backups of an old one; empty when there are none."""
+    if (newest := _newest_backup(config)) is None:
         return ""
     stored = in_command(f"{next(iter(newest.copies))}/{newest.name}")
     return (
-        f"this cluster is a new, empty one, but {backups}. If that was lost, bring it back: "
-        f"heroctl snapshot restore {stored} --online"
+        f"this cluster is a new, empty one, but {_there_are(newest)}. If that was lost, bring it "
+        f"back: heroctl snapshot restore {stored} --online"
     )
+
+
+def _there_are(newest: Found) -> str:
+    when = rfc3339(newest.says.created_ms)
+    return f"there are backups of cluster {newest.says.cluster}, the newest of {when}"
 
 
 def _newest_backup(config: Config) -> Found | None:

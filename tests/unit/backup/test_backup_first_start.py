@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -11,6 +13,8 @@ from heroctl_core import ControlPlane
 from heroctl_core.backup.names import archive_name
 from heroctl_core.catalogue.access import OPERATOR
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Storage
+from heroctl_core.config.values import tree
+from heroctl_core.config.yaml_text import dump
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import UsageError
 from heroctl_core.node.first_start import check_first_start
@@ -58,6 +62,16 @@ def test_a_new_cluster_says_what_was_there_before(config: Config, tmp_path: Path
         cp.snapshot.save(tmp_path / "snap.tar.gz")
         cp.lifecycle.restore_online(tmp_path / "snap.tar.gz", RestoreOptions(), OPERATOR)
         wait(lambda: "backups of cluster" not in str(cp.status().raft.warnings))
+
+
+def test_the_command_that_makes_a_cluster_says_it_too(config: Config, tmp_path: Path) -> None:
+    """After `heroctl cluster bootstrap` the server finds no empty folder any more."""
+    newest = store(tmp_path, "prod", 1)
+    (tmp_path / "server.yaml").write_text(dump(tree(config)))
+    words = ["cluster", "bootstrap", "--config", tmp_path / "server.yaml"]
+    command = [sys.executable, "-m", "heroctl_cli", *words]
+    done = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert f"heroctl snapshot restore far/{newest} --online" in " ".join(done.stderr.split())
 
 
 def test_a_first_start_needs_no_more_than_the_word(config: Config) -> None:
