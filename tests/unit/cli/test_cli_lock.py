@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import select
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,6 +17,7 @@ from heroctl_core.errors import OutcomeUnknown
 from heroctl_core.locks.lock import Lock
 from heroctl_core.locks.session import Session
 from tests.harness.memory_node import ServedNode
+from tests.harness.polling import wait
 
 
 @contextmanager
@@ -107,11 +108,19 @@ def test_a_command_ends_before_another_one_may_begin(served: ServedNode, other: 
         assert process.wait(30) == 16
 
 
+def runs(pid: int) -> bool:
+    """By /proc, for the Pythons of conda-forge have no pidfd_open."""
+    try:
+        return "State:\tZ" not in Path(f"/proc/{pid}/status").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
 @pytest.mark.parametrize("script", [LOOP, "sleep 60 & echo $!; wait"])
 def test_a_command_does_not_outlive_who_renews_its_lock(served: ServedNode, script: str) -> None:
     """Nobody would tell it that the lock is lost. What a script has begun ends, too."""
     with begun("deploy", "--", "sh", "-c", script) as process:
-        child = os.pidfd_open(int(told(process)))
+        child = int(told(process))
+        assert runs(child)
         os.kill(process.pid, signal.SIGKILL)
-        assert select.select([child], [], [], 10)[0], "it still runs"
-        os.close(child)
+        wait(lambda: not runs(child), 10)

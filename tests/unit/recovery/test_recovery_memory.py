@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import subprocess
 import sys
+import sysconfig
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,6 +20,8 @@ ROWS = 40_000
 ROW_BYTES = 1000  # that no compressor makes smaller: the archive is as large as the state
 MB = 1_000_000
 BUFFERS_MB = 20  # of whoever compresses and writes, whatever there is to write
+# Free-threaded Python has larger objects, and its allocator gives memory back later.
+AS_OBJECTS = 1.5 if sysconfig.get_config_var("Py_GIL_DISABLED") else 1.3
 STAMP = {"created_ms": 1, "created_revision": 1, "modified_ms": 1, "revision": 1, "version": 1}
 # Restores, and prints the most memory that this process had at any time.
 PROGRAM = """
@@ -68,4 +71,4 @@ def test_an_archive_is_never_in_memory_as_a_whole(tmp_path: Path) -> None:
     idle_mb = peak_mb(make_archive(tmp_path / "tiny", 1), tmp_path / "idle")
     for states in (1, 2):
         extra_mb = peak_mb(large, tmp_path / "data") - idle_mb
-        assert states * state_mb * 0.8 < extra_mb < states * state_mb * 1.3 + BUFFERS_MB
+        assert states * state_mb * 0.8 < extra_mb < states * state_mb * AS_OBJECTS + BUFFERS_MB
