@@ -107,7 +107,7 @@ def bootstrap(config_file: Path | None) -> None:
 
     machine = local.resolve(None, config_file=config_file)
     offline.bootstrap(here := machine.stopped())
-    if machine.config and (warning := first_start.old_backups(machine.config)):
+    if machine.config and (warning := first_start.old_backups(machine.config, is_running=False)):
         output.warn(warning)
     text = f"cluster {here.cluster_name} is made of node {here.node_name}: start its server"
     output.emit(

@@ -142,6 +142,6 @@ def _refuse_two(cluster: str, cluster_ids: Iterable[str]) -> None:
     if len(ids) > 1:
         raise UsageError(
             f"there are archives of {len(ids)} clusters called {cluster}: {', '.join(ids)}",
-            hint="heroctl snapshot list shows those of each; say which one is yours: "
-            "--confirm-cluster ID",
+            hint="heroctl snapshot list shows those of each while no node runs; say which one is "
+            "yours: --confirm-cluster ID",
         )

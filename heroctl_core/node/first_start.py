@@ -34,17 +34,23 @@ def check_first_start(config: Config, folder: DataFolder, *, alone: bool, bootst
             "Python open(..., bootstrap=True); to join one: heroctl cluster join ADDR; after a "
             "loss: heroctl snapshot restore FILE, or --latest",
         )
-    return old_backups(config)
+    return old_backups(config, is_running=True)
 
 
-def old_backups(config: Config) -> str:
+def old_backups(config: Config, *, is_running: bool) -> str:
     """The warning for a new cluster beside the backups of an old one; empty when there are none."""
     if (newest := _newest_backup(config)) is None:
         return ""
-    stored = in_command(f"{next(iter(newest.copies))}/{newest.name}")
+    stored, old = f"{next(iter(newest.copies))}/{newest.name}", newest.says.cluster_id
+    # A server would put a backup of the empty cluster beside the others.
+    way = (
+        f": heroctl snapshot restore {in_command(stored)} --online"
+        if is_running
+        else " before any start: heroctl snapshot restore --latest"
+    )
     return (
         f"this cluster is a new, empty one, but {_there_are(newest)}. If that was lost, bring it "
-        f"back: heroctl snapshot restore {stored} --online"
+        f"back{way} --confirm-cluster {in_command(old)}"
     )
 
 

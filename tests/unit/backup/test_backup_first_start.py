@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_cli.cluster.local_cluster import free_ports
 from heroctl_core import ControlPlane
 from heroctl_core.backup.names import archive_name
 from heroctl_core.catalogue.access import OPERATOR
-from heroctl_core.config.model import Backup, Cluster, Config, Node, Storage
+from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft, Storage
 from heroctl_core.config.values import tree
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.crypto.keys import generate_key_file
@@ -32,7 +33,8 @@ def config(tmp_path: Path) -> Config:
     node = Node(data_dir=tmp_path / "node")
     generate_key_file(tmp_path / "key")
     backup = Backup(encryption_key_file=(tmp_path / "key",), storage=(far,))
-    return Config(Cluster(name="prod"), node, backup=backup)
+    raft = Raft(listen=f"127.0.0.1:{free_ports(1)[0]}")
+    return Config(Cluster(name="prod"), node, raft, backup=backup)
 
 
 def store(tmp_path: Path, cluster: str, revision: int) -> str:
@@ -58,7 +60,9 @@ def test_a_new_cluster_says_what_was_there_before(config: Config, tmp_path: Path
         cp.jobs.put("web", {})  # it serves
         [told] = [each for each in cp.status().raft.warnings if "backups of cluster prod" in each]
         assert "1970-01-01T00:00:02Z" in told
-        assert f"heroctl snapshot restore far/{newest} --online" in told
+        assert (
+            f"heroctl snapshot restore far/{newest} --online --confirm-cluster {'c' * 12}" in told
+        )
         cp.snapshot.save(tmp_path / "snap.tar.gz")
         cp.lifecycle.restore_online(tmp_path / "snap.tar.gz", RestoreOptions(), OPERATOR)
         wait(lambda: "backups of cluster" not in str(cp.status().raft.warnings))
@@ -66,12 +70,14 @@ def test_a_new_cluster_says_what_was_there_before(config: Config, tmp_path: Path
 
 def test_the_command_that_makes_a_cluster_says_it_too(config: Config, tmp_path: Path) -> None:
     """After `heroctl cluster bootstrap` the server finds no empty folder any more."""
-    newest = store(tmp_path, "prod", 1)
+    store(tmp_path, "prod", 1)
     (tmp_path / "server.yaml").write_text(dump(tree(config)))
     words = ["cluster", "bootstrap", "--config", tmp_path / "server.yaml"]
     command = [sys.executable, "-m", "heroctl_cli", *words]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
-    assert f"heroctl snapshot restore far/{newest} --online" in " ".join(done.stderr.split())
+    assert f"snapshot restore --latest --confirm-cluster {'c' * 12}" in " ".join(
+        done.stderr.split()
+    )
 
 
 def test_a_first_start_needs_no_more_than_the_word(config: Config) -> None:

@@ -102,7 +102,8 @@ def test_two_clusters_of_one_name_are_never_mixed(tmp_path: Path) -> None:
     ) as caught:
         newest_first([near], "prod", warn=refuse)
     assert caught.value.hint == (
-        "heroctl snapshot list shows those of each; say which one is yours: --confirm-cluster ID"
+        "heroctl snapshot list shows those of each while no node runs; say which one is yours: "
+        "--confirm-cluster ID"
     )
     for cluster_id in (OURS, OURS[:8]):
         found = newest_first([near], "prod", cluster_id=cluster_id, warn=refuse)
