@@ -98,6 +98,10 @@ def _apply(
     except HeroctlError as error:
         _say_what_is_left(steps, done, is_known=not isinstance(error, OutcomeUnknown))
         raise
+    except KeyboardInterrupt:  # a write may be under way
+        _say_what_is_left(steps, done, is_known=False)
+        output.say("apply it again for the rest")
+        raise
     finally:
         shown = [s for s in steps if s.action == "unchanged" or (s.kind, s.name) in done.rows]
         _tell(found, shown, done)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from heroctl_cli.cluster import rows
-from heroctl_cli.documents import checks, reading
+from heroctl_cli.documents import applying, checks, reading
 from heroctl_core import limits
 from heroctl_core.server import resources
 from tests.harness.memory_node import ServedNode
@@ -180,6 +180,22 @@ def test_a_refusal_in_the_middle_says_what_is_not_written(
         "error: stdin:3997: job j999: job j999 exists already at revision 1",
         "hint: somebody wrote it meanwhile: apply again",
     ]
+
+
+def test_ctrl_c_in_the_middle_says_that_more_may_be_written(
+    cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The transaction that was under way is done, though nobody hears its answer."""
+    written = applying._written
+
+    def interrupted(*arguments: Any) -> None:
+        written(*arguments)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(applying, "_written", interrupted)
+    done = cli("apply", "-f", "-", stdin=JOB.format("web"))
+    assert (done.code, done.out, len(served.node.jobs.list())) == (130, "", 1)
+    assert "perhaps not written: 1 job\napply it again for the rest\n" in done.err
 
 
 def test_a_node_that_cannot_check_is_told_at_once(
