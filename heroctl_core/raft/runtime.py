@@ -34,7 +34,7 @@ from .network.dispatch import Dispatcher
 from .network.transport import Transport
 from .node import RaftNode
 from .port import Heard, Member, Order, RaftStatus, Renewal, Waiter
-from .status import Observed, observe
+from .status import Observed, news_of, observe
 
 __all__ = ["RaftSettings", "Runtime"]
 
@@ -362,14 +362,17 @@ class Runtime:
 
     def publish(self) -> None:
         """Lets status() show what was just changed; on the engine's thread."""
+        before = self._observed
         self._observed = observe(
-            self._observed,
+            before,
             self.generations,
             self._clock,
             problems=[error for error in (self._fault, self._free_space.shortage) if error],
             has_ended=self._has_ended,
             peers_cut_off=self._transport.cut_off,
         )
+        if news := news_of(before.value, self._observed.value):
+            log.info("%s", news)
 
     def _stop_for(self, error: HeroctlError) -> None:
         self._fault = error

@@ -68,6 +68,16 @@ def observe(
     return Observed(now_s, value)
 
 
+def news_of(before: RaftStatus, now: RaftStatus) -> str | None:
+    """A line for the log when the mode or the leader is another one."""
+    if now.role == "stopped" or (before.mode, before.leader_id) == (now.mode, now.leader_id):
+        return None
+    leader = next((each.name for each in now.members if each.member_id == now.leader_id), None)
+    return f"mode {now.mode.name}, " + (
+        f"leader {leader}, term {now.term}" if leader else "no leader"
+    )
+
+
 def _of(node: RaftNode, empty: Observed) -> RaftStatus:
     """What the node itself knows."""
     return replace(

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 from pathlib import Path
 
+import pytest
+
+from heroctl_core import ControlPlane
 from heroctl_core.raft.folder.data_folder import DataFolder
 from heroctl_core.raft.network.credentials import Trust
 from heroctl_core.raft.runtime import RaftSettings, Runtime
@@ -23,3 +27,12 @@ def test_a_mode_did_not_begin_in_the_future(tmp_path: Path) -> None:
     runtime.publish()
     assert runtime.status().mode_since_ms == clock.time_ms()
     runtime.close()
+
+
+def test_the_log_says_who_leads(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """Once for each change: afterwards it is all that tells when a cluster had no leader."""
+    with caplog.at_level(logging.INFO, "heroctl.raft"), ControlPlane.open(data_dir=tmp_path) as cp:
+        cp.jobs.put("web", {})
+    told = [line for line in caplog.messages if line.startswith("mode ")]
+    assert told[-1] == "mode NORMAL, leader node-1, term 1"
+    assert len(told) == len(set(told))
