@@ -280,7 +280,9 @@ def tell(folder: Path, *, once: bool) -> None:
 def main() -> int:
     """0 when everything came back as it was; 1 with a reason when not; 130 after Ctrl-C."""
     parser = argparse.ArgumentParser(prog="scripts/run", description="shows the main job")
-    parser.add_argument("--once", action="store_true", help="end after the comparison")
+    parser.add_argument(
+        "--once", action="store_true", help="end after the story; else the nodes stay up"
+    )
     parser.add_argument(
         "--folder",
         type=Path,

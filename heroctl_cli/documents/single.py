@@ -44,7 +44,7 @@ def add_options(put: click.Command, kind: str) -> None:
         put.params.insert(1, click.Argument(["value"], required=False))
         put.help = (
             "Write a setting by NAME and VALUE, or several from a file. VALUE is JSON or else a "
-            "text; the file - is stdin."
+            "text, which needs -- before it if it begins with a dash; the file - is stdin."
         )
         return
     help_text = "Store this file as it is, byte for byte, under NAME; - is stdin."
