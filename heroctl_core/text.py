@@ -56,10 +56,11 @@ def decode(data: bytes) -> str:
     data = data[len(mark) :]
     if data and not data.strip(b"\0"):
         raise Unreadable("nothing but zero bytes, as a power cut leaves a file")
+    encoding = encoding or _guessed(data)
     try:
-        return data.decode(encoding or _guessed(data))
+        return data.decode(encoding)
     except UnicodeDecodeError as error:
-        if encoding not in ("", "utf-8"):
+        if encoding != "utf-8":
             raise Unreadable(f"is no whole {encoding[:6].upper()}: save it as UTF-8") from error
         before = data[: error.start].decode()
         raise Unreadable("a byte that is no UTF-8: save it as UTF-8", *place(before)) from error

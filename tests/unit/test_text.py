@@ -34,3 +34,10 @@ def test_what_is_no_text_is_told_with_its_place(
     with pytest.raises(Unreadable) as caught:
         decode(data)
     assert (caught.value.line, caught.value.column) == place and said in caught.value.what
+
+
+@pytest.mark.parametrize("data", [b"\xe4\x00hya", "\xe4 a".encode("utf-16-be")[:-1]])
+def test_utf_16_without_a_mark_that_is_cut_off_is_unreadable(data: bytes) -> None:
+    """It was a defect of the server, and a traceback of the command line."""
+    with pytest.raises(Unreadable, match="no whole UTF-16"):
+        decode(data)
