@@ -138,7 +138,8 @@ def test_a_listing_is_sorted_and_says_sizes(storage: Storage, source: Path) -> N
     listed = next(iter(storage.list()))
     head = storage.head("Z")
     assert listed == Listed("Z", 1_500_000, listed.modified_ms)
-    assert abs(listed.modified_ms - head.modified_ms) <= 1000  # S3 tells seconds in a head
+    # S3 tells seconds in a head, and a server may take the two times a moment apart.
+    assert abs(listed.modified_ms // 1000 - head.modified_ms // 1000) <= 1
     assert fetched(storage, "a é+&%?.txt") == source.read_bytes()
 
 
