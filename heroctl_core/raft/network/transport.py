@@ -233,6 +233,7 @@ class Transport:
         try:
             channel.stream = TlsStream(channel.stream, context, server_side=server_side)
         except OSError:  # it has hung up already; the socket is closed
+            channel.close()
             self._forget(channel, fd)
 
     def _secure(self, channel: Channel) -> None:

@@ -6,8 +6,10 @@ import os
 import socket
 import threading
 import time
+from dataclasses import replace
 from importlib.util import find_spec, module_from_spec
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from transport_ends import (
@@ -104,6 +106,25 @@ def test_a_peer_that_comes_back_is_dialed_before_its_next_try(make: Make) -> Non
     back.transport.dial({one.address})
     run([one, back], lambda: one.peers)
     assert one.peers == ["b"]
+
+
+def test_who_hangs_up_before_tls_begins_ends_only_that_connection(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As a node that stops just when it is dialed: ssl closes the socket, and the engine went on
+    with it and stopped."""
+    tries = []
+
+    def reset(stream: Any, *_: object, **__: object) -> None:
+        stream.take_socket().close()
+        tries.append(stream)
+        raise ConnectionResetError
+
+    monkeypatch.setattr("heroctl_core.raft.network.transport.TlsStream", reset)
+    one, two = make(hello("a"), trust=replace(TRUST, credentials=Mock())), make(hello("b"))
+    one.transport.dial({two.address})
+    run([one, two], lambda: len(tries) >= 2)
+    assert not one.peers
 
 
 def test_a_frame_for_nobody_is_dropped(pair: tuple[End, End]) -> None:
