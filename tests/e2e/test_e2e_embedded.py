@@ -107,9 +107,10 @@ def test_a_loop_over_changes_says_why_the_node_stopped_itself(tmp_path: Path) ->
 def test_a_member_answers_where_its_configuration_says(tmp_path: Path) -> None:
     """API, metrics and health over the network, as a server does, until it is closed; what it says
     is not usual is logged. Without `api.listen` nobody else's port is taken."""
-    address = f"127.0.0.1:{free_ports(1)[0]}"
+    address, raft = (f"127.0.0.1:{port}" for port in free_ports(2))
     path = tmp_path / "node.yaml"
-    path.write_text(f"node: {{data_dir: {tmp_path}/node}}\napi: {{listen: '{address}'}}\n")
+    node = f"node: {{data_dir: {tmp_path}/node}}\nraft: {{listen: '{raft}'}}\n"
+    path.write_text(f"{node}api: {{listen: '{address}'}}\n")
     with ControlPlane.open(path, bootstrap=True) as plane:
         wait(lambda: plane.status().is_ready)
         plane.acl.put_policy("all", [{"resource": "*", "name": "*", "actions": ["*"]}])
@@ -120,7 +121,7 @@ def test_a_member_answers_where_its_configuration_says(tmp_path: Path) -> None:
             assert "heroctl_" in client.text("/metrics")
     with pytest.raises(Unreachable):
         Client(address).get("/livez")
-    path.write_text(f"node: {{data_dir: {tmp_path}/node}}\n")
+    path.write_text(node)
     with ControlPlane.open(path) as plane:
         assert plane._serving._servers == {}
 
