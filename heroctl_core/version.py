@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 # The newest release. What is built from a later commit sorts behind it and names that commit.
-RELEASE: Final[str] = "0.4.0"
+RELEASE: Final[str] = "0.5.0"
 
 __version__: str
 try:
