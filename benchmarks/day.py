@@ -13,7 +13,7 @@ from benchmarks.bench_online import saved_machine
 from benchmarks.filled import NEARLY_FULL, job_name, job_spec
 from heroctl_core.backup.changes.cutter import cut, piece_of
 from heroctl_core.backup.facts import archive_of, metadata_of
-from heroctl_core.backup.piece_names import piece_name
+from heroctl_core.backup.names import piece_name
 from heroctl_core.backup.storage.factory import open_changes, open_storage
 from heroctl_core.codec import pack_canonical
 from heroctl_core.config.model import Storage

@@ -16,8 +16,7 @@ from itertools import takewhile
 from typing import Any, Final
 
 from ..clock import rfc3339
-from .names import parse_name, without_version
-from .piece_names import names_up_to, parse_piece_name
+from .names import names_up_to, parse_name, parse_piece_name, without_version
 from .storage.base import Listed, Storage
 
 AT_ONCE: Final = 8

@@ -23,8 +23,7 @@ from ..raft.port import Replicator
 from ..state.rows import BACKUPS
 from ..words import counted
 from .destination_contents import described, is_there, reconcile, why_unopened, without_copy
-from .names import VERSION
-from .piece_names import names_up_to
+from .names import VERSION, names_up_to
 from .piece_retention import PiecePlan, delete_some, plan_pieces
 from .retention import DAY_MS, Plan, Policy, plan_retention, plan_versions
 from .storage.base import Storage

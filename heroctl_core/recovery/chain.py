@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import accumulate
 
-from ..backup.piece_names import PieceName
+from ..backup.names import PieceName
 from ..errors import RecoveryError
 from ..snapshot.piece import Piece, Step
 from ..state.tables import Table

@@ -17,7 +17,7 @@ from shutil import disk_usage
 from typing import Final
 
 from .. import limits
-from ..backup.piece_names import PieceName, parse_piece_name, piece_name
+from ..backup.names import PieceName, parse_piece_name, piece_name
 from ..backup.storage.base import Progress, Storage, no_progress
 from ..crypto.keys import BackupKey
 from ..errors import (

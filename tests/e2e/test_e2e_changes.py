@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from heroctl_core.backup.piece_names import parse_piece_name
+from heroctl_core.backup.names import parse_piece_name
 from heroctl_core.backup.storage.factory import open_changes
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import load_key_file

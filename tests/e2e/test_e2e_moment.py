@@ -7,7 +7,7 @@ from pathlib import Path
 
 from test_cli_server import heroctl
 
-from heroctl_core.backup.piece_names import parse_piece_name
+from heroctl_core.backup.names import parse_piece_name
 from tests.harness.forked import ForkedCluster
 
 

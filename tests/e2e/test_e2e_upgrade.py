@@ -17,7 +17,7 @@ import yaml
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core.backup.facts import archive_of, metadata_of
-from heroctl_core.backup.piece_names import piece_name
+from heroctl_core.backup.names import piece_name
 from heroctl_core.backup.storage.factory import open_changes, open_storage
 from heroctl_core.client.http_client import new_request_id
 from heroctl_core.config import model

@@ -9,7 +9,7 @@ from pathlib import Path
 from random import Random
 
 from heroctl_core.backup.changes.cutter import steps_of
-from heroctl_core.backup.piece_names import piece_name
+from heroctl_core.backup.names import piece_name
 from heroctl_core.backup.save import write_view
 from heroctl_core.backup.storage.base import Storage
 from heroctl_core.codec import pack_canonical, unpack

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heroctl_core.backup.piece_names import parse_piece_name
+from heroctl_core.backup.names import parse_piece_name
 from heroctl_core.codec import unpack
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.recovery.chain import State, Target, follow

@@ -7,8 +7,7 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heroctl_core.backup.names import archive_name, parse_name
-from heroctl_core.backup.piece_names import parse_piece_name, piece_name
+from heroctl_core.backup.names import archive_name, parse_name, parse_piece_name, piece_name
 from heroctl_core.backup.piece_retention import plan_pieces
 from heroctl_core.backup.retention import DAY_MS, Policy, plan_retention
 from heroctl_core.backup.storage.base import Listed

@@ -25,7 +25,7 @@ from ...snapshot.piece import Piece, PieceHead, RowChange, Step, write_piece
 from ...state.audit import Audit
 from ...state.journal import Journal, Noted, rows_print
 from ...state.secrets import KEYRING_KEY
-from ..piece_names import parse_piece_name, piece_name
+from ..names import parse_piece_name, piece_name
 from ..scheduler import may_lead
 from .exposure import Exposure, stored
 from .progress import ASKED_BY, Spooled, begins_after, may_ask, needs_snapshot, newest_at, reach

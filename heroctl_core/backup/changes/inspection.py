@@ -17,7 +17,7 @@ from ...clock import Clock, rfc3339
 from ...errors import RecoveryError, StorageDenied
 from ...raft.port import RaftStatus, Replicator
 from ..agenda import past_of
-from ..piece_names import PieceName, names_up_to, parse_piece_name
+from ..names import PieceName, names_up_to, parse_piece_name
 from ..storage.base import Listed, Storage
 from .progress import newest_at
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from ... import limits
 from ...files import faults, write_atomic
-from ..piece_names import parse_piece_name
+from ..names import parse_piece_name
 from .progress import Spooled
 
 log: Final = logging.getLogger("heroctl.backup")

@@ -11,8 +11,7 @@ from heroctl_core.backup.changes.exposure import Exposure
 from heroctl_core.backup.changes.progress import ASKED_BY
 from heroctl_core.backup.changes.sender import Sender
 from heroctl_core.backup.changes.spool import Spool
-from heroctl_core.backup.names import parse_name
-from heroctl_core.backup.piece_names import PieceName, parse_piece_name
+from heroctl_core.backup.names import PieceName, parse_name, parse_piece_name
 from heroctl_core.recovery.chain import Target
 from heroctl_core.recovery.content import read_content
 from heroctl_core.recovery.rebuild import rebuild

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from sending import Sending, asked, compared, put, started
 
-from heroctl_core.backup.piece_names import parse_piece_name, piece_name
+from heroctl_core.backup.names import parse_piece_name, piece_name
 from heroctl_core.catalogue.access import LEADER
 from heroctl_core.catalogue.backup_records import Sent
 from heroctl_core.config import model

@@ -15,7 +15,7 @@ from sending import Sending, asked, compared, put, started
 from heroctl_core import limits
 from heroctl_core.backup.changes import continuous, spool
 from heroctl_core.backup.changes.inspection import EVERY_S
-from heroctl_core.backup.piece_names import piece_name
+from heroctl_core.backup.names import piece_name
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.snapshot.piece import PieceHead
 from tests.harness.memory_storage import MemoryStorage

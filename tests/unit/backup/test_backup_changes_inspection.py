@@ -12,7 +12,7 @@ from shop_backups import Shop, outline_of
 
 from heroctl_core.backup.changes.inspection import EVERY_S, Inspection
 from heroctl_core.backup.facts import archive_of
-from heroctl_core.backup.piece_names import piece_name
+from heroctl_core.backup.names import piece_name
 from heroctl_core.backup.storage.base import Listed
 from heroctl_core.catalogue.backup_records import Copy, CopyState
 from heroctl_core.errors import RecoveryError, StorageDenied, StorageUnavailable

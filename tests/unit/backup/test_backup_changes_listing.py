@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 
 from heroctl_core.backup.changes.inspection import SKEW_MS, beyond, own_pieces, whole_after
-from heroctl_core.backup.piece_names import piece_name
+from heroctl_core.backup.names import piece_name
 from heroctl_core.backup.storage.base import Listed
 from heroctl_core.snapshot.piece import PieceHead
 

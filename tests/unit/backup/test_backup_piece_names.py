@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.backup.names import parse_name
-from heroctl_core.backup.piece_names import (
+from heroctl_core.backup.names import (
     PieceName,
     names_up_to,
+    parse_name,
     parse_piece_name,
     piece_name,
 )

@@ -9,8 +9,7 @@ import pytest
 from shop_backups import NOW_MS, OURS, THEIRS, Shop, names_at, outline_of
 
 from heroctl_core.backup.facts import archive_of
-from heroctl_core.backup.names import archive_name
-from heroctl_core.backup.piece_names import piece_name
+from heroctl_core.backup.names import archive_name, piece_name
 from heroctl_core.backup.piece_retention import delete_some, plan_pieces
 from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.backup.storage.base import Listed

@@ -22,8 +22,7 @@ from heroctl_cli.main import heroctl
 from heroctl_cli.terminal import output
 from heroctl_cli.terminal.output import Settings
 from heroctl_core.backup.facts import archive_of, metadata_of
-from heroctl_core.backup.names import archive_name, parse_name
-from heroctl_core.backup.piece_names import piece_name
+from heroctl_core.backup.names import archive_name, parse_name, piece_name
 from heroctl_core.backup.planned import Planned
 from heroctl_core.catalogue.backup_records import (
     Copy,

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from heroctl_core.backup.piece_names import PieceName, parse_piece_name
+from heroctl_core.backup.names import PieceName, parse_piece_name
 from heroctl_core.errors import ArchiveError, RecoveryError
 from heroctl_core.recovery.chain import Followed, State, Target, follow
 from heroctl_core.snapshot.piece import Piece, read_piece

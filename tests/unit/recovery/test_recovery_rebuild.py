@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.piece_names import piece_name
+from heroctl_core.backup.names import piece_name
 from heroctl_core.backup.storage.base import Storage
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.storage.factory import open_changes
