@@ -11,8 +11,10 @@ from __future__ import annotations
 import inspect
 import re
 import tempfile
+from collections import deque
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, is_dataclass
+from enum import Enum
 from importlib import import_module
 from typing import Any, Final
 
@@ -20,18 +22,19 @@ import click
 
 import heroctl_core
 from heroctl_cli.main import heroctl
-from heroctl_core import ControlPlane, errors
+from heroctl_core import AsyncClient, Client, ControlPlane, errors
 from heroctl_core.config.keys import KEYS
+from heroctl_core.raft.runtime import Runtime
 from heroctl_core.server.openapi import document
 from heroctl_core.server.routes import ROUTES
 
-# What a control plane and its parts have for the server, the command line and their own duties.
+# The reference page leaves out these internal and deprecated names. The surface still lists them.
 INSIDE: Final = {
     *("advance", "begin_due", "catch_up", "claim", "closed", "collection", "deletion"),
     *("drill_host", "epoch", "evaluate", "examine", "here", "keyed_by_name", "leases"),
-    *("lifecycle", "look", "may_see", "name_of", "note_end", "noun", "of_bytes", "of_row"),
-    *("planned", "position", "prefix", "recognise", "reversion", "right", "spool_dir"),
-    *("stored", "table", "time_ms", "value"),
+    *("lifecycle", "look", "look_again", "may_see", "name_of", "note_end", "noun", "of_bytes"),
+    *("of_row", "planned", "position", "prefix", "recognise", "reversion", "right"),
+    *("spool_dir", "stored", "table", "time_ms", "value"),
 }
 # Imports from inside that were taught once.
 OLD_HOMES: Final = {
@@ -44,7 +47,8 @@ OLD_HOMES: Final = {
 
 def surface() -> list[str]:
     """Every public name, sorted."""
-    return sorted({*python(), *commands(heroctl, "heroctl"), *requests(), *codes(), *keys()})
+    library = {*python(), *reachable_lines()}
+    return sorted({*library, *commands(heroctl, "heroctl"), *requests(), *codes(), *keys()})
 
 
 def python() -> Iterator[str]:
@@ -88,6 +92,40 @@ def names() -> Iterator[Name]:
         if name not in INSIDE:
             yield from members(f"ControlPlane.{name}", type(part), without=INSIDE)
             yield from attributes(f"ControlPlane.{name}", part)
+
+
+def reachable_lines() -> list[str]:
+    """List every public attribute that a program can reach from a control plane or a client.
+
+    Unlike `names`, this includes attributes that the manual does not document.
+    """
+    with tempfile.TemporaryDirectory() as folder, ControlPlane.open(data_dir=folder) as opened:
+        address = f"unix:{folder}/unused.sock"  # A client connects only on its first request.
+        with Client(address) as client:
+            roots = (opened, client, AsyncClient(address))
+            found = [name for root in roots for name in reachable_names(root)]
+    return [f"python {name.path}{name.arguments}" for name in found]
+
+
+def reachable_names(root: object) -> Iterator[Name]:
+    """Walk the public attributes of `root` breadth first, visiting each HeroCtl object once."""
+    pending, visited = deque([(type(root).__name__, root)]), {id(root): root}
+    while pending:
+        path, owner = pending.popleft()
+        for name in dir(owner):
+            if name.startswith("_") or (isinstance(owner, tuple) and hasattr(tuple, name)):
+                continue
+            value = getattr(owner, name)
+            yield Name(f"{path}.{name}", getattr(value, "__func__", value))
+            if _has_public_members(value) and id(value) not in visited:
+                visited[id(value)] = value
+                pending.append((f"{path}.{name}", value))
+
+
+def _has_public_members(value: object) -> bool:
+    """Return whether the walk descends into `value`. The inside of the Raft engine is private."""
+    is_ours = type(value).__module__.startswith("heroctl_core.")
+    return is_ours and not isinstance(value, Enum | BaseException | Runtime)
 
 
 def described(path: str, value: Any) -> Iterator[Name]:

@@ -19,6 +19,7 @@ from typing import Final
 
 from ..catalogue.access import OPERATOR, Actor, check_right
 from ..clock import Clock
+from ..deprecation import warn_renamed
 from ..duties import INTERVAL_S, Duties, Duty
 from ..errors import CommandRejected
 from ..raft.port import RaftStatus, Replicator
@@ -135,6 +136,11 @@ class Alerts:
         self._log.tell(Evaluation(facts.now_ms, found, own, own))
         found = self._acknowledged.with_them(map(self._log.dated, found))
         self._newest = Evaluation(facts.now_ms, found, own, speaks, frozenset(others) - {own})
+
+    def look(self) -> None:
+        """Call `evaluate`. This name is deprecated."""
+        warn_renamed("alerts.look()", "alerts.evaluate()")
+        self.evaluate()
 
     def acknowledge(self, name: str, subject: str = "", *, actor: Actor = OPERATOR) -> Alert:
         """Notes for every node that the actor is on an alert, in place of who was before; the alert

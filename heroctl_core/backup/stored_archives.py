@@ -25,6 +25,7 @@ from ..catalogue.backup_records import (
 from ..catalogue.backups import Backups
 from ..catalogue.reads import check_type
 from ..clock import rfc3339
+from ..deprecation import warn_renamed
 from ..errors import (
     CommandRejected,
     Damaged,
@@ -172,6 +173,11 @@ class StoredBackups:
             for each in self._chosen(None, "write", actor)
         }
         return seen(ask_all(calls))[1]
+
+    def look_again(self, *, actor: Actor = OPERATOR) -> Sequence[str]:
+        """Call `reconcile`. This name is deprecated."""
+        warn_renamed("stored.look_again()", "stored.reconcile()")
+        return self.reconcile(actor=actor)
 
     def plans(
         self, place: str | None = None, *, versions: bool = False, actor: Actor = OPERATOR

@@ -16,6 +16,7 @@ from typing import Any, Final
 from ..codec import unpack
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
+from ..deprecation import warn_renamed
 from ..errors import CommandRejected
 from ..raft.port import WRITE_TIMEOUT_S, Replicator
 from ..state.commands import CloseKeyring, PutKeyring, ResealSecret
@@ -147,6 +148,11 @@ class Rotation:
         keyring, row = self._of(view)
         if keyring.has_old_keys and not self._seal_anew(view, keyring):
             self._close_or_drop(keyring, row)
+
+    def look(self) -> None:
+        """Call `advance`. This name is deprecated."""
+        warn_renamed("rotation.look()", "rotation.advance()")
+        self.advance()
 
     def _seal_anew(self, view: View, keyring: Keyring) -> bool:
         """Whether there was something to do. What somebody writes at that moment stays as it is:

@@ -18,6 +18,7 @@ from typing import Final
 
 from .. import limits
 from ..codec import pack
+from ..deprecation import warn_renamed
 from ..errors import (
     CommandRejected,
     Compacted,
@@ -217,6 +218,11 @@ class Watches:
         if after < history.floor:
             raise self._compacted(after)
         return [event for event in found if event[0] <= until]
+
+    def may_see(self, event: Event, actor: Actor) -> bool:
+        """Call `collections.may_see`. This name is deprecated."""
+        warn_renamed("watches.may_see()", "watches.collections.may_see()")
+        return self.collections.may_see(event, actor)
 
     def change(self, event: Event, seen: int) -> Change:
         """See Collections.change."""

@@ -32,6 +32,7 @@ from ..config.model import Backup, Config, Storage
 from ..config.s3_providers import lifecycle_rule
 from ..crypto.keys import load_key_file
 from ..crypto.recipients import Recipient
+from ..deprecation import warn_renamed
 from ..errors import HeroctlError, WrongKey
 
 _PATIENCE = Patience(silence_s=10.0, waits_s=())  # an operator waits for the answer
@@ -153,6 +154,11 @@ class Doctor:
         next_ms, failing = self._next_ms(), self._failing()
         used, cluster_id = self._key_ids, self._cluster_id()
         return examine(self._config(), self._clock, copied, used, next_ms, failing, cluster_id)
+
+    def look(self, *, actor: Actor) -> list[Finding]:
+        """Call `examine`. This name is deprecated."""
+        warn_renamed("doctor.look()", "doctor.examine()")
+        return self.examine(actor=actor)
 
     def keys(self) -> list[dict[str, Any]]:
         """The keys that open new backups, and who last showed a copy of each, and when."""

@@ -12,6 +12,7 @@ from ..catalogue.access import OPERATOR, Actor, check_right
 from ..catalogue.backup_records import RestoreTest
 from ..catalogue.backups import TESTS, Backups
 from ..config.model import Backup
+from ..deprecation import warn_renamed
 from ..errors import Busy, HeroctlError
 from ..raft.port import Replicator
 from ..schedule import Schedule
@@ -51,6 +52,11 @@ class RestoreTests:
         scheduled_ms = due_ms(schedule, tests, archives, now_ms)
         if scheduled_ms is not None and not self._is_busy:
             self._begin(now_ms, scheduled_ms=scheduled_ms)
+
+    def look(self) -> None:
+        """Call `begin_due`. This name is deprecated."""
+        warn_renamed("restore_tests.look()", "restore_tests.begin_due()")
+        self.begin_due()
 
     def ask(self, *, actor: Actor = OPERATOR) -> str:
         """The name of the test that begins now on this node, at once; `list` has it once it has

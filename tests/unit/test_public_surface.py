@@ -6,12 +6,19 @@ That the code still has every name of docs/reference/surface.txt is held by test
 from __future__ import annotations
 
 import runpy
+from collections.abc import Iterator
+from operator import attrgetter
 from pathlib import Path
 
 import pytest
 
+from heroctl_core import OPERATOR, ControlPlane
+from heroctl_core.catalogue.access import Actor
+from heroctl_core.errors import CommandRejected
+
 SCRIPT = Path(__file__).parents[2] / "scripts" / "public_surface.py"
-lost = runpy.run_path(str(SCRIPT))["lost"]
+SURFACE = runpy.run_path(str(SCRIPT))
+lost = SURFACE["lost"]
 PUT = "python put(name, spec, *, labels=, expect=)"
 
 
@@ -56,3 +63,53 @@ def test_a_line_without_arguments_is_there_or_not() -> None:
         "key node.name",
     ]
     assert lost(before, before[:1]) == before[1:]
+
+
+@pytest.fixture(scope="module")
+def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
+    with ControlPlane.open(data_dir=tmp_path_factory.mktemp("surface")) as opened:
+        yield opened
+
+
+def test_surface_lists_undocumented_attributes_of_control_plane_and_clients() -> None:
+    assert {
+        "python ControlPlane.doctor.examine(*, actor)",
+        "python ControlPlane.stored.reconcile(*, actor=)",
+        "python ControlPlane.watches.collections.may_see(event, actor)",
+        "python ControlPlane.acl.tokens.table",
+        "python Client.acl.tokens",
+        "python AsyncClient.acl.tokens",
+    } <= set(SURFACE["reachable_lines"]())
+
+
+@pytest.mark.parametrize(
+    ("part", "replacement"),
+    [("alerts", "evaluate"), ("restore_tests", "begin_due"), ("rotation", "advance")],
+)
+def test_deprecated_look_calls_its_replacement(
+    plane: ControlPlane, monkeypatch: pytest.MonkeyPatch, part: str, replacement: str
+) -> None:
+    owner, calls = getattr(plane, part), []
+    with monkeypatch.context() as patch, pytest.deprecated_call(match=replacement) as caught:
+        patch.setattr(owner, replacement, lambda: calls.append(replacement))
+        owner.look()
+    assert replacement in calls
+    assert caught[0].filename == __file__
+
+
+@pytest.mark.parametrize("path", ["doctor.look", "stored.look_again"])
+def test_deprecated_alias_checks_permissions(plane: ControlPlane, path: str) -> None:
+    with pytest.deprecated_call(), pytest.raises(CommandRejected, match="may not"):
+        attrgetter(path)(plane)(actor=Actor("guest"))
+
+
+def test_deprecated_aliases_return_results(plane: ControlPlane) -> None:
+    event = (1, "jobs", "web", b"", False)
+    with pytest.deprecated_call():
+        assert "key" in {finding.subject for finding in plane.doctor.look(actor=OPERATOR)}
+    with pytest.deprecated_call():
+        assert plane.stored.look_again() == []
+    with pytest.deprecated_call():
+        assert plane.watches.may_see(event, OPERATOR)
+    with pytest.deprecated_call():
+        assert not plane.watches.may_see(event, Actor("guest"))
