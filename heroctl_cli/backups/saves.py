@@ -138,7 +138,14 @@ def _save_offline(
         found = counted(done.uncommitted, "log entry", "log entries")
         which = "in it" if include_uncommitted else "not in it (--include-uncommitted)"
         output.warn(f"not seen committed, and {which}: {found}")
-    return wire.summary(done.snapshot)
+    summary = wire.summary(done.snapshot)
+    if (unapplied := done.unapplied) is not None:
+        summary["unapplied"] = {
+            "first_index": unapplied.first_index,
+            "last_index": unapplied.last_index,
+            "error": unapplied.error.message,
+        }
+    return summary
 
 
 def check(received: Received, descriptor: int) -> None:

@@ -24,7 +24,7 @@ from ..files import give_to_owner
 from ..raft.folder.checks import refuse_foreign
 from ..raft.folder.data_folder import DataFolder
 from ..raft.folder.identity import FILE
-from ..raft.folder.stored_state import StoredState, read_stored
+from ..raft.folder.stored_state import StoredState, Unapplied, read_applicable
 from ..recovery.execution import PreparedRestore
 from ..recovery.facts import RestoreOptions
 from ..recovery.onto_folder import FolderTarget
@@ -73,10 +73,12 @@ class Local:
 @dataclass(frozen=True, slots=True)
 class OfflineSnapshot:
     """A snapshot of a stopped folder. `uncommitted` entries of the log follow the saved state, or
-    are in it when that was asked for."""
+    are in it when that was asked for. `unapplied` is set if the saved state ends before an entry
+    that cannot be applied; `snapshot.warning` then says so."""
 
     snapshot: Snapshot
     uncommitted: int
+    unapplied: Unapplied | None = None
 
 
 def save(
@@ -113,9 +115,21 @@ def save(
     duration_s = time.monotonic() - started_s
     counts = counts_of(view)
     size_bytes, sha256 = saved.size_bytes, saved.sha256
+    warning = "; ".join(filter(None, (_describe_unapplied(stored), left_out))) or None
     return OfflineSnapshot(
-        Snapshot(size_bytes, sha256, view.revision, True, counts, duration_s, left_out),
+        Snapshot(size_bytes, sha256, view.revision, True, counts, duration_s, warning),
         stored.uncommitted,
+        stored.unapplied,
+    )
+
+
+def _describe_unapplied(stored: StoredState) -> str | None:
+    """Return the warning for a snapshot that ends before an entry that cannot be applied."""
+    if stored.unapplied is None:
+        return None
+    return (
+        f"saved only up to revision {stored.machine.revision}, the last entry that applies: "
+        f"the snapshot does not contain {stored.unapplied.describe()}"
     )
 
 
@@ -134,7 +148,7 @@ def _refuse_inside(target: Path | str | BinaryIO, data_dir: Path) -> None:
 def _stored(folder: DataFolder, *, include_uncommitted: bool) -> StoredState:
     if folder.header is None:
         raise UsageError(f"{folder.path} holds no state yet", hint="check --data-dir")
-    return read_stored(
+    return read_applicable(
         folder.generation_folder, folder.header, include_uncommitted=include_uncommitted
     )
 

@@ -9,10 +9,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from .. import codec
-from ..errors import NodeFault
+from ..errors import NodeFault, StateDefect
 from ..state.envelope import request_id_of
 from ..state.outcome import Stamp
 from . import guard
+from .apply_failure import explain_apply_failure
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -50,11 +51,17 @@ class CoreCallbacks:
             index += 1
             data = log.entries[index - first][0]
             if data[0] == guard.REGULAR:
-                time_ms, commands = codec.unpack(memoryview(data)[1:])
-                stamp = Stamp(index, time_ms)
-                for command in commands:
-                    outcome = machine.apply(command, stamp)
-                    if waiting:
+                try:
+                    time_ms, commands = codec.unpack(memoryview(data)[1:])
+                    stamp = Stamp(index, time_ms)
+                    outcomes = [machine.apply(command, stamp) for command in commands]
+                except Exception as error:
+                    failure = explain_apply_failure(index, error)
+                    message = f"the engine stopped: {failure}"
+                    raise StateDefect(message, hint=failure.hint) from error
+                # Recovery drops a failed entry as a whole, so no part of it may be acknowledged.
+                if waiting:
+                    for command, outcome in zip(commands, outcomes, strict=True):
                         node.proposals.resolve(request_id_of(command), outcome)
                 term = log.entries[index - first][2]
                 node.clocks.state.applied(term, machine.time_ms, node.clock.monotonic_s())

@@ -17,7 +17,7 @@ from typing import Final, TypeVar, cast
 
 from .. import files
 from ..clock import Clock
-from ..errors import HeroctlError, LogFault, LogFull, NodeFault, ReadOnly
+from ..errors import HeroctlError, LogFault, LogFull, NodeFault, ReadOnly, StateDefect
 from ..state.machine import StateMachine
 from ..state.outcome import Outcome
 from .calls import Calls, failed
@@ -376,9 +376,20 @@ class Runtime:
 
     def _stop_for(self, error: HeroctlError) -> None:
         self._fault = error
-        log.critical("this node stopped itself: %s", error)
+        is_defect = isinstance(error, StateDefect)
+        log.critical(
+            "this node stopped itself: %s",
+            error,
+            exc_info=error.__cause__ if is_defect else None,
+            extra={"hint": error.hint} if error.hint else None,
+        )
         if self.node is not None:
             self.node.stop(self._not_serving)
+        if self.node is not None and is_defect:
+            try:
+                self.node.log.sync_commit()  # an offline save then has every acknowledged write
+            except HeroctlError as second:
+                log.critical("the commit index could not be saved: %s", second)
         if isinstance(error, LogFault):
             try:
                 self._folder.mark_suspect(str(error))

@@ -17,6 +17,7 @@ from ..clock import Clock, rfc3339
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, CommandRejected, FileFault, HeroctlError, RecoveryError
 from ..files import faults, old_copies
+from ..raft.apply_failure import describe_error
 from ..snapshot.manifest import ManifestHeader
 from ..state.audit import RESTORE, Audit, is_restore
 from ..state.machine import DumpState, View
@@ -162,8 +163,7 @@ class PreparedRestore:
         cannot be saved is no reason to keep it."""
         view, plan = stored.view, self.plan
         if view is None and (why := stored.facts.unreadable) is not None:
-            folder = "{}-{}".format(*stored.facts.lineage[-1])
-            return None, f"{why}; as evidence its files stay in generations/{folder}"
+            return None, self._mention_kept_files(why, stored)
         if view is None:
             return None, "the folder was empty"
         if not self.keys:
@@ -187,8 +187,18 @@ class PreparedRestore:
             if needed and isinstance(error, FileFault):
                 error.hint = "nothing was changed: without a safety copy there is no way back"
                 raise
-            return None, str(error)
-        return path, None
+            return None, self._mention_kept_files(str(error), stored)
+        except Exception as error:  # noqa: BLE001 - a broken state must not block its replacement
+            return None, self._mention_kept_files(describe_error(error), stored)
+        unapplied = stored.facts.unapplied
+        return path, unapplied and self._mention_kept_files(unapplied, stored)
+
+    def _mention_kept_files(self, problem: str, stored: Stored) -> str:
+        """Add to a problem with the safety copy where the replaced generation is kept."""
+        if self.plan.options.online:  # an online restore replaces no generation
+            return problem
+        directory = "{}-{}".format(*stored.facts.lineage[-1])
+        return f"{problem}; as evidence its files stay in generations/{directory}"
 
 
 def refuse_other_restore(plan: RestorePlan, stored: Stored) -> None:

@@ -41,7 +41,8 @@ class ArchiveFacts:
 @dataclass(frozen=True, slots=True)
 class Present:
     """The data folder before the restore. `cluster_id` is None when it holds no generation, and
-    `unreadable` says why its state could not be read.
+    `unreadable` says why its state could not be read. `unapplied` names the log entries that its
+    state lacks because the first of them cannot be applied.
 
     `fence` are the voters of the generation that must not go on beside the new one, `known_term`
     and `known_index` the last log entry of it that this node has. `doubtful` writes were never seen
@@ -65,6 +66,7 @@ class Present:
     time_ms: int = 0
     counts: Mapping[str, int] = field(default_factory=dict)
     unreadable: str | None = None
+    unapplied: str | None = None
     receipt: Mapping[str, Any] = field(default_factory=dict)
     unfinished: Mapping[str, Any] = field(default_factory=dict)
     untouched: bool = False

@@ -21,7 +21,7 @@ from ..raft.folder.checks import RECEIPT, read_header, read_receipt
 from ..raft.folder.data_folder import RESTORE, DataFolder
 from ..raft.folder.header import Header
 from ..raft.folder.identity import Identity, read_json, write_json
-from ..raft.folder.stored_state import StoredState, read_stored
+from ..raft.folder.stored_state import StoredState, read_applicable
 from ..raft.generations.marks import is_confirmed
 from ..raft.log.entry_log import Log
 from ..raft.members.membership import Configuration, MemberSpec
@@ -91,7 +91,9 @@ class FolderTarget:
         if folder.header is None:
             return Stored(self._facts(folder, None))
         try:
-            state = read_stored(folder.generation_folder, folder.header, include_uncommitted=True)
+            state = read_applicable(
+                folder.generation_folder, folder.header, include_uncommitted=True
+            )
         except (ArchiveError, NodeFault, FileFault) as error:
             return Stored(self._facts(folder, None, unreadable=str(error)))
         facts = self._facts(folder, state)
@@ -108,11 +110,12 @@ class FolderTarget:
         if not path.exists():
             return None
         header, identity = read_header(path / "header.json"), self._open.identity
-        state = read_stored(path, header, include_uncommitted=True)
+        state = read_applicable(path, header, include_uncommitted=True)
         facts = replace(
             _facts_of(identity, header),
             cluster_name=header.cluster_name,
             members=state.configuration,
+            unapplied=state.unapplied.describe() if state.unapplied else None,
         )
         return Stored(facts, state.machine.view(), state.index, state.term, state.machine.audit)
 
@@ -141,6 +144,7 @@ class FolderTarget:
         return replace(
             facts,
             doubtful=state.doubtful,
+            unapplied=state.unapplied.describe() if state.unapplied else None,
             revision=view.revision,
             epoch=view.epoch,
             time_ms=view.time_ms,

@@ -203,6 +203,11 @@ def warnings_of(archive: ArchiveFacts, present: Present) -> list[str]:
             f"the present state cannot be read ({present.unreadable}): "
             "what is lost is not known, and there is no safety copy"
         )
+    if present.unapplied is not None:
+        found.append(
+            f"the present state is known only up to revision {present.revision}: the list of "
+            f"losses and the safety copy do not cover {present.unapplied}"
+        )
     if present.doubtful:
         found.append(
             f"{counted(present.doubtful, 'write')} may not have been acknowledged; "

@@ -17,6 +17,7 @@ from ..backup.save import counts_of, keyring_of
 from ..clock import Clock
 from ..crypto.keys import BackupKey
 from ..errors import RecoveryError
+from ..raft.apply_failure import describe_error
 from ..snapshot.archive import Archive
 from ..state.extensions import is_extension
 from ..state.invariants import violations
@@ -76,6 +77,16 @@ def prepare(
     stored = target.stored()
     facts, content = _without(*source(stored), options.without)
     now_ms, restored = clock.time_ms() if shown is None else shown.now_ms, content.view
+    try:
+        losses = losses_of(stored, content, keys)
+        revived = revived_tokens(stored.view, restored, now_ms)
+    except Exception as error:
+        if options.online:  # without a safety copy an online restore leaves no way back
+            raise
+        # Rows that cannot be compared must not block the restore that replaces them.
+        present = replace(stored.facts, unreadable=describe_error(error), unapplied=None)
+        stored = replace(stored, facts=present, view=None)
+        losses, revived = (), revived_tokens(None, restored, now_ms)
     plan = make_plan(
         facts,
         stored.facts,
@@ -83,8 +94,8 @@ def prepare(
         options,
         restore_id=secrets.token_hex(8) if shown is None else shown.restore_id,
         now_ms=now_ms,
-        losses=losses_of(stored, content, keys),
-        revived_tokens=revived_tokens(stored.view, restored, now_ms),
+        losses=losses,
+        revived_tokens=revived,
         warnings=tuple(violations(restored)[:_WARNINGS_MAX]) if thorough else (),
     )
     if shown is not None and not plan.refusals:  # those say why themselves
@@ -127,13 +138,21 @@ def from_former(target: RestoreTarget, keys: Sequence[BackupKey]) -> Source:
     def read(stored: Stored) -> tuple[ArchiveFacts, Content]:
         name = former_of(stored.facts)
         former = target.former(name)
+        receipt = stored.facts.receipt or stored.facts.unfinished
+        copy = f"before-restore-{receipt['generation']}-{receipt['restore_id']}.tar.gz"
+        hint = (
+            f"restore its safety copy: heroctl snapshot restore {in_command(target.backups / copy)}"
+        )
         if former is None or former.view is None:
-            receipt = stored.facts.receipt
-            copy = f"before-restore-{receipt['generation']}-{receipt['restore_id']}.tar.gz"
             raise RecoveryError(
                 f"generation {name}, which the restore replaced, is not kept here any more",
-                hint="restore its safety copy: heroctl snapshot restore "
-                f"{in_command(target.backups / copy)}",
+                hint=hint,
+            )
+        if former.facts.unapplied is not None:
+            raise RecoveryError(
+                f"generation {name} cannot be brought back completely: it would lack "
+                f"{former.facts.unapplied}",
+                hint=hint,
             )
         view = former.view
         facts = ArchiveFacts(
