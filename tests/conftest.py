@@ -1,9 +1,12 @@
-"""What holds for every test."""
+"""Settings that apply to every test."""
 
 from __future__ import annotations
 
+import gc
 import signal
+from collections.abc import Generator
 
+import pytest
 from hypothesis import HealthCheck, settings
 
 # A busy machine is no defect of the code: no example may fail because it took long.
@@ -14,3 +17,26 @@ settings.load_profile("patient")
 # A shell lets what it starts in the background ignore Ctrl-C, and so would the programs that tests
 # start and interrupt.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Pause the garbage collector during collection, which creates only long-lived objects."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _freeze_long_lived_objects() -> None:
+    """Exclude the objects that earlier test modules left behind from garbage collection.
+
+    A full collection of pytest's heap stops every thread for up to half a second on a busy
+    machine. That exceeds the election timeout of the nodes that run inside the test process, so
+    their leader would step down at random moments. `heroctl server` freezes its heap likewise.
+    """
+    gc.collect()
+    gc.freeze()
