@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 import tarfile
@@ -49,7 +50,9 @@ def installed(archive: Path, folder: Path) -> Path:
         sources.extraction_filter = lambda member, _: member  # since 3.11.4 only
         sources.extractall(folder / "source")
     pip = (sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check")
-    run(*pip, "wheel", "--no-deps", "--wheel-dir", folder, folder / "source")
+    # Compiling takes a minute, and test_property_compiled.py shows that both builds behave alike.
+    pure = {**os.environ, "HEROCTL_PURE": "1"}
+    run(*pip, "wheel", "--no-deps", "--wheel-dir", folder, folder / "source", env=pure)
     (wheel,) = folder.glob("*.whl")
     run(*pip, "install", "--no-deps", "--target", folder / "installed", wheel)
     where = "import heroctl_core; print(heroctl_core.__file__)"
@@ -264,7 +267,11 @@ def test_the_release_before_leaves_changes_alone(previous: Path, tmp_path: Path)
         assert all(told.count(name) >= 3 for name in old_ones & left)  # retention may be as quick
         heroctl("backup", "run")
         told += heroctl("backup", "doctor")
-        assert "changes" not in told and ".piece" not in told
+        assert ".piece" not in told
+        # A release that has continuous backup rightly reports the segments in its prune plan, as
+        # soon as it has verified a snapshot that contains them.
+        if not (previous / "heroctl_core" / "backup" / "changes").is_dir():
+            assert "changes" not in told
         for config in (near, server.storage()):
             kept = open_storage(config)
             cluster.wait(
