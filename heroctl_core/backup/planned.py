@@ -12,12 +12,14 @@ from ..catalogue.access import OPERATOR, Actor, check_right
 from ..catalogue.backup_records import Archive, Copy, Run, RunState, to_json
 from ..catalogue.backups import RUNS, Backups
 from ..catalogue.reads import check_type
+from ..catalogue.writes import own_id, parse_request_id
 from ..clock import rfc3339
 from ..config.model import Backup
 from ..errors import Busy, CommandRejected, RecoveryError, UsageError
 from ..raft.port import RaftStatus, Replicator
 from ..schedule import Schedule
 from ..state.envelope import request_stamp_ms
+from ..state.outcome import Applied
 from .agenda import stranded, times_ahead
 from .run import ERROR_CHARACTERS, store_here
 from .storage.base import Storage
@@ -126,7 +128,7 @@ class Planned:
         self,
         *,
         accept_older: bool = False,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Progress:
         """A run that the leader begins within a second or so. `accept_older`: also when the newest
@@ -141,6 +143,10 @@ class Planned:
             )
         now_ms = self._replicator.clock_ms()
         if request_id is not None:
+            request_id = parse_request_id(request_id)
+            first = self._replicator.machine.first_outcome(own_id(request_id, actor))
+            if isinstance(first, Applied) and (run := self._backups.run_created_at(first.revision)):
+                return Progress(run)
             now_ms = request_stamp_ms(request_id, now_ms)
         for run in self._backups.runs():
             if request_id is not None and run.by_hand and run.scheduled_ms == now_ms:
@@ -148,7 +154,7 @@ class Planned:
             if run.state in (RunState.REQUESTED, RunState.RUNNING):
                 raise _busy(run)
         run = replace(self._by_hand(now_ms, actor), accepts_older=accept_older)
-        self._backups.put_run(run, actor=actor)
+        self._backups.put_run(run, actor=actor, request_id=request_id)
         return Progress(run)
 
     def check(self, actor: Actor) -> None:

@@ -90,7 +90,22 @@ class Backups:
         """Who is on which alert, also on those that are over."""
         return [*self._values(ALERTS, acknowledgement_of).values()]
 
-    def put_run(self, run: Run, before: Run | None = None, actor: Actor = LEADER) -> None:
+    def run_created_at(self, revision: int) -> Run | None:
+        """Return the run whose record was created at `revision`, or None."""
+        for _, row in self._reader.view("stale").by_name(BACKUPS, RUNS):
+            fields = unpack(row)
+            if fields["created_revision"] == revision:
+                return run_of(unpack(fields["record"]))
+        return None
+
+    def put_run(
+        self,
+        run: Run,
+        before: Run | None = None,
+        actor: Actor = LEADER,
+        *,
+        request_id: bytes | None = None,
+    ) -> None:
         """Writes a run in place of `before`, None: a new one. CommandRejected conflict when it is
         not so any more: somebody else has begun it, or gave it up."""
 
@@ -99,7 +114,7 @@ class Backups:
                 raise CommandRejected("conflict", f"backup run {run.name} was changed meanwhile")
             return run
 
-        self.change(RUNS + run.name, changed, actor)
+        self.change(RUNS + run.name, changed, actor, request_id=request_id)
 
     def change_archive(
         self, name: str, change: Callable[[Archive | None], Archive | None], actor: Actor = LEADER
@@ -136,6 +151,8 @@ class Backups:
         name: str,
         change: Callable[[dict[str, Any] | None], object | None],
         actor: Actor = LEADER,
+        *,
+        request_id: bytes | None = None,
     ) -> None:
         """Writes what `change` makes of a record, a value of catalogue/backup_records.py or JSON;
         None: deletes it. It is called again when somebody else was faster."""
@@ -151,7 +168,8 @@ class Backups:
                 else PutBackupRecord(name, pack_canonical(to_json(record)), expect)
             )
             try:
-                self._writer.write(command, actor)
+                # A refused id stays refused, so only the first attempt can use it.
+                self._writer.write(command, actor, request_id if attempt == 1 else None)
             except CommandRejected as error:
                 if error.reason not in ("conflict", "not_found") or attempt == _TRIES_MAX:
                     raise

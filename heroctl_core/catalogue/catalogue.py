@@ -96,7 +96,7 @@ class Catalogue:
         parts: Iterable[Any],
         *,
         under: Lock | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes all of it, with one revision, or nothing: jobs, secrets, settings, ingress routes
@@ -119,7 +119,7 @@ class Catalogue:
         return self.reader.view(consistency)
 
     def submit(
-        self, command: Command, actor: Actor = OPERATOR, request_id: bytes | None = None
+        self, command: Command, actor: Actor = OPERATOR, request_id: bytes | str | None = None
     ) -> Future[Outcome]:
         """See parts.CatalogueParts.submit."""
         check_actor(actor)

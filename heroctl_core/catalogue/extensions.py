@@ -38,7 +38,7 @@ class ExtensionTable:
 
     @writing
     def call(
-        self, payload: bytes, *, request_id: bytes | None = None, actor: Actor = OPERATOR
+        self, payload: bytes, *, request_id: bytes | str | None = None, actor: Actor = OPERATOR
     ) -> Written:
         """Has the extension apply a payload, on every node alike. Its Refusal is CommandRejected;
         NotApplied while a voter has not registered it."""

@@ -47,7 +47,7 @@ class Ingress(Resource[IngressRoute]):
         path: str = "/",
         tls: bool = True,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes a route to a job that exists."""

@@ -59,7 +59,7 @@ class Jobs(Versioned[Job]):
         *,
         labels: Mapping[str, str] | None = None,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes a job: its whole spec and labels, in place of what was there."""
@@ -79,7 +79,7 @@ class Jobs(Versioned[Job]):
         name: str,
         status: Mapping[str, Any],
         *,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes what was observed of a job, in place of what was there. The job's own revision

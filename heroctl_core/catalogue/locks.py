@@ -44,7 +44,7 @@ class Locks(Listed[HeldLock]):
         name: str,
         *,
         now: bool = False,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Takes a lock from its holder, who hears of it with the next renewal; it is free after its

@@ -48,7 +48,7 @@ class Metrics:
         samples: Sequence[Sample],
         *,
         labels: Mapping[str, str] | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Adds samples of the last seven days to a series; a repeated time takes the new value."""
@@ -59,7 +59,7 @@ class Metrics:
         self,
         batch: Iterable[tuple[str, Mapping[str, str] | None, Sequence[Sample]]],
         *,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Adds samples to several series, each with its labels, in one write: all or none."""
@@ -164,7 +164,7 @@ class Metrics:
         series: str,
         *,
         labels: Mapping[str, str] | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Drops the series of that name that have these labels; without labels all of that name.
@@ -176,7 +176,7 @@ class Metrics:
         self,
         before_ms: int,
         *,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Drops the blocks that ended before a time; the leader calls this for the window."""

@@ -66,7 +66,7 @@ class Nodes(Resource[Node]):
         labels: Mapping[str, str] | None = None,
         resources: Mapping[str, int | float] | None = None,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes a node: its address, labels and resources, in place of what was there."""

@@ -38,7 +38,7 @@ class CatalogueParts:
         self.transaction = catalogue.transaction
 
     def submit(
-        self, command: Command, actor: Actor = OPERATOR, request_id: bytes | None = None
+        self, command: Command, actor: Actor = OPERATOR, request_id: bytes | str | None = None
     ) -> Future[Outcome]:
         """Sends a command, as `jobs.put_command` and its like make them, without waiting for it:
         for pipelines and asyncio.

@@ -36,7 +36,7 @@ class Rights(Resource[V]):
 
     right, table = "acl", "acl"
 
-    def _write(self, command: Command, actor: Actor, request_id: bytes | None) -> Written:
+    def _write(self, command: Command, actor: Actor, request_id: bytes | str | None) -> Written:
         if not actor.operator:  # judged by this node's rows (grants.py), so they must be new
             self._reader.barrier("linearizable")
         return super()._write(command, actor, request_id)
@@ -68,7 +68,7 @@ class Policies(Rights[Policy]):
         rules: Iterable[Rule | Mapping[str, Any]],
         *,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes a policy; `effect` of a rule may be left out: allow."""
@@ -99,7 +99,7 @@ class Roles(Rights[Role]):
         policies: Iterable[str],
         *,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes a role; all its policies exist."""

@@ -176,7 +176,7 @@ class Resource(Listed[V]):
         name: str,
         *,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Drops the one of that name. CommandRejected not_found, and conflict while others need it
@@ -206,5 +206,5 @@ class Resource(Listed[V]):
             told = error.message.replace(self._id(name), name)
             raise CommandRejected(error.reason, told, hint=error.hint) from error
 
-    def _write(self, command: Command, actor: Actor, request_id: bytes | None) -> Written:
+    def _write(self, command: Command, actor: Actor, request_id: bytes | str | None) -> Written:
         return self._writer.write(command, actor, request_id)

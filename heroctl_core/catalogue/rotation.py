@@ -112,7 +112,7 @@ class Rotation:
         self._reader = reader
         self._keyring = keyring
 
-    def begin(self, *, request_id: bytes | None = None, actor: Actor = OPERATOR) -> Progress:
+    def begin(self, *, request_id: bytes | str | None = None, actor: Actor = OPERATOR) -> Progress:
         """Adds a new data key, by which the leader then seals every secret anew, unless a change is
         under way: that one goes on. Looks at all secrets first: Damaged or WrongKey when one does
         not open, before anything is changed. Waits for a quorum and fails as calls that write."""

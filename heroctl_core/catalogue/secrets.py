@@ -68,7 +68,7 @@ class Secrets(Versioned[Secret]):
         *,
         metadata: Mapping[str, str] | None = None,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Seals and writes a secret: its value and metadata, in place of what was there."""

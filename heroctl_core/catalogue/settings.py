@@ -39,7 +39,7 @@ class Settings(Versioned[Setting]):
         value: Any,
         *,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes a setting: a map, a list, a text, a number, true, false or None."""

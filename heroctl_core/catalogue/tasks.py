@@ -29,7 +29,7 @@ from .access import OPERATOR, Actor
 from .reads import Consistency, Fields, Reader
 from .resource import Resource
 from .values import check_new_name
-from .writes import Writer, check_request_id, new_request_id, own_id, writing
+from .writes import Writer, new_request_id, own_id, parse_request_id, writing
 
 if TYPE_CHECKING:
     from ..tasks.agenda import Holder, Plan
@@ -61,7 +61,7 @@ class Tasks(Resource[Task]):
 
     @writing
     def run(
-        self, name: str, *, request_id: bytes | None = None, actor: Actor = OPERATOR
+        self, name: str, *, request_id: bytes | str | None = None, actor: Actor = OPERATOR
     ) -> TaskRun:
         """The run by hand that was asked for, or that waits already. It begins as soon as some
         process has the task and no other run is under way, also while the task is paused.
@@ -74,8 +74,7 @@ class Tasks(Resource[Task]):
                 "the cluster is paused since its restore: no task runs",
                 hint="when all is as it should be: heroctl cluster resume",
             )
-        request_id = new_request_id() if request_id is None else request_id
-        check_request_id(request_id)
+        request_id = new_request_id() if request_id is None else parse_request_id(request_id)
         now_ms, known_id = self._reader.clock_ms(), own_id(request_id, actor)
         try:
             record = self._change(
@@ -111,7 +110,7 @@ class Tasks(Resource[Task]):
         name: str,
         *,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Forgets a task. CommandRejected conflict while some process has it: that would make it

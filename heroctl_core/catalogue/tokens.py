@@ -70,7 +70,7 @@ class Tokens(Rights[Token]):
         roles: Iterable[str] = (),
         expires_ms: int | None = None,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> TokenWritten:
         """Makes the token of that name, or changes what the one that exists may do, and how long.

@@ -66,7 +66,7 @@ class Versioned(Resource[V]):
         *,
         to: int | None = None,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes a former version again, as a new one: that number, or the one before. Conflict

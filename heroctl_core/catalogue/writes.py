@@ -15,6 +15,7 @@ from ..clock import SystemClock
 from ..codec import pack, unpack
 from ..errors import CommandRejected, NotApplied, OutcomeUnknown
 from ..raft.port import WRITE_TIMEOUT_S, Replicator
+from ..request_ids import normalize_request_id
 from ..state import envelope as envelopes
 from ..state.acl_commands import DeleteToken
 from ..state.command_kinds import fills
@@ -41,7 +42,8 @@ Returns when a quorum has the write on disk, and waits at most {WRITE_TIMEOUT_S:
 Raises CommandRejected when it was refused, by all nodes alike, and is not to be repeated as it is:
 its `reason` is denied, invalid, conflict, not_found, too_large or request_expired. NotApplied, of
 which NoLeader, ReadOnly and Overloaded are kinds, when it certainly had no effect: repeat it.
-OutcomeUnknown when nobody knows: repeat it with the same `request_id`, and it has one effect."""
+OutcomeUnknown when nobody knows: repeat it with the same `request_id`, and it has one effect.
+A `request_id` is 16 bytes, or text of up to 255 ASCII characters such as `str(uuid.uuid4())`."""
 
 
 def writing(function: F) -> F:
@@ -93,7 +95,7 @@ class Writer:
                 self._randoms += [drawn[at : at + REQUEST_ID_BYTES] for at in starts]
 
     def submit(
-        self, command: Command, actor: Actor, request_id: bytes | None = None
+        self, command: Command, actor: Actor, request_id: bytes | str | None = None
     ) -> Future[Outcome]:
         """The future of a command; it fails as Replicator.propose says.
 
@@ -105,7 +107,7 @@ class Writer:
         return self._replicator.propose(envelope, known_id)
 
     def _encoded(
-        self, command: Command, actor: Actor, request_id: bytes | None
+        self, command: Command, actor: Actor, request_id: bytes | str | None
     ) -> tuple[bytes, bytes, bytes]:
         """The envelope, once it is clear that the actor may send it, with the id of the request as
         the state and as the caller know it."""
@@ -117,7 +119,7 @@ class Writer:
         if request_id is None:
             request_id, stamp_ms = envelopes.new_request_id(now_ms, self._random()), now_ms
         else:
-            check_request_id(request_id)
+            request_id = parse_request_id(request_id)
             stamp_ms = request_stamp_ms(request_id, now_ms)
         known_id = own_id(request_id, actor)
         machine = self._replicator.machine
@@ -126,7 +128,9 @@ class Writer:
             raise _full(machine.size_bytes)
         return _envelope(known_id, stamp_ms, actor, command), known_id, request_id
 
-    def write(self, command: Command, actor: Actor, request_id: bytes | None = None) -> Written:
+    def write(
+        self, command: Command, actor: Actor, request_id: bytes | str | None = None
+    ) -> Written:
         """Waits for the outcome. Fails with CommandRejected, or as Replicator.propose says."""
         envelope, known_id, request_id = self._encoded(command, actor, request_id)
         try:
@@ -158,12 +162,15 @@ class Writer:
         return None if row is None else unpack(row)
 
 
-def check_request_id(request_id: bytes) -> None:
+def parse_request_id(request_id: bytes | str) -> bytes:
+    """Return the 16 bytes of a `request_id` argument, which may be an idempotency key."""
+    request_id = normalize_request_id(request_id)
     check_type("request id", request_id, bytes)
     if len(request_id) != REQUEST_ID_BYTES:
         raise CommandRejected(
             "invalid", f"a request id of {len(request_id)} bytes, not {REQUEST_ID_BYTES}"
         )
+    return request_id
 
 
 def _full(size_bytes: int) -> CommandRejected:

@@ -110,8 +110,7 @@ class Client:
         A lost answer is asked for once more with the same id, unless `retry` is false: the answer
         to a new token holds a secret that a second answer could not repeat.
         """
-        name = None if request_id is None else bytes.fromhex(request_id)
-        call = call_of(method, path, body=body, expect=expect, request_id=name)
+        call = call_of(method, path, body=body, expect=expect, request_id=request_id)
         if not retry:
             call = replace(call, may_repeat=False)
         return self.calls.ask(call, timeout_s or self._timeout_s)

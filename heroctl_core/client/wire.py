@@ -23,6 +23,7 @@ from ..errors import (
     Unreachable,
     UsageError,
 )
+from ..request_ids import normalize_request_id
 from .reading import BadAnswer, Head
 
 # Writes that a node does once, however often it gets them under one id; and what changes nothing
@@ -107,7 +108,7 @@ def call_of(
     query: Mapping[str, object] | None = None,
     body: object = None,
     expect: int | None = None,
-    request_id: bytes | None = None,
+    request_id: bytes | str | None = None,
     headers: Mapping[str, str] | None = None,
 ) -> Call:
     """The call; UsageError for what HTTP cannot carry."""
@@ -115,11 +116,12 @@ def call_of(
         raise UsageError(f"method is {method!r}; allowed: {', '.join(_METHODS)}")
     is_read = method == "GET"
     lines = "".join(f"{name}: {_line(name, value)}\r\n" for name, value in (headers or {}).items())
+    sent_id = None
     if not is_read:
-        request_id = new_request_id() if request_id is None else request_id
-        if type(request_id) is not bytes or len(request_id) != 16:
-            raise CommandRejected("invalid", "a request id has 16 bytes")
-        lines += f"Idempotency-Key: {request_id.hex()}\r\n"
+        sent_id = new_request_id() if request_id is None else normalize_request_id(request_id)
+        if type(sent_id) is not bytes or len(sent_id) != 16:
+            raise CommandRejected("invalid", "a request id has 16 bytes, or is text such as a UUID")
+        lines += f"Idempotency-Key: {sent_id.hex()}\r\n"
         if "Content-Type" not in (headers or {}):
             lines += "Content-Type: application/json\r\n"
     if expect is not None:
@@ -138,7 +140,7 @@ def call_of(
         with_query(path, query),
         lines,
         data,
-        None if is_read else request_id,
+        sent_id,
         may_repeat=is_read or (path.startswith(_REPEATED) and not makes_token),
         is_bound=path.startswith(_OF_ONE_NODE),
     )

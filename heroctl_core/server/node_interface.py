@@ -172,7 +172,7 @@ class Node(Protocol):
         """All rows at one revision."""
 
     def submit(
-        self, command: Command, actor: Actor = OPERATOR, request_id: bytes | None = None
+        self, command: Command, actor: Actor = OPERATOR, request_id: bytes | str | None = None
     ) -> Future[Outcome]:
         """The future of a write; CommandRejected at once when the actor may not."""
 

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from ..request_ids import KEY_PATTERN
 from ..version import __version__
 from . import shapes, wire
 from .metrics import CONTENT_TYPE as PROMETHEUS
@@ -30,8 +31,8 @@ _HEADERS: Final[dict[str, tuple[str, shapes.Schema]]] = {
     ),
     "If-None-Match": ("the row must not exist", {"type": "string", "pattern": r"^\*$"}),
     "Idempotency-Key": (
-        "a write that is repeated with the same one is done once",
-        {"type": "string", "pattern": "^[0-9a-fA-F]{32}$"},
+        "a write that is repeated with the same key takes effect once; use a UUID",
+        {"type": "string", "pattern": KEY_PATTERN},
     ),
 }
 

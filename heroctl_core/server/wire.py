@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from ..catalogue.reads import Consistency
 from ..errors import CommandRejected, HeroctlError, UsageError
 from ..json_text import load
+from ..request_ids import KEY_RULE, request_id_from_key
 from ..text import Unreadable, decode
 
 if TYPE_CHECKING:
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
 PROBLEM_TYPE: Final = "application/problem+json"
 EVENTS_TYPE: Final = "text/event-stream"
 SNAPSHOT_TYPE: Final = "application/vnd.heroctl.snapshot"
-_REQUEST_ID: Final = re.compile(r"[0-9a-fA-F]{32}")
 _ETAG: Final = re.compile(r'"?([0-9]{1,19})"?')
 
 
@@ -119,9 +119,10 @@ def request_id(header: str | None) -> bytes | None:
     """The id of a write, from Idempotency-Key; None lets the catalogue make one."""
     if header is None:
         return None
-    if not _REQUEST_ID.fullmatch(header):
-        raise UsageError("Idempotency-Key must be 32 hex digits")
-    return bytes.fromhex(header)
+    converted = request_id_from_key(header.rstrip(" \t"))
+    if converted is None:
+        raise UsageError(f"Idempotency-Key must be {KEY_RULE}")
+    return converted
 
 
 def expectation(if_match: str | None, if_none_match: str | None) -> int | None:

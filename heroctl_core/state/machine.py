@@ -251,6 +251,10 @@ class StateMachine:
         if self.journal is not None:
             self.journal = Journal(revision, on_full=self.journal.on_full)
 
+    def first_outcome(self, request_id: bytes) -> Outcome | None:
+        """Return the remembered outcome of a request, or None."""
+        return self._requests.outcome(request_id)
+
     def has_answered(self, request_id: bytes) -> bool:
         """Whether a repeated request gets its first outcome; from any thread."""
         return self._requests.outcome(request_id) is not None

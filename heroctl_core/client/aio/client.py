@@ -92,7 +92,7 @@ class AsyncClient(ClientCoordination):
         query: Mapping[str, object] | None = None,
         body: object = None,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
     ) -> Answer:
         """The answer to any request of the API: docs/reference/api.md lists them. `body` is sent as
         JSON; a write has effect only when its row is at revision `expect`."""
@@ -104,7 +104,7 @@ class AsyncClient(ClientCoordination):
         parts: Iterable[Any],
         *,
         under: Fenced | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
     ) -> Written:
         """Writes all of it, with one revision, or nothing: jobs, secrets, settings, ingress routes
         and nodes, each row at most once, as `put_command`, `delete_command` and `expectation` make

@@ -21,7 +21,7 @@ class ExtensionTable:
         self._section, self._path = f"ext-{name}", path_of("extensions", name)
         self._request, self._copying = request, copying
 
-    async def call(self, payload: bytes, *, request_id: bytes | None = None) -> Written:
+    async def call(self, payload: bytes, *, request_id: bytes | str | None = None) -> Written:
         """Has the extension apply a payload, on every node alike. Its Refusal is CommandRejected;
         NotApplied while a voter has not registered it."""
         if type(payload) is not bytes:

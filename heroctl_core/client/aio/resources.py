@@ -82,7 +82,7 @@ class Resource(Listed[V]):
     """Gets, lists, puts and deletes the rows of one kind."""
 
     async def delete(
-        self, name: str, *, expect: int | None = None, request_id: bytes | None = None
+        self, name: str, *, expect: int | None = None, request_id: bytes | str | None = None
     ) -> Written:
         """Drops the one of that name. CommandRejected not_found, and conflict while others need it
         or when it is not at revision `expect`."""
@@ -99,10 +99,10 @@ class Resource(Listed[V]):
         check_expect(expect)
         return Part("put", self.noun, name, document, expect)
 
-    async def _write(self, part: Part, request_id: bytes | None) -> Written:
+    async def _write(self, part: Part, request_id: bytes | str | None) -> Written:
         return Written((await self._send(part, request_id))["revision"])
 
-    async def _send(self, part: Part, request_id: bytes | None) -> Any:
+    async def _send(self, part: Part, request_id: bytes | str | None) -> Any:
         method, body = ("DELETE", None) if part.action == "delete" else ("PUT", part.document)
         sent = {"body": body, "expect": part.expect, "request_id": request_id}
         return (await self._request(method, self._path(part.name), **sent)).body
@@ -132,7 +132,7 @@ class Versioned(Resource[V]):
         *,
         to: int | None = None,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
     ) -> Written:
         """Writes a former version again, as a new one: that number, or the one before. Conflict
         when somebody else writes at the same moment: two who go back must not go back twice."""

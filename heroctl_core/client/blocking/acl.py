@@ -24,7 +24,7 @@ class Policies(Resource[Policy]):
         rules: Iterable[Rule | Mapping[str, Any]],
         *,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
     ) -> Written:
         """Writes a policy; `effect` of a rule may be left out: allow."""
         told = [rule.to_json() if isinstance(rule, Rule) else rule for rule in rules]
@@ -43,7 +43,7 @@ class Roles(Resource[Role]):
         policies: Iterable[str],
         *,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
     ) -> Written:
         """Writes a role; all its policies exist."""
         document = {"policies": plain(f"policies of role {name}", listed(policies))}
@@ -63,7 +63,7 @@ class Tokens(Resource[Token]):
         roles: Iterable[str] = (),
         expires_ms: int | None = None,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
     ) -> TokenWritten:
         """Makes the token of that name, or changes what the one that exists may do, and how long.
 

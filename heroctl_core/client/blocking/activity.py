@@ -23,7 +23,9 @@ class Locks(Listed[HeldLock]):
 
     noun, place, value = "lock", "locks", HeldLock
 
-    def drop(self, name: str, *, now: bool = False, request_id: bytes | None = None) -> Written:
+    def drop(
+        self, name: str, *, now: bool = False, request_id: bytes | str | None = None
+    ) -> Written:
         """Takes a lock from its holder, who hears of it with the next renewal; it is free after its
         ttl. With `now` it is free at once, while the holder may still believe in it: for one that
         is certainly gone."""
@@ -37,7 +39,7 @@ class Tasks(Resource[Task]):
 
     noun, place, value = "task", "tasks", Task
 
-    def run(self, name: str, *, request_id: bytes | None = None) -> TaskRun:
+    def run(self, name: str, *, request_id: bytes | str | None = None) -> TaskRun:
         """The run by hand that was asked for, or that waits already. It begins as soon as some
         process has the task and no other run is under way, also while the task is paused."""
         path = path_of("task-run", check_name("task", name))
@@ -69,12 +71,12 @@ class Metrics:
         samples: Sequence[Sample],
         *,
         labels: Mapping[str, str] | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
     ) -> Written:
         """Adds samples of the last seven days to a series; a repeated time takes the new value."""
         return self.append_all([(series, labels, samples)], request_id=request_id)
 
-    def append_all(self, batch: Batch, *, request_id: bytes | None = None) -> Written:
+    def append_all(self, batch: Batch, *, request_id: bytes | str | None = None) -> Written:
         """Adds samples to several series, each with its labels, in one write: all or none."""
         try:
             documents = [
@@ -127,7 +129,7 @@ class Metrics:
         series: str,
         *,
         labels: Mapping[str, str] | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
     ) -> Written:
         """Drops the series of that name that have these labels; without labels all of that name.
         CommandRejected not_found when there is none."""

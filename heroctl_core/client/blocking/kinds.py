@@ -26,7 +26,7 @@ class Jobs(Versioned[Job]):
         *,
         labels: Mapping[str, str] | None = None,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
     ) -> Written:
         """Writes a job: its whole spec and labels, in place of what was there."""
         return self._write(self.put_command(name, spec, labels=labels, expect=expect), request_id)
@@ -47,7 +47,7 @@ class Jobs(Versioned[Job]):
         return self._put(name, document, expect)
 
     def put_status(
-        self, name: str, status: Mapping[str, Any], *, request_id: bytes | None = None
+        self, name: str, status: Mapping[str, Any], *, request_id: bytes | str | None = None
     ) -> Written:
         """Writes what was observed of a job, in place of what was there. The job's own revision
         stays: who changes the spec meets no conflict because of it."""
@@ -69,7 +69,7 @@ class Secrets(Versioned[Secret]):
         *,
         metadata: Mapping[str, str] | None = None,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
     ) -> Written:
         """Writes a secret: its value and metadata, in place of what was there."""
         return self._write(
@@ -107,7 +107,7 @@ class Settings(Versioned[Setting]):
         value: Any,
         *,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
     ) -> Written:
         """Writes a setting: a map, a list, a text, a number, true, false or None."""
         return self._write(self.put_command(name, value, expect=expect), request_id)
@@ -132,7 +132,7 @@ class Ingress(Resource[IngressRoute]):
         path: str = "/",
         tls: bool = True,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
     ) -> Written:
         """Writes a route to a job that exists."""
         part = self.put_command(
@@ -169,7 +169,7 @@ class Nodes(Resource[Node]):
         labels: Mapping[str, str] | None = None,
         resources: Mapping[str, int | float] | None = None,
         expect: int | None = None,
-        request_id: bytes | None = None,
+        request_id: bytes | str | None = None,
     ) -> Written:
         """Writes a node: its address, labels and resources, in place of what was there."""
         part = self.put_command(

@@ -136,7 +136,7 @@ def test_only_json_is_taken(served: ServedNode) -> None:
 
 @pytest.mark.parametrize(
     ("header", "value"),
-    [("If-Match", '"x"'), ("If-None-Match", "5"), ("Idempotency-Key", "short")],
+    [("If-Match", '"x"'), ("If-None-Match", "5"), ("Idempotency-Key", "k" * 256)],
 )
 def test_a_wrong_header_is_refused(served: ServedNode, header: str, value: str) -> None:
     """A condition that is not understood must not be dropped."""

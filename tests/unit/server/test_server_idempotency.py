@@ -1,0 +1,85 @@
+"""Idempotency keys: any short ASCII text makes a repeated write take effect once."""
+
+from __future__ import annotations
+
+import json
+import time
+import uuid
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from test_server_api import raw
+
+from heroctl_core import Client, CommandRejected
+from heroctl_core.catalogue.backup_records import RunState
+from heroctl_core.state.commands import PutTask
+from heroctl_core.tasks.records import Record
+from tests.harness.memory_node import ServedNode
+
+KEY = "8e03978e-40d5-43e8-bc93-6894a57f9324"
+YESTERDAY = f"{int(time.time() * 1000) - 86_400_000:012x}" + "0" * 20
+
+
+def write(served: ServedNode, token: str, key: str, method: str, path: str, body: Any) -> Any:
+    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+    status, _, data = raw(
+        served, method, path, json.dumps(body).encode(), Idempotency_Key=key, **headers
+    )
+    return status, json.loads(data)
+
+
+def test_any_ascii_key_makes_a_write_happen_once(served: ServedNode) -> None:
+    token = served.token()
+    looks_like_a_time = str(uuid.UUID(YESTERDAY))
+    keys = [KEY, KEY.upper(), f'"{KEY}"', looks_like_a_time, "7", "order 17/retry", "k" * 255]
+    for version, key in enumerate(keys, 1):
+        first, second = (
+            write(served, token, key, "PUT", "/v1/jobs/web", {"spec": {"v": version, "try": n}})
+            for n in range(2)
+        )
+        assert first == second and first[0] == 200, key
+        assert served.node.jobs.get("web").spec == {"v": version, "try": 0}
+
+
+def test_32_hex_digits_still_carry_their_time(served: ServedNode) -> None:
+    status, problem = write(served, served.token(), YESTERDAY, "PUT", "/v1/jobs/a", {"spec": {}})
+    assert status != 200 and problem["reason"] == "request_expired"
+
+
+@pytest.mark.parametrize("key", ["", "k" * 256, "caf\xe9"])
+def test_unusable_key_is_refused(served: ServedNode, key: str) -> None:
+    status, problem = write(served, served.token(), key, "PUT", "/v1/jobs/a", {"spec": {}})
+    assert status == 400 and "1 to 255 printable ASCII" in problem["detail"]
+    with pytest.raises(CommandRejected, match="1 to 255 printable ASCII"):
+        served.node.jobs.put("a", {}, request_id=key)
+    assert served.node.jobs.list() == []
+
+
+def test_key_means_the_same_in_the_header_the_client_and_the_library(served: ServedNode) -> None:
+    token = served.token()
+    _, first = write(served, token, KEY, "PUT", "/v1/jobs/web", {"spec": {"try": 1}})
+    with Client(served.address, token=token) as client:
+        second = client.jobs.put("web", {"try": 2}, request_id=KEY)
+    actor = served.node.acl.authenticate(token)
+    third = served.node.jobs.put("web", {"try": 3}, request_id=KEY, actor=actor)
+    assert first["revision"] == second.revision == third.revision
+    assert served.node.jobs.get("web").spec == {"try": 1}
+
+
+def test_task_run_with_a_key_is_requested_once(served: ServedNode) -> None:
+    served.node.submit(PutTask("mail", Record("0 3 * * *", "UTC", 0, 0).to_bytes())).result()
+    first = served.node.tasks.run("mail", request_id=KEY)
+    revision = served.node.revision
+    assert served.node.tasks.run("mail", request_id=KEY) == first
+    assert served.node.revision == revision
+
+
+def test_backup_run_with_a_key_is_requested_once(served: ServedNode) -> None:
+    token, backups = served.token(), served.node.backups
+    _, first = write(served, token, KEY, "POST", "/v1/backup/runs", {})
+    assert write(served, token, KEY, "POST", "/v1/backup/runs", {}) == (200, first)
+    [run] = backups.runs()
+    backups.put_run(replace(run, state=RunState.DONE), run)
+    _, again = write(served, token, KEY, "POST", "/v1/backup/runs", {})
+    assert (again["name"], len(backups.runs())) == (first["name"], 1)
