@@ -22,6 +22,7 @@ cluster:                                          # the same on every node
 #api:                                             # clients
 #  listen: 127.0.0.1:7100                         # with tls any address, else loopback only
 #  socket: /run/heroctl/heroctl.sock              # for root and the server's user
+#  metrics_require_token: false                   # true: /metrics shows only what a token may see
 
 #tls:                                             # for nodes and clients; all three or none
 #  ca_file: /etc/heroctl/ca.crt                   # one authority or several

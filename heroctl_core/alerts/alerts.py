@@ -29,6 +29,7 @@ from .facts import Facts
 from .message import QUIET_MS, Channel, Event, Message, one_line
 from .rules import holding
 from .teller import Delivery, Evaluation, Teller
+from .visibility import redact_alert
 
 SETTLED_S: Final = 60.0  # what a node that starts does not know by then, it will not learn soon
 LEADERLESS_S: Final = 60.0  # no election takes so long
@@ -157,7 +158,7 @@ class Alerts:
         seen, newest = replace(alert, acknowledged=by), self._newest
         alerts = tuple(seen if each.key == alert.key else each for each in newest.alerts)
         self._newest = replace(newest, alerts=alerts)
-        return seen
+        return replace(redact_alert(seen, actor), subject=subject, acknowledged=by)
 
     def _end_acknowledged(self) -> None:
         """An alert that comes and goes is one, so who is on it stays on it for a while."""

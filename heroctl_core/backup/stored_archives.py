@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from ..catalogue.access import OPERATOR, Actor, check_right
+from ..catalogue.access import OPERATOR, Actor, check_actor, check_right
 from ..catalogue.backup_records import (
     LOCAL,
     CopyState,
@@ -302,10 +302,15 @@ class StoredBackups:
         """One destination or all; CommandRejected denied when the actor may not for one of them."""
         check_type("place", place, str | None)
         names = list(self._retentions) if place is None else [place]
+        check_actor(actor)
         for name in names:
-            check_right(actor, action, "backup", name)
+            if not actor.may(action, "backup", name):
+                is_known = place is not None or actor.may_see("backup", name)
+                raise actor.denied(
+                    f"{action} backup {name if is_known else 'at every destination'}"
+                )
         if place is not None and place not in self._retentions:
-            known = ", ".join(self._retentions)
+            known = ", ".join(name for name in self._retentions if actor.may_see("backup", name))
             raise CommandRejected("not_found", f"no destination is called {place}; known: {known}")
         return [self._retentions[name] for name in names]
 

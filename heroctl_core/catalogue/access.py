@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
+from ..clock import rfc3339
 from ..errors import CommandRejected, UsageError
 from ..values.rights import Decision as Decision
 from ..values.rights import Policy as Policy
@@ -127,6 +128,13 @@ class Actor:
 
 OPERATOR: Final = Actor("operator", operator=True, source="local")
 LEADER: Final = Actor("leader", operator=True, source="local")  # whoever leads, on its own
+
+
+def token_expired(name: str, expires_ms: int) -> CommandRejected:
+    """Return the error for a token that is used after its expiry."""
+    error = CommandRejected("denied", f"token {name} expired at {rfc3339(expires_ms)}")
+    error.http_status = 401
+    return error
 
 
 def check_actor(actor: object) -> None:

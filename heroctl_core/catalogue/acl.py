@@ -12,11 +12,10 @@ from hashlib import sha256
 from typing import Final
 
 from .. import limits
-from ..clock import rfc3339
 from ..errors import CommandRejected, UsageError
 from ..state.rights import ACTIONS, POLICY_PREFIX, RESOURCES, ROLE_PREFIX, TOKEN_PREFIX
 from ..values.rights import Decision, Policy, Token, TokenWritten
-from .access import OPERATOR, Actor, check_actor, exposures
+from .access import OPERATOR, Actor, check_actor, exposures, token_expired
 from .policies import Policies, Roles
 from .reads import Consistency, Fields, Reader, check_type, reading
 from .tokens import Tokens
@@ -119,9 +118,7 @@ class Acl:
             raise _not_valid()
         expires_ms = fields["expires_ms"]
         if expires_ms is not None and self.time_ms() >= expires_ms:
-            raise CommandRejected(
-                "denied", f"token {fields['name']} expired at {rfc3339(expires_ms)}"
-            )
+            raise token_expired(fields["name"], expires_ms)
         held, roles = tuple(self._held(fields)), tuple(fields.get("roles", ()))
         return Actor(fields["name"], held, source=source, expires_ms=expires_ms, roles=roles)
 

@@ -68,7 +68,7 @@ class Catalogue:
         self.ingress = Ingress(self.writer, self.reader)
         self.nodes = Nodes(self.writer, self.reader, replicator)
         self.locks = Locks(self.writer, self.reader, replicator)
-        self.leases = Leases(self.writer, replicator)
+        self.leases = Leases(self.writer, self.reader, replicator)
         self._shares = SeriesShares(replicator)
         self.metrics = Metrics(self.writer, self.reader, self._shares)
         self.tasks = Tasks(self.writer, self.reader, replicator)
@@ -85,7 +85,7 @@ class Catalogue:
             *(self.acl.policies, self.acl.roles, self.acl.tokens, self.locks, self.tasks),
             *self.extensions.values(),
         ]
-        self.watches = Watches(replicator, kinds)
+        self.watches = Watches(replicator, kinds, self.acl.time_ms)
         followers = Followers(replicator, self.watches)
         for kind in kinds:
             kind.followers = followers

@@ -14,6 +14,7 @@ from itertools import chain
 from typing import Any, Final
 
 from ..errors import CommandRejected
+from ..json_text import HIDDEN
 from ..state.acl import BOOTSTRAP, EVERYTHING
 from ..state.acl_commands import (
     Bootstrap,
@@ -32,7 +33,8 @@ from .access import Actor
 
 _Put = PutPolicy | PutRole | PutToken
 _Delete = DeletePolicy | DeleteRole | DeleteToken
-ABOUT_RIGHTS: Final = _Put | _Delete | Bootstrap
+_PutOrDelete = _Put | _Delete
+ABOUT_RIGHTS: Final = _PutOrDelete | Bootstrap
 Find = Callable[[str], dict[str, Any] | None]  # a decoded row of the table `acl`, by key
 
 _HINT: Final = "ask somebody who has these rights, or the operator of a node"
@@ -72,25 +74,35 @@ def checked(actor: Actor, command: Command, find: Find) -> Command:
     if actor.operator:
         return command
     if isinstance(command, Bootstrap):
-        _check_held(actor, TOKEN_PREFIX + BOOTSTRAP, rules_of([EVERYTHING]))
+        _check_held(actor, TOKEN_PREFIX + BOOTSTRAP, rules_of([EVERYTHING]), may_quote=True)
         return command
+    if not isinstance(command, _PutOrDelete):
+        return command
+    policies: list[str] = []
+
+    def find_and_record(key: str) -> dict[str, Any] | None:
+        if key.startswith(POLICY_PREFIX):
+            policies.append(key.removeprefix(POLICY_PREFIX))
+        return find(key)
+
     if isinstance(command, PutPolicy | DeletePolicy):
-        change = _of_policy(command, find)
+        change = _of_policy(command, find_and_record)
     elif isinstance(command, PutRole | DeleteRole):
-        change = _of_role(command, find)
-    elif isinstance(command, PutToken | DeleteToken):
-        change = _of_token(command, find)
+        change = _of_role(command, find_and_record)
     else:
-        return command
-    _check_held(actor, change.noun, change.before)
-    _check_held(actor, change.noun, change.after)
+        change = _of_token(command, find_and_record)
+    # A refusal quotes a rule only if the actor sent it, or may read the policies that it came from.
+    is_readable = all(actor.may_see("acl", name) for name in policies)
+    was_sent = isinstance(command, PutPolicy)
+    _check_held(actor, change.noun, change.before, may_quote=is_readable)
+    _check_held(actor, change.noun, change.after, may_quote=is_readable or was_sent)
     return _bound(command, change.noun, change.seen)
 
 
-def _check_held(actor: Actor, noun: str, rules: Sequence[Rule]) -> None:
+def _check_held(actor: Actor, noun: str, rules: Sequence[Rule], *, may_quote: bool) -> None:
     rule = excess(actor, rules)
     if rule is not None:
-        right = f"{', '.join(rule.actions)} {rule.resource} {rule.name}"
+        right = f"{', '.join(rule.actions)} {rule.resource} {rule.name}" if may_quote else HIDDEN
         message = f"{label('acl', noun)} is about a right that {actor.name} lacks: {right}"
         raise CommandRejected("denied", message, hint=_HINT)
 

@@ -84,8 +84,9 @@ class Leases:
 
     look_s = 0.05
 
-    def __init__(self, writer: Writer, replicator: Replicator) -> None:
+    def __init__(self, writer: Writer, reader: Reader, replicator: Replicator) -> None:
         self._writer = writer
+        self._reader = reader
         self._replicator = replicator
         self.new_request_id = writer.new_request_id
 
@@ -114,10 +115,32 @@ class Leases:
     ) -> Future[Renewal]:
         """See locks.session.Service. Who has lost the right to write a lock cannot keep it."""
         check_actor(actor)
-        if not actor.operator:
-            for name in sorted({*leases.values(), *(each.lock for each in waiting)}):
-                actor.check("write", "lock", name)
-        return self._replicator.renew(leases.keys(), waiting)
+        if actor.operator:
+            return self._replicator.renew(leases.keys(), waiting)
+        for name in sorted({*leases.values(), *(each.lock for each in waiting)}):
+            actor.check("write", "lock", name)
+        permitted = self._authorize(leases.keys(), actor)
+        if permitted or waiting:
+            return self._replicator.renew(permitted, waiting)
+        # The leader would answer an empty renewal with the waiters of every lock.
+        nothing: Future[Renewal] = Future()
+        nothing.set_result(Renewal(frozenset()))
+        return nothing
+
+    def _authorize(self, leases: Collection[bytes], actor: Actor) -> builtins.list[bytes]:
+        """Return the leases that hold a lock, after checking that `actor` may write those locks.
+
+        The leader renews by lease alone, so the lock names that the caller gave prove nothing.
+        """
+        if any(lease not in self._replicator.machine.leases for lease in leases):
+            self._reader.barrier("linearizable")  # This node may not have applied the lock yet.
+        held, permitted = self._replicator.machine.leases, []
+        for lease in leases:
+            if (lock := held.get(lease)) is not None:
+                if not actor.may("write", "lock", lock[0]):
+                    raise actor.denied("write the lock of a lease in this renewal")
+                permitted.append(lease)
+        return permitted
 
     def release(self, name: str, lease: bytes) -> Future[Outcome]:
         """See locks.session.Service."""

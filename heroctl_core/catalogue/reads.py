@@ -13,6 +13,7 @@ from ..codec import unpack
 from ..errors import NoLeader, NotApplied, UsageError
 from ..raft.port import READ_TIMEOUT_S, Replicator
 from ..state.audit import Audit
+from ..state.extensions import PREFIX
 from .access import Actor, check_actor
 
 if TYPE_CHECKING:
@@ -153,6 +154,12 @@ def may_list_any(actor: Actor, resource: str) -> bool:
     """Whether the actor may see something of a resource, if it is there."""
     check_actor(actor)
     return actor.operator or any(actor.may_some(action, resource) for action in ("list", "read"))
+
+
+def may_see_table(actor: Actor, collection: str) -> bool:
+    """Return whether the actor may learn that a collection exists. Only extensions are private."""
+    name = collection.removeprefix(PREFIX)
+    return name == collection or actor.may_see("extension", name)
 
 
 def may_list(actor: Actor, resource: str) -> None:

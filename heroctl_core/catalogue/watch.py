@@ -19,7 +19,7 @@ from .. import limits
 from ..errors import HeroctlError, WatchEnded
 from ..state.events import Event
 from ..values.rows import Change as Change
-from .access import Actor
+from .access import Actor, token_expired
 from .values import invalid
 
 if TYPE_CHECKING:
@@ -68,11 +68,15 @@ class Watch:
     def take(self, most: int | None = None, most_bytes: int | None = None) -> list[Change]:
         """The next changes that came and were not taken yet, without waiting: at most so many, and
         about so many bytes of rows. When there is nothing any more because the watch has ended, its
-        reason: another WatchEnded or NodeFault."""
+        reason: another WatchEnded or NodeFault. Once the actor's token has expired, this raises
+        CommandRejected denied and delivers nothing more."""
         self._filled.clear()
+        # Count first: a change that arrives after the check may have been written after the expiry.
+        count = len(self._queue) if most is None else min(most, len(self._queue))
+        self._check_expiry()
         changes: list[Change] = []
         size = 0
-        while self._queue and len(changes) != most and (most_bytes is None or size < most_bytes):
+        while len(changes) < count and (most_bytes is None or size < most_bytes):
             event, self._seen = self._queue.popleft()
             size += len(event[3])
             changes.append(self.change_of(self._epoch, event, self._seen))
@@ -81,6 +85,14 @@ class Watch:
         if not changes and not self._queue and self._error is not None:
             raise self._error
         return changes
+
+    def _check_expiry(self) -> None:
+        expires_ms = self.actor.expires_ms
+        if expires_ms is not None and self._hub.time_ms() >= expires_ms:
+            error = token_expired(self.actor.name, expires_ms)
+            self.end(error)
+            self._hub.forget(self)
+            raise error
 
     def wait(self, timeout_s: float | None = None) -> bool:
         """Whether there is something to take, or the watch has ended, within that time."""

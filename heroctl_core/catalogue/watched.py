@@ -13,7 +13,7 @@ from ..state.events import Event
 from ..values.rows import Change
 from ..values.value import Value
 from .access import Actor
-from .reads import may_list, may_list_any
+from .reads import may_list, may_list_any, may_see_table
 from .values import invalid
 
 if TYPE_CHECKING:
@@ -68,7 +68,9 @@ class Collections:
                 if rest and not resource.keyed_by_name:
                     raise invalid(f'watch {prefix[:40]!r}: allowed: all of "{collection}/"')
                 return resource.table, resource.prefix + rest
-        allowed = ", ".join(f'"{r.collection}/"' for r in self._resources)
+        allowed = ", ".join(
+            f'"{r.collection}/"' for r in self._resources if may_see_table(actor, r.collection)
+        )
         raise invalid(f'watch {prefix[:40]!r}: allowed: "", {allowed}, with the begin of a name')
 
     def may_see(self, event: Event, actor: Actor) -> bool:

@@ -51,8 +51,11 @@ class _UnknownRevision(CommandRejected):
 class Watches:
     """All watches of one node. Any thread."""
 
-    def __init__(self, replicator: Replicator, resources: Iterable[Watched]) -> None:
+    def __init__(
+        self, replicator: Replicator, resources: Iterable[Watched], time_ms: Callable[[], int]
+    ) -> None:
         self._replicator = replicator
+        self.time_ms = time_ms  # the clock by which tokens expire
         self.collections = Collections(resources)
         self._lock = threading.Lock()
         self._changed = threading.Event()

@@ -26,6 +26,7 @@ from ..state.rights import TOKEN_PREFIX
 from ..values.rows import Written as Written
 from .access import Actor, check_actor
 from .command_rights import check_command
+from .conflicts import MAY_NAME_OTHERS, redact_future, redact_outcome
 from .grants import checked
 from .reads import F, check_type, promising
 
@@ -104,7 +105,10 @@ class Writer:
         checks them again and refuses what is not.
         """
         envelope, known_id, _ = self._encoded(command, actor, request_id)
-        return self._replicator.propose(envelope, known_id)
+        future = self._replicator.propose(envelope, known_id)
+        if actor.operator or type(command) not in MAY_NAME_OTHERS:
+            return future
+        return redact_future(future, actor)
 
     def _encoded(
         self, command: Command, actor: Actor, request_id: bytes | str | None
@@ -143,7 +147,7 @@ class Writer:
         except OutcomeUnknown as error:
             error.request_id = request_id
             raise
-        return written(outcome)
+        return written(redact_outcome(outcome, actor))
 
     def note(self, command: Command, actor: Actor) -> None:
         """Tells the audit log what the actor is about to do; CommandRejected when they may not.

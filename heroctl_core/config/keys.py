@@ -40,6 +40,7 @@ KEYS: Final[dict[str, Key]] = {
     "api": Key("clients"),
     "api.listen": Key("with tls any address, else loopback only"),
     "api.socket": Key("for root and the server's user", "/run/heroctl/heroctl.sock"),
+    "api.metrics_require_token": Key("true: /metrics shows only what a token may see"),
     "tls": Key("for nodes and clients; all three or none"),
     "tls.ca_file": Key("one authority or several", "/etc/heroctl/ca.crt"),
     "tls.cert_file": Key("of heroctl tls issue; says the node's name", "/etc/heroctl/n1.crt"),

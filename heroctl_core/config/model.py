@@ -75,6 +75,7 @@ class Api:
 
     listen: str = f"127.0.0.1:{API_PORT}"
     socket: Path | None = None
+    metrics_require_token: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -106,6 +106,7 @@ class Raft(Block):
 class Api(Block):
     listen: Address = f"127.0.0.1:{model.API_PORT}"
     socket: AbsolutePath | None = None
+    metrics_require_token: bool = False
 
 
 class Tls(Block):

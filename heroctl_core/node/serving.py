@@ -35,8 +35,13 @@ class Serving:
         from ..server.http.api_server import ApiServer
 
         if "network" not in self._servers:
-            listen = config.api.listen
-            self._start("network", ApiServer(self._node, listen=listen, limit=config.limits))
+            server = ApiServer(
+                self._node,
+                listen=config.api.listen,
+                limit=config.limits,
+                metrics_require_token=config.api.metrics_require_token,
+            )
+            self._start("network", server)
 
     def _start(self, name: str, server: ApiServer) -> None:
         self._servers[name] = server  # first: one that cannot listen has to be closed, too

@@ -18,6 +18,7 @@ from ..errors import UsageError
 from ..raft.port import Mode
 from . import documents, shapes
 from .node_interface import Node
+from .status import member_warnings
 from .wire import Call, Reply
 
 
@@ -25,7 +26,11 @@ def members(node: Node, actor: Actor, call: Call) -> Reply:
     """All members, as the leader sees them or, when stale, as this node does; and what this node
     warns of, as who is not reached."""
     found = shown(node.members.list(consistency=call.consistency), actor)
-    told = {"kind": "member", "items": found, "warnings": list(node.status().raft.warnings)}
+    told = {
+        "kind": "member",
+        "items": found,
+        "warnings": member_warnings(node.status().raft, actor),
+    }
     return Reply(told, stale=call.is_stale)
 
 

@@ -15,7 +15,9 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Final
 
+from ..catalogue.access import OPERATOR, Actor
 from ..catalogue.backup_records import Archive, CopyState, RestoreTest, Verdict
+from ..catalogue.reads import may_see_table
 from ..clock import is_misdated
 from ..raft.port import COMMIT_BOUNDS_S, CommitTimes, RaftStatus
 from ..values.tasks import Task
@@ -179,7 +181,7 @@ FAMILIES: Final[dict[str, Family]] = {
 }
 
 
-def exposition(status: Status, others: Mapping[str, Value]) -> str:
+def exposition(status: Status, others: Mapping[str, Value], actor: Actor = OPERATOR) -> str:
     """All metrics of one look at a node; `others` has those that are no matter of its status."""
     raft = status.raft
     values: dict[str, Value] = {
@@ -212,7 +214,30 @@ def exposition(status: Status, others: Mapping[str, Value]) -> str:
         },
         **others,
     }
+    if not actor.operator:
+        values = {name: _visible(FAMILIES[name], value, actor) for name, value in values.items()}
     return "".join(line + "\n" for name in FAMILIES for line in _family(name, values.get(name, {})))
+
+
+def _visible(family: Family, value: Value, actor: Actor) -> Value:
+    """Drop the samples whose first label names something that `actor` may not see."""
+    if not family.labels or not isinstance(value, Mapping):
+        return value
+    label = family.labels[0]
+    return {labels: each for labels, each in value.items() if _may_see(actor, label, labels[0])}
+
+
+def _may_see(actor: Actor, label: str, name: str) -> bool:
+    match label:
+        case "task":
+            return actor.may_see("task", name)
+        case "dest":
+            return actor.may_see("backup", name)
+        case "channel":
+            return actor.may("read", "operator", "alerts")
+        case "kind":
+            return may_see_table(actor, name)
+    return True
 
 
 def _own_clock_ahead_s(raft: RaftStatus) -> float:

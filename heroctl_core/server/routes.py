@@ -7,16 +7,18 @@ is then proposed for the actor, or raises one of our errors. Rights are checked 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ..catalogue.access import Actor
+from ..catalogue.access import OPERATOR, Actor
+from ..catalogue.acl import ANONYMOUS
 from ..catalogue.backup_records import places_in_use, within_reach
 from ..catalogue.resource import Resource
 from ..catalogue.versions import Versioned
 from ..clock import SystemClock
-from ..errors import NodeFault, NotApplied, ReadOnly, UsageError
+from ..errors import CommandRejected, NodeFault, NotApplied, ReadOnly, UsageError
 from ..raft.port import Mode
 from . import (
     backups,
@@ -70,6 +72,27 @@ def readyz(node: Node, _: Actor, __: Call) -> Reply:
 
 def prometheus(node: Node, _: Actor, __: Call) -> Reply:
     """Metrics of the node itself, in Prometheus' text format."""
+    return _render_metrics(node, OPERATOR)
+
+
+def _prometheus_with_token(node: Node, actor: Actor, _: Call) -> Reply:
+    if actor.name == ANONYMOUS:
+        error = CommandRejected(
+            "denied", "no token was given, and api.metrics_require_token is set"
+        )
+        error.http_status = 401
+        raise error
+    return _render_metrics(node, actor)
+
+
+def require_token_for_metrics(route: Route) -> Route:
+    """Return the route as it is served with `api.metrics_require_token`."""
+    if route.function is not prometheus:
+        return route
+    return replace(route, function=_prometheus_with_token, is_open=False, is_quick=True)
+
+
+def _render_metrics(node: Node, actor: Actor) -> Reply:
     look, now_ms = node.status(), SystemClock().time_ms()
     places = places_in_use(look.destinations, (member.name for member in look.raft.members))
     archives = within_reach(node.backups.archives(), places)
@@ -79,7 +102,7 @@ def prometheus(node: Node, _: Actor, __: Call) -> Reply:
         **restore_test_samples(node.backups.restore_tests(), now_ms),
         **task_samples(node.tasks.here()),
     }
-    text = metrics.exposition(look, others)
+    text = metrics.exposition(look, others, actor)
     return Reply(text.encode(), content_type=metrics.CONTENT_TYPE)
 
 

@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ..alerts.alert import Alert
 from ..alerts.message import told_of
 from ..alerts.teller import Delivery
+from ..alerts.visibility import visible_alerts
 from ..backup.changes.outlook import Outlook
 from ..backup.recovery_point import RecoveryPoint
 from ..catalogue.access import OPERATOR, Actor
+from ..catalogue.acl import ANONYMOUS
 from ..catalogue.members import shown
+from ..catalogue.reads import may_see_table
 from ..clock import rfc3339
+from ..json_text import HIDDEN
 from ..raft.port import Member, Mode, RaftStatus
 from ..version import __version__
+from ..words import counted
 
 _PAUSED: Final = (
     "PAUSED since the restore: no backups, no retention, no alerts, no scheduled tasks, nothing "
@@ -110,6 +115,12 @@ class Status:
     def to_json(self, actor: Actor = OPERATOR) -> dict[str, Any]:
         """The status as the API and the command line show it to the actor."""
         raft = self.raft
+        sees_channels = actor.may("read", "operator", "alerts")
+        failed_channels = [
+            f"alert channel {name} failed: {delivery.problem}"
+            for name, delivery in self.channels.items()
+            if delivery.problem is not None
+        ]
         return {
             "cluster": self.cluster,
             "cluster_id": raft.cluster_id,
@@ -142,22 +153,49 @@ class Status:
             "leader_changes": raft.leader_changes,
             "failed_installs": raft.failed_installs,
             "peers_cut_off": raft.peers_cut_off,
-            "rows": dict(self.rows),
+            "rows": {kind: n for kind, n in self.rows.items() if may_see_table(actor, kind)},
             "tls": self.tls.to_json() if self.tls else None,
             **self._safety(),
-            "alert_channels": list(self.channels),
-            "exposure": None if self.outlook is None else self.outlook.to_json(),
-            "alerts": [told_of(alert) for alert in self.alerts],
+            "alert_channels": [name if sees_channels else HIDDEN for name in self.channels],
+            "exposure": self._backup_lag(actor),
+            "alerts": [told_of(alert) for alert in visible_alerts(self.alerts, actor)],
             "warnings": [
                 *([_PAUSED] if self.is_paused else ()),
-                *raft.warnings,
-                *(self.tls.warnings if self.tls else ()),
-                *self.exposed,
-                *self.backup,
-                *(
-                    f"alert channel {name} failed: {delivery.problem}"
-                    for name, delivery in self.channels.items()
-                    if delivery.problem is not None
-                ),
+                *member_warnings(raft, actor),
+                *_filter(self.tls.warnings if self.tls else (), "operator", actor),
+                *_filter(self.exposed, "acl", actor, ANONYMOUS),
+                *_filter(self.backup, "backup", actor),
+                *_filter(failed_channels, "operator", actor, "alerts"),
             ],
         }
+
+    def _backup_lag(self, actor: Actor) -> dict[str, Any] | None:
+        """Render the state of continuous backup for the destinations that `actor` may see."""
+        if self.outlook is None:
+            return None
+        lag = self.outlook.to_json()
+        destinations = lag["destinations"]
+        visible = {
+            name: each for name, each in destinations.items() if actor.may_see("backup", name)
+        }
+        if len(visible) == len(destinations):
+            return lag
+        # The headline can name a destination; that of the recovery point never does.
+        text = HIDDEN if self.recovery_point is None else self.recovery_point.text
+        return {**lag, "text": text, "destinations": visible}
+
+
+def member_warnings(raft: RaftStatus, actor: Actor) -> list[str]:
+    """Return the warnings about Raft and other members, which can contain addresses."""
+    return _filter(raft.warnings, "operator", actor)
+
+
+def _filter(warnings: Sequence[str], resource: str, actor: Actor, name: str = "") -> list[str]:
+    """Return the warnings if `actor` may read `name`, or else one line that counts them.
+
+    Without a name the actor must be able to read all objects of the resource.
+    """
+    is_readable = actor.may_see(resource, name) if name else actor.sees_all(resource)
+    if is_readable or not warnings:
+        return list(warnings)
+    return [f"{counted(len(warnings), 'warning')} hidden: needs read permission on {resource}"]

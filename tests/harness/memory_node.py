@@ -242,14 +242,24 @@ class ServedNode:
 
 @contextmanager
 def serve(
-    folder: Path, *, limit: Limits | None = None, extensions: Sequence[Extension] = ()
+    folder: Path,
+    *,
+    limit: Limits | None = None,
+    extensions: Sequence[Extension] = (),
+    metrics_require_token: bool = False,
 ) -> Iterator[ServedNode]:
     """A served node whose spool and socket are in `folder`."""
     spool = folder / "spool"
     spool.mkdir()
     node, path = MemoryNode(spool, extensions=extensions), folder / "heroctl.sock"
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    with ApiServer(node, listen=address, socket_path=path, limit=limit) as server:
+    with ApiServer(
+        node,
+        listen=address,
+        socket_path=path,
+        limit=limit,
+        metrics_require_token=metrics_require_token,
+    ) as server:
         served = ServedNode(node, address, path, server)
         yield served
         for client in served._clients:

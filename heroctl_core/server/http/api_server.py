@@ -33,6 +33,7 @@ class ApiServer:
         listen: str | None = None,
         socket_path: Path | None = None,
         limit: Limits | None = None,
+        metrics_require_token: bool = False,
     ) -> None:
         self._node = node
         self._listen = listen
@@ -41,7 +42,9 @@ class ApiServer:
         self._limit = limit = limit or Limits()
         self._loop = asyncio.new_event_loop()
         self._strangers = Strangers()
-        self._dispatcher = Dispatcher(node, self._loop, limit, self._strangers)
+        self._dispatcher = Dispatcher(
+            node, self._loop, limit, self._strangers, metrics_require_token=metrics_require_token
+        )
         self._thread = threading.Thread(target=self._loop.run_forever, name="api", daemon=True)
         self._connections: Connections | None = None
         self._listeners: list[asyncio.Server] = []

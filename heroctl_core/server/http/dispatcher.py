@@ -13,6 +13,8 @@ from typing import Final
 
 from ... import limits
 from ...awaited import awaited
+from ...catalogue.access import Actor
+from ...catalogue.conflicts import redact_outcome
 from ...catalogue.writes import written
 from ...config.model import Limits
 from ...errors import HeroctlError, NotApplied, UsageError
@@ -21,7 +23,7 @@ from ...state.outcome import Outcome
 from .. import wire
 from ..node_interface import Node
 from ..route import Route, Router, Stream
-from ..routes import ROUTES
+from ..routes import ROUTES, require_token_for_metrics
 from .callers import Callers
 from .exchange import Exchange, Position
 from .listeners import Strangers
@@ -56,7 +58,6 @@ def _origins(error: BaseException) -> str:
 
 log = logging.getLogger("heroctl.api.http")
 log.addFilter(Discreet())
-_ROUTER: Final = Router(ROUTES)
 _BYTES_ON_LOOP: Final = 16 * limits.KIB  # to decode so many takes half a millisecond
 
 Next = wire.Reply | Command | None  # None: somebody else goes on with it
@@ -67,8 +68,16 @@ class Dispatcher:
     """Answers every request of one server, on its loop."""
 
     def __init__(
-        self, node: Node, loop: asyncio.AbstractEventLoop, limit: Limits, strangers: Strangers
+        self,
+        node: Node,
+        loop: asyncio.AbstractEventLoop,
+        limit: Limits,
+        strangers: Strangers,
+        *,
+        metrics_require_token: bool,
     ) -> None:
+        routes = map(require_token_for_metrics, ROUTES) if metrics_require_token else ROUTES
+        self._router = Router(routes)
         self._node = node
         self._loop = loop
         self._inbox = Inbox(loop)
@@ -149,7 +158,7 @@ class Dispatcher:
         if exchange.request.is_answered:  # another one would be taken for that of the next request
             exchange.request.connection.close()
             return
-        allowed = _ROUTER.allowed(exchange.request.path) if error.http_status == 405 else ""
+        allowed = self._router.allowed(exchange.request.path) if error.http_status == 405 else ""
         exchange.refuse(error, **({"Allow": allowed} if allowed else {}))
 
     def _begin(self, exchange: Exchange, *, again: bool = False) -> Next:
@@ -157,7 +166,7 @@ class Dispatcher:
         request = exchange.request
         if request.fault is not None:
             raise request.fault
-        route, names = _ROUTER.find(request.method, request.path)
+        route, names = self._router.find(request.method, request.path)
         exchange.route = route.template
         if request.query:
             exchange.read_query()
@@ -222,11 +231,14 @@ class Dispatcher:
         """Has the answer sent when the write has its outcome. No thread waits for it."""
 
         def ended(future: Future[Outcome]) -> None:
-            self._inbox.post(lambda: self._go_on(exchange, partial(_outcome, future)))
+            self._inbox.post(
+                lambda: self._go_on(exchange, partial(_outcome, future, exchange.actor))
+            )
 
         self._node.submit(command, exchange.actor, exchange.request_id).add_done_callback(ended)
 
 
-def _outcome(future: Future[Outcome]) -> wire.Reply:
-    done = written(future.result())
+def _outcome(future: Future[Outcome], actor: Actor) -> wire.Reply:
+    # A reused Idempotency-Key returns the outcome of an earlier command, which may be of any kind.
+    done = written(redact_outcome(future.result(), actor))
     return wire.Reply(done.to_json(), revision=done.revision)

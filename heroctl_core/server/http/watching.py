@@ -127,7 +127,6 @@ class Watching:
                         await asyncio.sleep(0)
                 if timer.is_over:
                     await request.connection.drain()  # raises when the watcher has gone
-                    self._callers.who(request)  # a token may have expired
                     told += bookmark()
         finally:
             timer.end()

@@ -222,7 +222,7 @@ def test_a_command_that_cannot_be_encoded_is_refused(catalogue: Catalogue) -> No
         (lambda c: c.metrics.get("cpu", start_ms=None), "start_ms is None"),
         (lambda c: c.metrics.get("cpu", aggregate=["max"]), "aggregate is ['max']"),
         (lambda c: c.extensions["flags"].get(b"dark"), "key is b'dark'"),
-        (lambda c: c.jobs.put("web", {}, request_id="0" * 16), "request id is '0000"),
+        (lambda c: c.jobs.put("web", {}, request_id=16), "request id is 16"),
         (lambda c: c.acl.tokens.list(after=5), "after is 5"),
         (lambda c: c.metrics.list(5), "prefix is 5"),
         (lambda c: c.metrics.get("cpu", labels=5), "labels is a number"),

@@ -37,7 +37,7 @@ def test_only_what_is_done_once_is_repeated(route: Route) -> None:
         ("GET / HTTP/1.1\r\nX: y", {}, "method is"),
         ("PUT", {"body": {"spec": object()}}, "nothing that JSON can hold"),
         ("PUT", {"body": "\ud800"}, "nothing that JSON can hold"),
-        ("PUT", {"request_id": "0" * 16}, "request id has 16 bytes"),
+        ("PUT", {"request_id": "a\r\nX: y"}, "printable ASCII"),
         ("PUT", {"request_id": b"short"}, "request id has 16 bytes"),
     ],
 )
