@@ -15,6 +15,7 @@ import click
 
 from heroctl_core.errors import HeroctlError, Interrupted, UsageError
 from heroctl_core.interpreter import without_collections
+from heroctl_core.redaction import HIDDEN
 
 from .terminal import output, streams
 
@@ -51,6 +52,12 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
 }
 _OF_COMMANDS: Final = ("--addr", "--context", "--output", "-o")
 _AWAITS_VALUE: Final = "heroctl.open"
+_TOO_MANY: Final = ": this is more than the command takes"
+_HARMLESS_ARGUMENT: Final = re.compile(r"-[A-Za-z0-9]|-{0,2}[a-z0-9./_-]{1,24}")
+_QUOTED_ARGUMENT: Final = re.compile(r"""['"].*['"]""", re.DOTALL)
+_UNKNOWN_WORD: Final = re.compile(
+    r"(?P<what>no such (?:command|option)):? (?P<word>.*?)(?:\.? \(?Did you mean.*)?\Z", re.DOTALL
+)
 
 
 class LazyGroup(click.Group):
@@ -187,19 +194,38 @@ def told_mistake(error: click.ClickException) -> UsageError:
         return UsageError(f"a command is missing; allowed: {names}", hint=hint)
     if isinstance(command, click.Group) and isinstance(error, click.NoSuchOption):
         hint = f"put it behind the command; {hint}"
+    takes_secrets = path.split()[1:2] == ["secret"]
     if not isinstance(error, click.BadParameter) or (parameter := error.param) is None:
-        return UsageError(_plain(message), hint=hint)
+        if takes_secrets and command.name == "put":
+            hint = f"a secret's value is read from a file: {path} NAME --from-file FILE|-; {hint}"
+        return UsageError(_hide_arguments(_plain(message), takes_secrets=takes_secrets), hint=hint)
     if isinstance(error, click.MissingParameter):
         needed = " ".join(_usage(each, context) for each in command.params if each.required)
         return UsageError(
             f"{_name(parameter, context)} is missing", hint=f"{path} {needed}; {hint}"
         )
-    return UsageError(f"{_name(parameter, context)} {_fault(parameter.type, error)}", hint=hint)
+    fault = _fault(parameter.type, error)
+    if takes_secrets:
+        fault = _QUOTED_ARGUMENT.sub(HIDDEN, fault)
+    return UsageError(f"{_name(parameter, context)} {fault}", hint=hint)
+
+
+def _hide_arguments(message: str, *, takes_secrets: bool) -> str:
+    """Remove from a usage message what the user typed, if that may be a secret."""
+    if message.endswith(_TOO_MANY):
+        words = message.removesuffix(_TOO_MANY).split(" ")
+        is_safe = not takes_secrets and all(map(_HARMLESS_ARGUMENT.fullmatch, words))
+        return message if is_safe else HIDDEN + _TOO_MANY
+    if unknown := _UNKNOWN_WORD.match(message):
+        word = unknown["word"].strip("'\"")
+        if not _HARMLESS_ARGUMENT.fullmatch(word):
+            return f"{unknown['what']} {HIDDEN}"
+    return message
 
 
 def _plain(message: str) -> str:
     if extra := re.fullmatch(r"Got unexpected extra arguments? \((.*)\)", message, re.DOTALL):
-        return f"{extra[1]}: this is more than the command takes"
+        return extra[1] + _TOO_MANY
     return message[:1].lower() + message[1:].rstrip(".")
 
 

@@ -5,19 +5,23 @@ from __future__ import annotations
 import ipaddress
 from typing import Final
 
+from .redaction import redact
+
 API_PORT: Final = 7100
 ADDRESS_RULE: Final = "HOST:PORT, as in 127.0.0.1:7101 or [::1]:7101"
 
 
 def split_address(address: str) -> tuple[str, int]:
     """Host and port of `HOST:PORT`; ValueError when it is none. An IPv6 host stands in brackets."""
+    if "@" in address:
+        raise ValueError(f"must not contain a user name or password; allowed: {ADDRESS_RULE}")
     host, colon, port = address.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
         host = ""
     if not (colon and host and port.isascii() and port.isdigit() and 0 < int(port) < 65536):
-        raise ValueError(f"{address!r} is no address; allowed: {ADDRESS_RULE}")
+        raise ValueError(f"{redact(address)!r} is no address; allowed: {ADDRESS_RULE}")
     return host, int(port)
 
 

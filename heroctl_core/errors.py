@@ -26,6 +26,8 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
+from .redaction import redact
+
 REJECT_REASONS: Final = {
     # reason: (exit code, HTTP status)
     "not_found": (6, 404),
@@ -46,8 +48,8 @@ class HeroctlError(Exception):
     default_hint: ClassVar[str | None] = None
 
     def __init__(self, message: str, *, hint: str | None = None) -> None:
-        super().__init__(message)
-        self.message = message
+        self.message = redact(message)
+        super().__init__(self.message)
         self.hint = hint if hint is not None else self.default_hint
 
     @property
@@ -57,8 +59,8 @@ class HeroctlError(Exception):
 
     @hint.setter
     def hint(self, hint: str | None) -> None:
-        self._hint = hint
-        self.__notes__ = [] if hint is None else [f"hint: {hint}"]
+        self._hint = hint and redact(hint)
+        self.__notes__ = [] if hint is None else [f"hint: {self._hint}"]
 
 
 class ConfigError(HeroctlError):

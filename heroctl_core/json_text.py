@@ -15,6 +15,7 @@ from itertools import zip_longest
 from typing import Any, Final, Never
 
 from . import limits
+from .redaction import HIDDEN as HIDDEN
 from .text import Unreadable, place
 
 Path = tuple[str | int, ...]
@@ -25,8 +26,6 @@ _BEGIN: Final = re.compile(r'[\[{][\[{\s]*(?:"|//|/\*)|//|/\*')
 _CONSTANT: Final = re.compile(r"NaN|-?Infinity")
 _VALUES: Final = "allowed: text in double quotes, a number, true, false, null, {...} and [...]"
 Pair = tuple[Any, Any]  # before and after; None where there is nothing
-
-HIDDEN: Final = "(hidden)"  # the reader may not see the value
 
 
 def is_meant(text: str, at: int = 0) -> bool:

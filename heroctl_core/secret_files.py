@@ -15,6 +15,7 @@ from . import limits
 from .errors import FileFault
 from .files import read_private
 from .mounts import is_open_to_others
+from .redaction import HIDDEN, looks_like_path
 from .text import Unreadable, decode, typed_fault
 
 _QUOTES: Final = ("'", '"', "`")
@@ -46,7 +47,17 @@ def read_bytes(path: Path | str, environ: Mapping[str, str] | None = None) -> by
     found = credential_path(path, environ)
     # The folder of credentials is private itself, and its files have the mode that systemd gives.
     is_credential = found.parent == _credentials(environ)
+    check_is_path(path, found)
     return read_private(found, max_bytes=limits.KEY_FILE_BYTES, any_mode=is_credential)
+
+
+def check_is_path(given: Path | str, resolved: Path | None = None) -> None:
+    """Raise FileFault, without quoting `given`, if it may be a secret instead of a file name."""
+    if not (os.path.lexists(resolved or given) or looks_like_path(given)):
+        raise FileFault(
+            f"{HIDDEN}: no such file or directory",
+            hint="give the path of a file that contains the secret, not the secret itself",
+        )
 
 
 def read_secret(path: Path | str, *, has_any_text: bool = False) -> str:

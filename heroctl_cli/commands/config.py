@@ -20,6 +20,7 @@ from heroctl_core.config.values import leaves, shown, tree
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.json_text import HIDDEN
 from heroctl_core.node.keys import read_credentials
+from heroctl_core.redaction import redact
 from heroctl_core.schedule import Schedule
 from heroctl_core.words import age
 
@@ -97,7 +98,7 @@ def _variables() -> Iterator[tuple[str, Any, str]]:
     """What the environment tells every command, before any file."""
     for name, value in sorted(os.environ.items()):
         if name.startswith("HEROCTL_") and name != "HEROCTL_CONFIG":
-            yield name, HIDDEN if name == "HEROCTL_TOKEN" else value, "environment"
+            yield name, HIDDEN if name == "HEROCTL_TOKEN" else redact(value), "environment"
 
 
 def _origins(loaded: Loaded) -> Iterator[tuple[str, Any, str]]:

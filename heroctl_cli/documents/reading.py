@@ -17,7 +17,8 @@ import click
 
 from heroctl_core.client.http_client import path_of
 from heroctl_core.errors import ConfigError
-from heroctl_core.words import counted, did_you_mean
+from heroctl_core.redaction import HIDDEN
+from heroctl_core.words import counted, did_you_mean, type_of
 
 from ..terminal import output
 from .folders import Skipped, files_of, summary
@@ -215,7 +216,7 @@ def _documents(name: str, text: str, wanted: str | None) -> list[Document]:
 
     found: list[Document] = []
     mistakes: dict[str, list[int]] = {}
-    for number, value in enumerate(values_of(text, name=name)):
+    for number, value in enumerate(values_of(text, name=name, has_secrets=wanted == "secret")):
         try:
             found.append(_document(value, wanted, name, text, number))
         except ValueError as error:
@@ -244,15 +245,16 @@ def _lines(text: str) -> list[int]:
 def _document(value: object, wanted: str | None, file: str, text: str, number: int) -> Document:
     """One checked document; ValueError says what is wrong with it."""
     if not isinstance(value, dict):
-        raise ValueError("must be a mapping with the key kind")
+        from heroctl_core.config.yaml_mistakes import describe_non_mapping
+
+        raise ValueError(f"must be a mapping with the key kind; {describe_non_mapping(value)}")
     _check_keys(value)
     kind = value.get("kind", wanted)
     if kind is None:
         raise ValueError(f"kind is missing; allowed: {', '.join(KINDS)}")
     if kind not in KINDS:
-        raise ValueError(
-            f"kind is {kind!r}{did_you_mean(kind, KINDS)}; allowed: {', '.join(KINDS)}"
-        )
+        meant = did_you_mean(kind, KINDS)
+        raise ValueError(f"kind is {_quote(kind)}{meant}; allowed: {', '.join(KINDS)}")
     if wanted is not None and kind != wanted:
         raise ValueError(f"kind is {kind}; this command takes {wanted} only, apply takes all")
     key = "series" if kind == "metrics" else "name"
@@ -261,8 +263,18 @@ def _document(value: object, wanted: str | None, file: str, text: str, number: i
         raise ValueError(f"{kind}: {key} is missing")
     if not isinstance(name, str) or not name:
         hint = ": quote this" if isinstance(name, int | float) else " that is not empty"
-        raise ValueError(f"{kind}: {key} is {name!r}; allowed: text{hint}")
+        raise ValueError(f"{kind}: {key} is {_quote(name)}; allowed: text{hint}")
+    if kind == "secret" and " " in name and not {"value", "value_base64"} & value.keys():
+        # Every later message would quote the name, which has probably swallowed the value.
+        raise ValueError("secret: value is missing; check the comma or line break after the name")
     return Document(file, kind, name, {**value, "kind": kind}, text, number)
+
+
+def _quote(value: object) -> str:
+    """Quote a refused kind or name, unless a typo may have put a secret's value into it."""
+    if isinstance(value, dict | list):
+        return type_of(value)
+    return HIDDEN if isinstance(value, str) and " " in value.strip() else repr(value)
 
 
 def _check_keys(value: dict[str, Any]) -> None:

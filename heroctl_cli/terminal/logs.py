@@ -14,6 +14,7 @@ import time
 from typing import Any, Final
 
 from heroctl_core.config.model import Log
+from heroctl_core.redaction import redact
 
 from .output import in_one_line
 
@@ -37,7 +38,7 @@ class _Text(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         fields = "".join(f" {name}={value}" for name, value in _extra(record).items())
-        line = in_one_line(super().format(record) + fields)
+        line = in_one_line(redact(super().format(record) + fields))
         return _with_priority(record, line) if self._journal else line
 
 
@@ -59,7 +60,9 @@ class _Json(logging.Formatter):
         }
         if record.exc_info:
             fields["exception"] = self.formatException(record.exc_info)
-        line = json.dumps({**fields, **_extra(record), **fields}, default=str)
+        values = {**fields, **_extra(record), **fields}
+        values |= {key: redact(value) for key, value in values.items() if isinstance(value, str)}
+        line = json.dumps(values, default=str)
         return _with_priority(record, line) if self._journal else line
 
 

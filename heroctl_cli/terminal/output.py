@@ -19,6 +19,7 @@ from typing import Any, Final, TypeVar
 import click
 
 from heroctl_core.errors import HeroctlError, UsageError
+from heroctl_core.redaction import redact
 
 from . import streams
 from .tables import NO_VALUE, Layout
@@ -195,6 +196,7 @@ def say(message: str) -> None:
 
 def warn(message: str) -> None:
     """A warning on stderr; as JSON when the output is JSON."""
+    message = redact(message)
     if settings().form == "json":
         line(json.dumps({"type": "warning", "message": message}), err=True)
     else:

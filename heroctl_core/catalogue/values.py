@@ -42,6 +42,8 @@ def check_new_name(noun: str, name: object) -> None:
 def check_name(noun: str, name: object) -> str:
     """The name, which a row may have; raises CommandRejected invalid with the reason."""
     fault = name_fault(name)
+    if noun == "secret" and not isinstance(name, str):  # Name and value may have been swapped.
+        raise invalid(f"secret name {fault}")
     if fault is not None or not isinstance(name, str):
         check_typed(f"{noun} name", name)  # which names the character
         raise invalid(f"{noun} name {str(name)[:40]!r} {fault}")

@@ -14,13 +14,18 @@ from typing import BinaryIO, Final
 from .. import json_text, limits
 from ..errors import ConfigError
 from ..json_text import Path, Place
+from ..redaction import is_plain_word
 from ..text import Unreadable, decode, place
 from . import yaml_text
-from .yaml_text import SECRET_KEYS, Document, Value, complaint, leaves
+from .secret_paths import is_secret_path
+from .yaml_mistakes import LINE_BREAK
+from .yaml_text import Document, Value, complaint, leaves
 
 _BETWEEN: Final = re.compile(r"(?:\s|---(?=\s)|[#%][^\n]*)*")  # documents
 _MARK: Final = re.compile(r"^---(?=\s)", re.MULTILINE)
 _NUMBER_KEYS: Final = frozenset({"samples", "values", "step_s"})  # at the top of a document
+_SECRET_DOCUMENT: Final = re.compile(r"kind\W*secret", re.IGNORECASE)
+_COMMENT_AS_VALUE: Final = re.compile(r":[ \t]+#[^\s#]")  # as in `color: #fff`
 
 
 def text_of(path: str | os.PathLike[str]) -> str:
@@ -52,13 +57,28 @@ def read_documents(text: str, *, name: str) -> list[Document]:
     return _read(text, name, with_places=True)
 
 
-def values_of(text: str, *, name: str) -> Iterator[Value]:
-    """The values of all documents, a list counting as its items; ConfigError with every mistake."""
-    documents = _read(text, name, with_places=False)
-    problems = [
-        complaint(name, place, path, what)
+def values_of(text: str, *, name: str, has_secrets: bool = False) -> Iterator[Value]:
+    """Yield the values of all documents; a list counts as its items.
+
+    Raises ConfigError with every mistake. The error quotes no value if `has_secrets` is set or the
+    text contains a document of kind secret.
+    """
+    has_secrets = has_secrets or _SECRET_DOCUMENT.search(text) is not None
+    has_comments = _COMMENT_AS_VALUE.search(text) is not None
+    documents = _read(text, name, with_places=has_comments, has_secrets=has_secrets)
+    lines = LINE_BREAK.split(text) if has_comments else []
+    found = [
+        problem
         for document in documents
-        for place, path, what in sorted([*document.problems, *_other_numbers(document)])
+        for problem in (
+            *document.problems,
+            *_other_numbers(document, has_secrets=has_secrets),
+            *_find_commented_values(document, lines),
+        )
+    ]
+    problems = [
+        complaint(name, place, _hide_secret_keys(path) if has_secrets else path, what)
+        for place, path, what in sorted(found, key=lambda problem: problem[0])
     ]
     if problems:
         raise ConfigError("\n".join(problems))
@@ -78,25 +98,48 @@ def places_of(text: str, *, name: str) -> Iterator[Place]:
             yield document.place(())
 
 
-def _other_numbers(document: Document) -> Iterator[tuple[Place, Path, str]]:
+def _hide_secret_keys(path: Path) -> Path:
+    """Cut `path` where its keys may be part of a secret's value."""
+    for depth, part in enumerate(path):
+        if part == "value":
+            return path[: depth + 1]
+        if isinstance(part, str) and not is_plain_word(part):
+            return path[:depth]
+    return path
+
+
+def _find_commented_values(
+    document: Document, lines: list[str]
+) -> Iterator[tuple[Place, Path, str]]:
+    """Report each value that begins with #, which YAML would silently replace with null."""
+    for path, value in leaves(document.value) if lines else ():
+        if value is None and path in document.keys:
+            line, column = document.keys[path]
+            rest_of_line = lines[line - 1][column - 1 :].removeprefix(str(path[-1]))
+            if _COMMENT_AS_VALUE.match(rest_of_line):
+                what = "# begins a comment, so the value is empty: quote it, or write null"
+                yield (line, column), path, what
+
+
+def _other_numbers(document: Document, *, has_secrets: bool) -> Iterator[tuple[Place, Path, str]]:
     """A complaint for each number that may be none: a release 3.10 must not become 3.1."""
     for path, value in leaves(document.value) if document.typed else ():
         typed = document.typed.get(path)
         if typed and next((part for part in path if isinstance(part, str)), "") not in _NUMBER_KEYS:
             what = f'{typed} would become {value}: write {value}, or quote this, as in "{typed}"'
-            if not SECRET_KEYS.isdisjoint(path[-1:]):
+            if has_secrets or is_secret_path(path):
                 what = "the value would become another number: quote this"
             yield document.place(path), path, what
 
 
-def _read(text: str, name: str, *, with_places: bool) -> list[Document]:
+def _read(text: str, name: str, *, with_places: bool, has_secrets: bool = False) -> list[Document]:
     try:
-        return list(_documents(text, with_places=with_places))
+        return list(_documents(text, with_places=with_places, has_secrets=has_secrets))
     except Unreadable as error:
         raise _refused(name, error) from error
 
 
-def _documents(text: str, *, with_places: bool) -> Iterator[Document]:
+def _documents(text: str, *, with_places: bool, has_secrets: bool) -> Iterator[Document]:
     end = 0
     while end < len(text):
         begin = _BETWEEN.match(text, end).end()  # type: ignore[union-attr]
@@ -113,7 +156,8 @@ def _documents(text: str, *, with_places: bool) -> Iterator[Document]:
             stop = next((at for at in following if json_text.is_meant(text, at + 3)), len(text))
             plain = None if with_places else yaml_text.plain_values(text[end:stop])
             if plain is None:
-                yield from yaml_text.read("\n" * text.count("\n", 0, end) + text[end:stop])
+                padded = "\n" * text.count("\n", 0, end) + text[end:stop]
+                yield from yaml_text.read(padded, has_secrets=has_secrets)
             else:
                 yield from map(Document, plain)
             end = stop

@@ -10,8 +10,10 @@ from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
 from ..json_text import Path, Place
+from ..redaction import HIDDEN, is_plain_word, looks_like_path
 from ..words import did_you_mean
-from .yaml_text import SECRET_KEYS, Document
+from .secret_paths import SECRET_KEYS, is_secret_path
+from .yaml_text import Document
 
 _HIDDEN: Final = object()
 
@@ -32,6 +34,9 @@ _FORMS: Final = {  # of text that has to look like something, by key
     "region": "letters, digits and '-', as in us-east-2",
 }
 _USER_AND_PASSWORD: Final = re.compile("//.*@")
+# In these blocks a slip of the indentation or of a key can put a secret under any other key.
+_SENSITIVE_KEYS: Final = frozenset({"alerts", "clusters", "drill", "secrets", "storage", "tls"})
+_HARMLESS_TEXT: Final = re.compile(r"[a-z0-9._:/\[\]-]{0,48}|[A-Za-z -]{1,16}")
 
 
 def problems(
@@ -41,7 +46,9 @@ def problems(
     for details in error.errors(include_url=False):
         path = _in_document(details["loc"], document)
         if details["type"] == "extra_forbidden":
-            yield document.keys.get(path, document.place(path)), path, _unknown(details, root)
+            place = document.keys.get(path, document.place(path))
+            is_key = is_plain_word(str(path[-1]))  # Otherwise it may be part of a secret.
+            yield place, path if is_key else path[:-1], _unknown(details, root)
         else:
             sentence = _sentence(details, path, document.typed.get(path))
             yield document.place(path), path, sentence
@@ -91,8 +98,12 @@ def _inside(key: str | int, root: type[BaseModel]) -> list[str]:
 
 def _sentence(details: ErrorDetails, path: Path, typed: str | None) -> str:
     kind, value, context = details["type"], details["input"], details.get("ctx", {})
+    if kind == "value_error" and isinstance(value, str) and _may_be_secret(kind, path, value):
+        return str(context["error"]).replace(repr(value), "the value")
     if SECRET_KEYS.intersection(path[-1:]):
         value = _HIDDEN
+    elif _may_be_secret(kind, path, value):
+        value = typed = HIDDEN
     if kind == "missing":
         return "is missing"
     if kind == "value_error":
@@ -111,6 +122,20 @@ def _sentence(details: ErrorDetails, path: Path, typed: str | None) -> str:
     return f"is {_shown(value)}: {details['msg'].lower()}"
 
 
+def _may_be_secret(kind: str, path: Path, value: object) -> bool:
+    """Return whether a refused value may be a secret that was written in the wrong place."""
+    if not isinstance(value, str | int | float) or isinstance(value, bool):
+        return False
+    key = next((part for part in reversed(path) if isinstance(part, str)), "")
+    if key.endswith("_file") or is_secret_path(path):
+        return not looks_like_path(str(value))
+    if not isinstance(value, str) or _SENSITIVE_KEYS.isdisjoint(path):
+        return False
+    if kind in ("model_type", "list_type", "dict_type") or ("alerts" in path and "/" in value):
+        return True
+    return not _HARMLESS_TEXT.fullmatch(_USER_AND_PASSWORD.sub("//", value))
+
+
 def _hint(kind: str, value: object) -> str:
     if kind == "string_type" and isinstance(value, bool | int | float):
         return ": quote this"
@@ -124,6 +149,8 @@ def _shown(value: object) -> str:
         return "a mapping"
     if isinstance(value, list):
         return "a list"
+    if value is HIDDEN:
+        return HIDDEN
     if value is _HIDDEN:
         return "a secret of another type"
     text = "empty" if value is None else _USER_AND_PASSWORD.sub("//(hidden)@", repr(value))

@@ -24,7 +24,9 @@ from ..text import check_name
 from ..words import in_command
 from . import explain, model, schema, values
 from .documents import read_documents, text_of
-from .yaml_text import SECRET_KEYS, Document, Value, complaint, key_of, leaves, plain_value
+from .secret_paths import SECRET_KEYS, is_secret_path
+from .yaml_mistakes import describe_non_mapping
+from .yaml_text import Document, Value, complaint, key_of, leaves, plain_value
 
 _VARIABLE: Final = re.compile(r"\$\{([^}]*)\}")
 _DAY_MS: Final = 24 * 3600 * 1000
@@ -83,7 +85,8 @@ def _one_document(text: str, name: str) -> Document:
     document = documents[0] if documents else Document(value={})
     if not isinstance(document.value, dict):
         allowed = ", ".join(explain.keys_of(schema.Config))
-        raise ConfigError(f"{name}:1:1: must be a mapping of {allowed}")
+        found = describe_non_mapping(document.value)
+        raise ConfigError(f"{name}:1:1: must be a mapping of {allowed}; {found}")
     return document
 
 
@@ -100,13 +103,21 @@ def _substitute(document: Document) -> dict[KeyPath, str]:
         names = _VARIABLE.findall(value)
         missing = [n for n in names if n not in os.environ]
         for name in missing:
-            what = f"the environment has no variable {name!r}"
+            what = _describe_missing_variable(name, path)
             document.problems.append((document.place(path), path, what))
         if not missing:
             text = _VARIABLE.sub(lambda found: os.environ[found[1]], value)
             _put(document.value, path, text)
         done[path] = ", ".join(names)
     return done
+
+
+def _describe_missing_variable(name: str, path: KeyPath) -> str:
+    """Name the variable, unless the text in the braces may be a secret, as in ${NAME:-default}."""
+    if not name.isidentifier():
+        return "only the name of an environment variable is allowed in ${...}, without a default"
+    shown = HIDDEN if is_secret_path(path) and not name.isupper() else repr(name)
+    return f"the environment has no variable {shown}"
 
 
 def _put(tree: Any, path: KeyPath, value: Value) -> None:

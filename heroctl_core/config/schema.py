@@ -24,7 +24,7 @@ from .s3_providers import check_bucket, endpoint_of
 class Block(BaseModel):
     """A mapping whose keys are all known."""
 
-    model_config = ConfigDict(extra="forbid", strict=True, frozen=True)
+    model_config = ConfigDict(extra="forbid", strict=True, frozen=True, hide_input_in_errors=True)
 
 
 def _address(text: str) -> str:

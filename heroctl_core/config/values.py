@@ -12,6 +12,7 @@ from hashlib import sha256
 from typing import Any, Final
 
 from ..json_text import HIDDEN
+from ..redaction import redact
 from .model import Config, Secret
 
 _KEYS_WITHOUT_UNIT: Final = {"jitter_s": "jitter"}
@@ -58,6 +59,8 @@ def tree(value: object) -> Any:
 
 def shown(value: object) -> bool | int | str | list[object] | dict[str, object] | None:
     """A value of `leaves` as JSON has it."""
+    if isinstance(value, str) and "://" in value:  # An endpoint may contain a password.
+        return redact(value)
     if value is None or isinstance(value, bool | int | str):
         return value
     if isinstance(value, Secret):
@@ -90,7 +93,11 @@ def reloaded(running: Config, file: Config) -> Config:
 def digest(block: object) -> str:
     """Equal for equal blocks, whatever secrets they have; also in 0.2.0, which does not know
     `continuous`."""
-    known = {key: shown(value) for key, value in leaves(block) if (key, value) != _UNKNOWN}
+    known = {
+        key: value if isinstance(value, str) else shown(value)  # Other releases redact no text.
+        for key, value in leaves(block)
+        if (key, value) != _UNKNOWN
+    }
     text = json.dumps(known, sort_keys=True)
     return sha256(text.encode()).hexdigest()[:16]
 

@@ -9,13 +9,17 @@ from typing import Final
 
 from ..json_text import Place
 from ..text import Unreadable, called, place
+from ..words import type_of
 
-_BREAK: Final = re.compile("\r\n|[\n\r\x85\u2028\u2029]")
+LINE_BREAK: Final = re.compile("\r\n|[\n\r\x85\u2028\u2029]")
+_ASSIGNMENT: Final = re.compile(r"^(?:export +)?[A-Za-z_][\w.-]* *=")
+_NOT_YAML: Final = "KEY=VALUE, as in a .env, INI or TOML file; write YAML (key: value) or JSON"
 _FOREIGN: Final = (  # what is in a line that no YAML has
     (re.compile(r"^(<{7}|={7}|>{7})"), "a merge conflict that was not settled"),
     (re.compile(r"^ *```"), "a fence of Markdown around the text: remove it"),
     (re.compile(r"\{\{|\{%"), "a template, which must be filled in first"),
     (re.compile(r"^ *<[!?/a-zA-Z]"), "HTML or XML, where YAML belongs"),
+    (_ASSIGNMENT, _NOT_YAML),
 )
 # Behind a colon or before a key, as text copied from a web page has it; or the colon itself.
 _OTHER_SPACE: Final = re.compile(r"(?:^ *|(?<=:) *|(?<=\w)(?=\uff1a))([^\S \t\r]|\uff1a)")
@@ -23,7 +27,7 @@ _OTHER_SPACE: Final = re.compile(r"(?:^ *|(?<=:) *|(?<=\w)(?=\uff1a))([^\S \t\r]
 
 def mistake(text: str, told: str, at: Place, begin: Place | None) -> Unreadable:
     """The mistake that a parser noticed `at` a place, in what began at `begin`."""
-    lines = _BREAK.split(text)
+    lines = LINE_BREAK.split(text)
     begin = begin or at
     line, first = (lines[number - 1] if number <= len(lines) else "" for number, _ in (at, begin))
     if found := _foreign(begin[0], first) or _foreign(at[0], line):
@@ -50,6 +54,13 @@ def mistake(text: str, told: str, at: Place, begin: Place | None) -> Unreadable:
     else:
         what = "this line does not go with those above it: look at how far each is indented"
     return Unreadable(what, *at)
+
+
+def describe_non_mapping(value: object) -> str:
+    """Say what a document is that should have been a mapping, without quoting it."""
+    if isinstance(value, str) and _ASSIGNMENT.match(value):
+        return f"it has {_NOT_YAML}"
+    return f"it is {type_of(value)}"
 
 
 # What the parser says, what we say, and whether that is told where the thing began.

@@ -19,10 +19,13 @@ from .. import limits
 from ..json_text import Path, Place
 from ..state.names import has_hidden
 from ..text import Unreadable, called, place, stray_unquoted
-from .yaml_mistakes import mistake
+from .secret_paths import is_secret_path
+from .yaml_mistakes import LINE_BREAK, mistake
 
 _INT: Final = re.compile(r"[-+]?(0|[1-9](_?[0-9]){0,99})")  # int() refuses thousands of digits
 _FLOAT: Final = re.compile(r"[-+]?([0-9]+\.[0-9]*|\.[0-9]+|[0-9]+)([eE][-+]?[0-9]+)?")
+# JSON and YAML 1.2 read these as numbers, YAML 1.1 as text. A commit id like 1234e56 stays text.
+_EXPONENT: Final = re.compile(r"-?[0-9](?:\.[0-9]+)?[eE][-+]?[0-9]{1,2}")
 _TAG: Final = "tag:yaml.org,2002:"
 _LONE_SURROGATE: Final = re.compile("[\ud800-\udfff]")  # UTF-8 cannot say it
 _NO_YAML: Final = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -43,7 +46,11 @@ _LIST: Final = yaml.SequenceStartEvent(None, None, implicit=True, flow_style=Fal
 _LIST_END: Final = yaml.SequenceEndEvent()
 Value = None | bool | int | float | str | list["Value"] | dict[str, "Value"]
 
-SECRET_KEYS: Final = frozenset({"value", "secret_access_key", "url"})  # never shown in a message
+_STANDARD_TAG: Final = re.compile(r"binary|set|omap|pairs|merge|value|map|seq|python/[\w/:.]+")
+_KEY_WITHOUT_COLON: Final = (
+    "this is read as a key without a value: put a space after the colon, "
+    "or quote a value that contains a comma"
+)
 
 
 @dataclass(slots=True)
@@ -138,16 +145,20 @@ def _text_event(text: str) -> yaml.ScalarEvent:
     """Text of several lines stands there as lines: people edit it."""
     style = "|" if "\n" in text.strip("\n") else '"' if stray_unquoted(text) else None
     event = yaml.ScalarEvent(None, None, (True, False), text, style=style)
-    event.implicit = (_kind(event) == "str", True)  # else it needs quotes
+    event.implicit = (
+        _kind(event) == "str" and not _EXPONENT.fullmatch(text),
+        True,
+    )  # else it needs quotes
     return event
 
 
 _often_told: Final = lru_cache(maxsize=4096)(_text_event)  # keys come again and again
 
 
-def read(text: str) -> Iterator[Document]:
+def read(text: str, *, has_secrets: bool = False) -> Iterator[Document]:
     """The documents of a text, empty ones left out. Unreadable when it is no YAML; lesser mistakes
-    are in `Document.problems`."""
+    are in `Document.problems`. With `has_secrets`, no problem quotes a value."""
+    lines = LINE_BREAK.split(text)
     if found := _NO_YAML.search(text):
         what = f"{called(found[0])}: remove it, or write an escape in double quotes"
         raise Unreadable(what, *place(text[: found.start()]))
@@ -156,13 +167,14 @@ def read(text: str) -> Iterator[Document]:
         for event in events:
             if isinstance(event, yaml.DocumentStartEvent):
                 document = Document()
-                document.value = _Composer(events, document).value(next(events), ())
+                composer = _Composer(events, document, lines, has_secrets=has_secrets)
+                document.value = composer.value(next(events), ())
                 if document.value is not None or document.problems:
                     yield document
     except yaml.MarkedYAMLError as error:
         at = error.problem_mark or error.context_mark
         told = f"{error.context or ''}: {error.problem or ''}"
-        raise mistake(text, told, _place(at), _place(error.context_mark)) from error
+        raise mistake(text, told, _place(at), _place(error.context_mark)) from None
 
 
 def plain_value(text: str) -> bool | int | None:
@@ -217,11 +229,14 @@ def _plain_value(following: Callable[[], Any], event: Any, depth: int) -> Value:
             items.append(_plain_value(following, event, depth))
         return items
     result: dict[str, Value] = {}
+    is_flow = event.flow_style
     while (event := following()).__class__ is not yaml.MappingEndEvent:
         key = _plain_value(following, event, depth)
         if not isinstance(key, str) or key in result:
             raise _Unclear
         result[key] = _plain_value(following, following(), depth)
+        if is_flow and result[key] is None:  # The key may lack its colon.
+            raise _Unclear
     return result
 
 
@@ -240,7 +255,11 @@ class _Composer:
     """Makes the value of one document from a parser's events. A small text stays a small value, as
     there are no aliases, and a hostile one does not use up the stack."""
 
-    def __init__(self, events: Iterator[Any], document: Document) -> None:
+    def __init__(
+        self, events: Iterator[Any], document: Document, lines: list[str], *, has_secrets: bool
+    ) -> None:
+        self._lines = lines
+        self._has_secrets = has_secrets
         self._events = events
         self._document = document
 
@@ -287,10 +306,14 @@ class _Composer:
                 self._skip(next(self._events), path)
                 continue
             self._check(event, place, path)
-            key = event.value
+            key, value_event = event.value, next(self._events)
+            if self._lacks_colon(event, value_event):  # Such a key is often part of a secret.
+                self._complain(place, path, _KEY_WITHOUT_COLON)
+                continue
             here = (*path, key)
             if _kind(event) != "str":
-                self._complain(place, here, f"the key {key} is no text: quote this")
+                shown = "" if self._has_secrets else f" {key}"
+                self._complain(place, here, f"the key{shown} is no text: quote this")
             elif wrong := _stray(event):
                 self._complain(place, here, f"the key {wrong}")
             if key in result:
@@ -298,18 +321,25 @@ class _Composer:
                 is_row = here in (("kind",), ("name",))  # server.yaml has neither
                 more = "; --- in a line of its own begins another document" if is_row else ""
                 self._complain(place, here, f"duplicate key, first in line {line}{more}")
-                self._skip(next(self._events), path)
+                self._skip(value_event, path)
                 continue
             self._document.keys[here] = place
-            result[key] = self.value(next(self._events), here)
+            result[key] = self.value(value_event, here)
         return result
+
+    def _lacks_colon(self, key: Any, value: Any) -> bool:
+        """Detect `{a:b}` and `{a: b,c}`, which YAML reads as the keys `a:b` and `c` with null."""
+        if not isinstance(value, yaml.ScalarEvent) or value.value or value.style:
+            return False
+        rest_of_line = self._lines[key.end_mark.line][key.end_mark.column :]
+        return not rest_of_line.lstrip().startswith(":")
 
     def _skip(self, event: Any, path: Path) -> None:
         """Passes over a value that has no place in the result."""
-        _Composer(self._events, Document()).value(event, path)
+        _Composer(self._events, Document(), self._lines, has_secrets=True).value(event, path)
 
     def _scalar(self, event: Any, place: Place, path: Path) -> Value:
-        value, wrong = _value(event, path)
+        value, wrong = _value(event, path, has_secrets=self._has_secrets)
         if wrong:
             self._complain(place, path, wrong)
         elif isinstance(value, int | float) and event.value not in _written(value):
@@ -325,9 +355,11 @@ def _kind(event: Any) -> str:
     return str(tag).removeprefix(_TAG)
 
 
-def _value(event: Any, path: Path) -> tuple[Value, str | None]:
+def _value(event: Any, path: Path, *, has_secrets: bool = False) -> tuple[Value, str | None]:
     """The value of a scalar, and what is wrong with it."""
     text, kind = event.value, _kind(event)
+    if kind == "str" and not (event.style or event.tag) and _EXPONENT.fullmatch(text):
+        return text, "YAML reads this number as text: write it without an exponent, or quote it"
     if kind == "str":
         return text, _stray(event)
     if kind == "null":
@@ -339,7 +371,7 @@ def _value(event: Any, path: Path) -> tuple[Value, str | None]:
     field = next((part for part in path if isinstance(part, str)), "")
     if kind == "timestamp" and field in _TIME_KEYS:
         return text, None
-    is_secret = not SECRET_KEYS.isdisjoint(path[-1:])
+    is_secret = has_secrets or is_secret_path(path)
     return text, _quote_this(text[:_SHOWN_CHARACTERS], kind, is_secret=is_secret)
 
 
@@ -353,7 +385,8 @@ def _written(value: bool | float) -> tuple[str, ...]:
 
 def _stray(event: Any) -> str | None:
     """What to do about a character that nobody meant; what stands in quotes is meant."""
-    stray = None if event.style else stray_unquoted(event.value)
+    # A line feed in an unquoted value is a blank line between its lines, not a stray character.
+    stray = None if event.style else stray_unquoted(event.value.replace("\n", " "))
     return None if stray is None else f"has {called(stray)} in it: quote this, or remove that"
 
 
@@ -361,8 +394,10 @@ def _quote_this(text: str, kind: str, *, is_secret: bool = False) -> str:
     """What to do about a value that YAML would twist."""
     word = "true" if text.lower() in ("yes", "on") else "false"
     readings = {"bool": word, "timestamp": "a date"} | dict.fromkeys(("int", "float"), _NUMBER)
-    if kind not in readings:
+    if kind not in readings and not is_secret and _STANDARD_TAG.fullmatch(kind):
         return f"has the tag {kind}; allowed: plain values without tags"
+    if kind not in readings:  # The tag may be a password that begins with an exclamation mark.
+        return "YAML reads this as a tag, and tags are not supported: quote this"
     reading = f"is ambiguous, YAML reads it as {readings[kind]}:"
     if is_secret:
         return f"the value {reading} quote this"

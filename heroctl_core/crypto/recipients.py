@@ -48,9 +48,8 @@ class Recipient:
             data = b""
         body, check = data[:-_CHECK_BYTES], data[-_CHECK_BYTES:]
         if len(body) != PUBLIC_BYTES + _ID_BYTES or check != _check(body):
-            raise ValueError(
-                f"{text!r} is no recipient; allowed: what heroctl key recipient prints"
-            )
+            # The text is not quoted, because the usual mistake is to paste the private key.
+            raise ValueError("the text is no recipient; allowed: what heroctl key recipient prints")
         found = cls(body[PUBLIC_BYTES:].hex(), body[:PUBLIC_BYTES])
         found.wrap(bytes(PUBLIC_BYTES))  # ValueError for a point that would give the key away
         return found

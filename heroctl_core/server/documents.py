@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol
 
 from ..clock import rfc3339_ms, span_s, time_as_given, unix_ms
 from ..errors import CommandRejected
+from ..redaction import HIDDEN, is_plain_word
 from ..text import from_base64
 from ..words import did_you_mean, type_of
 from .wire import Call
@@ -75,17 +76,28 @@ def fields(call: Call, kind: str, allowed: str, *, key: str = "name") -> dict[st
     if not isinstance(body, dict):
         raise invalid(f"the body is {type_of(body)}, not a {kind} document")
     if body.get("kind", kind) != kind:
-        raise invalid(f"the body is of kind {body['kind']!r}; allowed here: {kind}")
+        raise invalid(f"the body is of kind {_quote(body['kind'], kind)}; allowed here: {kind}")
     name = call.names.get("name")
     if name is not None and body.get(key, name) != name:
-        raise invalid(f"the body has the {key} {body[key]!r}, the path {name!r}")
+        raise invalid(f"the body has the {key} {_quote(body[key], kind)}, the path {name!r}")
     known = {"kind", "meta", key, *allowed.split()}
     unknown = sorted(set(body) - known)
     if unknown:
         meant = did_you_mean(unknown[0], sorted(known - set(body)))
         allowed = ", ".join(sorted(known))
-        raise invalid(f"{kind}: unknown field {unknown[0]}{meant}; allowed: {allowed}")
+        # A missing space or quote turns part of a secret into a key, usually without a value.
+        is_field = is_plain_word(unknown[0]) and body[unknown[0]] is not None
+        field = unknown[0] if kind != "secret" or is_field else HIDDEN
+        raise invalid(f"{kind}: unknown field {field}{meant}; allowed: {allowed}")
     return body
+
+
+def _quote(value: object, kind: str) -> str:
+    """Quote the kind or name of a document, unless a typo may have put a secret into it."""
+    if isinstance(value, dict | list):
+        return f"({type_of(value)})"
+    is_safe = kind != "secret" or (isinstance(value, str) and is_plain_word(value))
+    return repr(value) if is_safe else HIDDEN
 
 
 def node_spec(call: Call) -> dict[str, Any]:

@@ -21,6 +21,7 @@ from ..catalogue.writes import written
 from ..crypto.sealed import Keyring
 from ..errors import CommandRejected, HeroctlError, NodeFault
 from ..raft.port import Heard, Member, Order, RaftStatus, Renewal, Waiter
+from ..redaction import is_plain_word
 from ..state.command_kinds import operation
 from ..state.commands import Command, Expectation, Transaction
 from ..state.extensions import SETTINGS
@@ -71,7 +72,8 @@ def _word(operation: dict[str, Any], place: str, field: str, allowed: str) -> st
     word = documents.required(operation, place, field)
     if not isinstance(word, str) or word not in allowed.split():
         told = ", ".join(allowed.split())
-        raise documents.invalid(f"{place}: {field} is {word!r}; allowed: {told}")
+        shown = repr(word) if isinstance(word, str) and is_plain_word(word) else type_of(word)
+        raise documents.invalid(f"{place}: {field} is {shown}; allowed: {told}")
     return word
 
 

@@ -43,7 +43,7 @@ TEXTS = {
     "a: | text\n b": ("1:4", "behind | the text begins in a line of its own"),
     "a: - b": ("1:4", "a list begins in a line of its own"),
     "--- b: 2": ("1:6", "--- stands in a line of its own"),
-    "[a]\nb = 1": ("2:1", "another document begins with a line ---"),
+    "[a]\nb = 1": ("2:1", "KEY=VALUE, as in a .env, INI or TOML file"),
     "{{ if x }}\na: 1": ("2:", "another document begins with a line ---"),
     "name: {{ x }}": ("1:8", "a template must be filled in first"),
     "a: 1\nname:\xa0web\nb: 2": (

@@ -1,0 +1,87 @@
+"""Input that is not understood is refused for the right reason, and never stored."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.harness.memory_node import ServedNode
+
+
+def test_dash_reads_the_setting_from_stdin(served: ServedNode, cli: Any) -> None:
+    values: dict[bytes, object] = {
+        b"hello\n": "hello",
+        b"two\nlines\n": "two\nlines",
+        b"5\r\n": 5,
+        b'\xef\xbb\xbf{\r\n  "a": 1\r\n}\r\n': {"a": 1},
+        '{"a": "ü"}\n'.encode("utf-16"): {"a": "ü"},
+        b'"-"': "-",
+    }
+    for content, value in values.items():
+        assert cli("setting", "put", "a", "-", stdin=content).code == 0
+        assert served.node.settings.get("a").value == value
+    done = cli("setting", "put", "b", "-")
+    assert done.code == 2 and "stdin is empty" in done.err
+
+
+def test_json_with_other_text_around_it_is_refused(
+    served: ServedNode, cli: Any, write: Any
+) -> None:
+    for text in [
+        '# limits\n{"a": 1}',
+        "# limits\r\n\r\n[1, 2]",
+        '// limits\n{"a": 1,}',
+        '/* limits */ {"a": 1}',
+        '```json\n{"a": 1}\n```',
+        '\ufeff{"a": 1}',
+        "'{\"a\": 1}'",
+        '\n{"a": 1,}',
+        f"@{write('limits.json', '{}')}",
+    ]:
+        done = cli("setting", "put", "a", text)
+        assert done.code == 2 and "VALUE" in done.err, text
+    assert served.node.settings.list() == []
+
+
+def test_text_that_resembles_a_comment_is_stored(served: ServedNode, cli: Any) -> None:
+    for text in ["#fff", "# Title\nText", "# app.ini\n[main]\na=1", "//cdn/app.js", "@ops", "'a'"]:
+        assert cli("setting", "put", "a", text).code == 0
+        assert served.node.settings.get("a").value == text
+
+
+def test_other_file_formats_are_named(served: ServedNode, cli: Any) -> None:
+    for text in [
+        "DB_HOST=db\n\nDB_USER=shop\n",
+        "# database\nexport DB_HOST=db\n# user\nDB_USER=shop\n",
+        "MOTD=note: closed\nDB_USER=shop\n",
+        '[database]\nhost = "db"\n',
+    ]:
+        done = cli("setting", "put", "-f", "-", stdin=text)
+        assert done.code == 2 and "KEY=VALUE, as in a .env" in done.err, done.err
+
+
+def test_yaml_that_would_silently_become_null_or_text_is_refused(
+    served: ServedNode, cli: Any
+) -> None:
+    reasons = {
+        "{name: a, value: {replicas:2}}": "stdin:1:19: value: this is read as a key without",
+        "{name: a, value: {hosts: a,b}}": "quote a value that contains a comma",
+        'name: a\nvalue: {"rate": 1e-3}': "value.rate: YAML reads this number as text",
+        "name: a\nvalue:\n  color: #fff": "stdin:3:3: value.color: # begins a comment",
+    }
+    for text, reason in reasons.items():
+        done = cli("setting", "put", "-f", "-", stdin=text)
+        assert done.code == 2 and reason in done.err, done.err
+    assert served.node.settings.list() == []
+
+
+def test_valid_yaml_is_stored(served: ServedNode, cli: Any) -> None:
+    values = {
+        "{größe: , 'b' : , c: null}": {"größe": None, "b": None, "c": None},
+        "\n  a: # unset\n  b: #note\n    c: 1": {"a": None, "b": {"c": 1}},
+        "[1234e56, '1e3', 1.5e+20]": ["1234e56", "1e3", 1.5e20],
+        "one\n\n  two": "one\ntwo",
+    }
+    for text, value in values.items():
+        done = cli("setting", "put", "-f", "-", stdin=f"name: a\nvalue: {text}")
+        assert done.code == 0, done.err
+        assert served.node.settings.get("a").value == value
