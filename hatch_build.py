@@ -37,7 +37,7 @@ COMPILED: Final = (
         f"heroctl_core/state/{name}.py"
         for name in (
             *("audit", "command_kinds", "envelope", "events", "machine", "names", "outcome"),
-            *("points", "requests", "rows", "tables", "versions"),
+            *("points", "requests", "rows", "tables", "validation", "versions"),
         )
     ),
 )

@@ -16,6 +16,7 @@ from typing import Any, Final
 import msgpack
 
 from . import limits
+from .quoting import quote
 
 _INT_MIN: Final = -(2**63)
 _INT_MAX: Final = 2**63 - 1
@@ -61,6 +62,32 @@ def canonical(value: object, *, place: str = "value", depth: int = 0, binary: bo
     raise NotCanonical(f"{place} is a {kind.__name__}, which JSON cannot hold: {advice(value)}")
 
 
+def is_canonical_json(value: Any, depth: int = 0) -> bool:
+    """Return whether a decoded value is one that `canonical(value, binary=False)` returns."""
+    kind = type(value)
+    if (kind is dict or kind is list) and depth >= limits.NESTING:
+        return False
+    if kind is dict:
+        previous = None
+        for key, item in value.items():
+            if type(key) is not str or (previous is not None and key <= previous):
+                return False
+            if type(item) is not str and not is_canonical_json(item, depth + 1):
+                return False
+            previous = key
+        return True
+    if kind is list:
+        for item in value:
+            if type(item) is not str and not is_canonical_json(item, depth + 1):
+                return False
+        return True
+    if kind is int:
+        return bool(value <= _INT_MAX)
+    if kind is float:
+        return math.isfinite(value)
+    return value is None or kind is bool or kind is str
+
+
 def advice(value: object) -> str:
     """What a program can give in place of a value or key that only Python has."""
     if isinstance(value, Enum):
@@ -78,7 +105,7 @@ def _canonical_map(
     """In code point order, which is the order of UTF-8 bytes."""
     for key in value:
         if type(key) is not str:
-            raise NotCanonical(f"{place} has the key {key!r}, which is no text: {advice(key)}")
+            raise NotCanonical(f"{place} has the key {quote(key)}, which is no text: {advice(key)}")
     result: dict[str, Any] = {}
     for key in sorted(value):
         item = value[key]

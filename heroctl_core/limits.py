@@ -9,7 +9,9 @@ MIB: Final = 1024 * KIB
 
 ROW_BYTES: Final = 192 * KIB
 ENTRY_BYTES: Final = 256 * KIB
+ENTRY_OVERHEAD_BYTES: Final = 64  # reserved in each entry for its type, time and framing
 NAME_BYTES: Final = 253
+ACTOR_CHARACTERS: Final = 4096  # an actor's name, and its source: every audit record has both
 TRANSACTION_OPERATIONS: Final = 500
 ROWS: Final = 1_000_000
 STATE_BYTES: Final = 2048 * MIB  # checked before a write is proposed, so some more may get in
@@ -40,6 +42,7 @@ ROWS_READERS: Final = 4  # watchers that get all rows at the same time
 APPEND_BATCH_BYTES: Final = MIB
 PROPOSAL_QUEUE: Final = 65_536  # waiting proposals on one node
 FRAME_BYTES: Final = 4 * MIB
+RENEWAL_BYTES: Final = 3 * MIB  # the leases and waiters in one frame to or from the leader
 DUMP_CHUNK_BYTES: Final = 128 * KIB  # a few of them are under way, and heartbeats behind them
 LEADER_TIME_SLACK_MS: Final = 60_000
 

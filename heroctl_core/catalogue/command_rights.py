@@ -56,14 +56,15 @@ _NEEDS: Final[dict[type[Command], tuple[str, str]]] = {
     c.CallExtension: ("write", "extension"),
     **dict.fromkeys((locks.TakeLock, locks.DropLocks, locks.BreakLock), ("write", "lock")),
     **dict.fromkeys(
-        (cluster.StageRows, cluster.CommitRestore, cluster.AbortRestore), ("restore", "snapshot")
+        (cluster.StageRows, cluster.StageEmptyRows, cluster.CommitRestore, cluster.AbortRestore),
+        ("restore", "snapshot"),
     ),
 }
 
 
 _OF_ALL: Final = (
     *(c.ExpireMetrics, c.PutKeyring, c.CloseKeyring, acl.Bootstrap, cluster.SaveSnapshot),
-    *(cluster.StageRows, cluster.CommitRestore, cluster.AbortRestore),
+    *(cluster.StageRows, cluster.StageEmptyRows, cluster.CommitRestore, cluster.AbortRestore),
 )
 
 # What an expectation may name, by table.

@@ -20,6 +20,7 @@ from ..state.commands import ExpireNode, PutNodeState
 from ..state.machine import StateMachine
 from ..state.metrics import BLOCK_MS
 from ..state.rows import KINDS
+from ..state.validation import INT_MAX
 from .access import LEADER
 from .catalogue import Catalogue
 from .metrics import window_start_ms
@@ -88,7 +89,9 @@ class Upkeep:
         command: PutNodeState | ExpireNode
         if row["state"] == "ready" and min(silent_s, state_s) >= self._silence_s:
             log.warning("node %s is lost: not heard for %.0f s", name, silent_s)
-            command = PutNodeState(name, "lost", "ready", row.get("ttl_s"))
+            # Release 0.5.0 stored larger values than a command may carry.
+            ttl_s = min(row["ttl_s"], INT_MAX) if "ttl_s" in row else None
+            command = PutNodeState(name, "lost", "ready", ttl_s)
         elif row["state"] == "lost" and "ttl_s" in row and state_s >= row["ttl_s"]:
             log.warning("node %s is dropped: lost for %.0f s", name, state_s)
             command = ExpireNode(name, row["state_ms"])

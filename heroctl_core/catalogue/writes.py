@@ -3,38 +3,37 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from dataclasses import fields, is_dataclass
 from hashlib import sha256
 from typing import Any, Final
 
 from .. import limits
 from ..clock import SystemClock
-from ..codec import pack, unpack
+from ..codec import unpack
 from ..errors import CommandRejected, NotApplied, OutcomeUnknown
 from ..raft.port import WRITE_TIMEOUT_S, Replicator
 from ..request_ids import normalize_request_id
 from ..state import envelope as envelopes
 from ..state.acl_commands import DeleteToken
-from ..state.command_kinds import fills
-from ..state.commands import Command
+from ..state.command_kinds import fills, operation
+from ..state.commands import Command, Expectation
 from ..state.envelope import REQUEST_ID_BYTES, encode_parts, request_stamp_ms
 from ..state.outcome import Outcome, Rejected
 from ..state.rights import TOKEN_PREFIX
+from ..state.validation import check_command_size, validate_command
 from ..values.rows import Written as Written
 from .access import Actor, check_actor
 from .command_rights import check_command
 from .conflicts import MAY_NAME_OTHERS, redact_future, redact_outcome
 from .grants import checked
+from .payloads import validate_payloads
 from .reads import F, check_type, promising
 
 # The engine ends every write at its own deadline and knows better than we what became of it.
 _GRACE_S: Final = 1.0
 _IDS_DRAWN: Final = 256
-_NOT_PACKED: Final = (TypeError, ValueError, OverflowError)
-_PLACES_SHOWN: Final = 3  # a list may hold itself
 
 
 PROMISE: Final = f"""\
@@ -100,9 +99,8 @@ class Writer:
     ) -> Future[Outcome]:
         """The future of a command; it fails as Replicator.propose says.
 
-        Raises CommandRejected when the actor may not, or the command cannot be sent at all, and
-        Overloaded when too many writes wait. The command's fields must be valid; the state
-        checks them again and refuses what is not.
+        Raises CommandRejected when the command is malformed or the actor lacks permission, and
+        Overloaded when too many writes are waiting.
         """
         envelope, known_id, _ = self._encoded(command, actor, request_id)
         future = self._replicator.propose(envelope, known_id)
@@ -116,9 +114,12 @@ class Writer:
         """The envelope, once it is clear that the actor may send it, with the id of the request as
         the state and as the caller know it."""
         check_actor(actor)
+        kind, body = _validate_fields(command, actor)  # The permission checks rely on the types.
         if not actor.operator:
             check_command(actor, command, self._token_name(command))
-            command = checked(actor, command, self._acl_row)
+            if (bound := checked(actor, command, self._acl_row)) is not command:
+                kind, body = operation(bound)
+        validate_payloads(kind, body)
         now_ms = self._replicator.time_ms()
         if request_id is None:
             request_id, stamp_ms = envelopes.new_request_id(now_ms, self._random()), now_ms
@@ -130,7 +131,9 @@ class Writer:
         is_full = machine.size_bytes >= limits.STATE_BYTES
         if is_full and fills(command) and not machine.has_answered(known_id):
             raise _full(machine.size_bytes)
-        return _envelope(known_id, stamp_ms, actor, command), known_id, request_id
+        envelope = encode_parts(known_id, stamp_ms, actor.name, actor.source, kind, body)
+        check_command_size(envelope)
+        return envelope, known_id, request_id
 
     def write(
         self, command: Command, actor: Actor, request_id: bytes | str | None = None
@@ -193,42 +196,13 @@ def own_id(request_id: bytes, actor: Actor) -> bytes:
     return request_id[:6] + sha256(request_id + actor.name.encode()).digest()[:10]
 
 
-def _unpacked(command: object) -> str:
-    """Which part of a command msgpack cannot hold, as in `address` or `spec.port`."""
-    place: list[str] = []
-    inside: object = None
-    if is_dataclass(command):
-        inside = {each.name: getattr(command, each.name) for each in fields(command)}
-    for _ in range(_PLACES_SHOWN):
-        parts: Iterable[tuple[object, object]] = ()
-        if isinstance(inside, dict):
-            parts = inside.items()
-        elif isinstance(inside, list):
-            parts = enumerate(inside)
-        found = next((part for part in parts if not _packs(part[1])), None)
-        if found is None:
-            break
-        place.append(str(found[0]))
-        inside = found[1]
-    return ".".join(place) or "the command"
-
-
-def _packs(value: object) -> bool:
+def _validate_fields(command: Command, actor: Actor) -> tuple[int, list[Any]]:
+    """Return the kind and body of a command, or raise CommandRejected if it is malformed."""
+    if isinstance(command, Expectation):
+        raise CommandRejected("invalid", "an expectation is only valid as a part of a transaction")
     try:
-        pack(value)
-    except _NOT_PACKED:
-        return False
-    return True
-
-
-def _envelope(request_id: bytes, stamp_ms: int, actor: Actor, command: Command) -> bytes:
-    try:
-        data = encode_parts(request_id, stamp_ms, actor.name, actor.source, command)
-    except _NOT_PACKED as error:
-        what = _unpacked(command)
-        raise CommandRejected("invalid", f"{what} cannot be encoded: {error}") from error
-    if len(data) > limits.ENTRY_BYTES:
-        raise CommandRejected(
-            "too_large", f"the command has {len(data)} bytes, the limit is {limits.ENTRY_BYTES}"
-        )
-    return data
+        kind, body = operation(command)
+    except TypeError as error:
+        raise CommandRejected("invalid", str(error)) from None
+    validate_command(kind, body, actor.name, actor.source)
+    return kind, body

@@ -18,7 +18,6 @@ from ..clock import Clock
 from ..errors import ReadOnly
 from .members.membership import Configuration
 from .members.roster import alive
-from .proposals import ENTRY_OVERHEAD_BYTES
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -162,7 +161,8 @@ def follow(node: RaftNode, *, due: bool) -> None:
     """One turn of a follower; `due` when a leader would send heartbeats."""
     leader = node.leader_id
     if leader is not None and leader in node.connected:
-        while commands := node.proposals.take_to_forward(limits.ENTRY_BYTES - ENTRY_OVERHEAD_BYTES):
+        max_bytes = limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES
+        while commands := node.proposals.take_to_forward(max_bytes):
             node.send(leader, ["prop", commands])
         if (number := node.reads.ask()) is not None:
             node.send(leader, ["read", number])

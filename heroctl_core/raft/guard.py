@@ -90,7 +90,8 @@ def malformed(message: AppendEntries) -> str | None:
             return f"entry {index} has term {term} outside {previous}..{message.term}"
         if not data or data[0] not in (REGULAR, NO_OP, MEMBERSHIP, CHECK):
             return f"entry {index} is of an unknown kind"
-        if len(data) > limits.ENTRY_BYTES:
+        # Release 0.5.0 filled ENTRY_BYTES with one command and added the overhead on top.
+        if len(data) > limits.ENTRY_BYTES + limits.ENTRY_OVERHEAD_BYTES:
             return f"entry {index} has {len(data)} bytes, the limit is {limits.ENTRY_BYTES}"
         if data[0] == MEMBERSHIP and not membership.is_configuration(data[1:]):
             return f"entry {index} is no configuration"

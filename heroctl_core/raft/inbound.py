@@ -11,14 +11,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from .. import limits
-from ..errors import NodeFault
+from ..errors import CommandRejected, HeroctlError, NodeFault
 from ..state.envelope import open_envelope, request_id_of
+from ..state.validation import check_command_size, validate_command
 from . import guard
 from .elections import up_to_date
 from .engine import CANDIDATE
-from .leader_orders import WRITE, decode_refusal, encode, encode_refusal
+from .leader_orders import WRITE, decode_refusal, encode, encode_refusal, split_renewal
 from .port import Order, Renewal, Waiter
-from .proposals import ENTRY_OVERHEAD_BYTES
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -189,25 +189,36 @@ def _step_down_if_newer(node: RaftNode, sender: str, term: int) -> bool:
 
 
 def _proposals(node: RaftNode, sender: str, commands: list[bytes]) -> str | None:
-    if any(len(command) > limits.ENTRY_BYTES - ENTRY_OVERHEAD_BYTES for command in commands):
+    if any(len(command) > limits.ENTRY_BYTES for command in commands):
         return "a command above the limit"
     try:
-        for command in commands:
-            open_envelope(command)  # what no node can apply must never enter the log
-    except ValueError as error:
+        envelopes = [open_envelope(command) for command in commands]
+    except ValueError as error:  # What no node can apply must never enter the log.
         return str(error)
     if node.leading:
-        known = [command for command in commands if not _refuses(node, sender, command)]
+        pairs = zip(commands, envelopes, strict=True)
+        known = [command for command, parts in pairs if not _refuses(node, sender, command, parts)]
         if node.proposals.accept_forwarded(known) == len(known):
             return None
     node.send(sender, ["refused"])
     return None
 
 
-def _refuses(node: RaftNode, sender: str, command: bytes) -> bool:
-    """Whether a voter does not know a command. The node that forwarded it hears why: it has not met
-    that voter, or would have refused it itself."""
-    refusal = node.refuses(command)
+def _refuses(node: RaftNode, sender: str, command: bytes, envelope: list[Any]) -> bool:
+    """Return whether a forwarded command must stay out of the log, and tell the sender why.
+
+    The sender may run a release that does not validate commands, or may not have met a voter that
+    does not know this one.
+    """
+    kind, _, _, _, actor, source, body = envelope
+    refusal: HeroctlError | None
+    try:
+        validate_command(kind, body, actor, source)
+        check_command_size(command)
+    except CommandRejected as error:
+        refusal = error
+    else:
+        refusal = node.refuses(command)
     if refusal is not None:
         told = encode_refusal(request_id_of(command), refusal)
         node.send(sender, ["told", WRITE, told])
@@ -271,7 +282,8 @@ def _renew(
     if node.leading:
 
         def answer(renewal: Renewal) -> None:
-            _tell(node, sender, number, encode(renewal))
+            for part in split_renewal(renewal):
+                _tell(node, sender, number, encode(part))
 
         node.locks.renew(leases, [Waiter(*each) for each in waiting], answer)
 

@@ -9,12 +9,12 @@ leader's side is in raft/changes.py, that of leases in raft/lock_duties.py.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future
-from dataclasses import astuple, dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
-from .. import codec
+from .. import codec, limits
 from ..errors import (
     REJECT_REASONS,
     CommandRejected,
@@ -26,6 +26,7 @@ from ..errors import (
     RecoveryError,
 )
 from ..state.envelope import LOCKS_SCHEMA, OLDEST_SCHEMA
+from ..state.validation import validate_renewal
 from .port import READ_TIMEOUT_S, Heard, Member, Order, Renewal, Waiter
 from .reply import fail
 
@@ -39,6 +40,8 @@ _ERRORS: Final = {kind.reason: kind for kind in (NoLeader, NotApplied, Overloade
 
 Members = tuple[Member, ...]
 _LISTENS: Final = ""  # among the names of nodes; a leader of an older release does not say it
+# Among the live leases of a response: another part follows. Older releases use the first part only.
+_CONTINUED: Final = b""
 
 
 @dataclass(slots=True, eq=False)
@@ -59,11 +62,13 @@ class Renewing(Waiting):
 
     leases: tuple[bytes, ...] = ()
     waiters: tuple[Waiter, ...] = ()
+    received: tuple[Waiter, ...] = ()  # the waiters in earlier parts of the response
 
     def answer(self, renewal: Renewal) -> None:
-        """The leader is this node."""
-        if not self.future.done():
-            self.future.set_result(renewal)
+        """Take the leader's response, or one part of it."""
+        self.received += renewal.waiting
+        if _CONTINUED not in renewal.alive and not self.future.done():
+            self.future.set_result(replace(renewal, waiting=self.received))
 
 
 class Orders:
@@ -85,6 +90,7 @@ class Orders:
 
     def renew(self, leases: Collection[bytes], waiters: Collection[Waiter]) -> Future[Renewal]:
         """See Replicator.renew."""
+        validate_renewal(list(leases), [_encode_waiter(each) for each in waiters])
         until_s = self._node.clock.monotonic_s() + READ_TIMEOUT_S
         return self._submit(
             Renewing(None, "", until_s, leases=tuple(leases), waiters=tuple(waiters))
@@ -143,6 +149,7 @@ class Orders:
 
     def _renew(self, asked: Renewing, leader: str) -> None:
         node = self._node
+        asked.received = ()
         if node.leading:
             node.locks.renew(asked.leases, asked.waiters, asked.answer)
         elif node.schemas.get(leader, OLDEST_SCHEMA) < LOCKS_SCHEMA:  # it would hang up
@@ -150,7 +157,7 @@ class Orders:
             why = f"node {name} leads, and its release knows no locks"
             fail(asked.future, NotApplied(why, hint=f"upgrade node {name}"))
         else:
-            waiters = [astuple(each) for each in asked.waiters]
+            waiters = [_encode_waiter(each) for each in asked.waiters]
             node.send(leader, ["renew", asked.number, asked.leases, waiters])
 
     def _is_settled(self, waiting: Waiting, leader: str) -> bool:
@@ -177,6 +184,8 @@ class Orders:
                     return str(error)
                 if isinstance(outcome, HeroctlError):
                     fail(waiting.future, outcome)
+                elif isinstance(waiting, Renewing) and isinstance(outcome, Renewal):
+                    waiting.answer(outcome)
                 elif not waiting.future.done():
                     waiting.future.set_result(outcome)
         return None
@@ -215,13 +224,29 @@ _ASK_MEMBERS: Final = "heroctl cluster members shows what became of it"
 def encode(outcome: Members | Heard | Renewal | HeroctlError) -> bytes:
     """What the leader tells, as bytes for `decode`."""
     if isinstance(outcome, Renewal):
-        waiting = [astuple(each) for each in outcome.waiting]
+        waiting = [_encode_waiter(each) for each in outcome.waiting]
         return codec.pack_frame([None, list(outcome.alive), list(outcome.may_try), waiting])
     if isinstance(outcome, Heard):
         return codec.pack({_LISTENS: outcome.listens_s, **outcome.ages})
     if isinstance(outcome, HeroctlError):
         return codec.pack([outcome.reason, outcome.message, outcome.hint or ""])
     return codec.pack([[getattr(m, name) for name in _FIELDS] for m in outcome])
+
+
+def split_renewal(renewal: Renewal) -> Iterator[Renewal]:
+    """Split a response whose list of waiters may exceed one frame into parts that do not."""
+    start = size_bytes = 0
+    for position, waiter in enumerate(renewal.waiting):
+        waiter_bytes = len(codec.pack(_encode_waiter(waiter)))
+        if size_bytes + waiter_bytes > limits.RENEWAL_BYTES:
+            yield Renewal(frozenset({_CONTINUED}), waiting=renewal.waiting[start:position])
+            start, size_bytes = position, 0
+        size_bytes += waiter_bytes
+    yield replace(renewal, waiting=renewal.waiting[start:])
+
+
+def _encode_waiter(waiter: Waiter) -> list[object]:
+    return [waiter.waiter, waiter.lock, waiter.holder, waiter.waited_ms]
 
 
 def decode(told: bytes) -> Members | Heard | Renewal | HeroctlError:

@@ -14,7 +14,7 @@ from .. import codec, limits
 from . import guard
 from .members.membership import Configuration, next_change
 from .members.roster import alive
-from .proposals import ENTRY_COMMANDS_MAX, ENTRY_OVERHEAD_BYTES
+from .proposals import ENTRY_COMMANDS_MAX
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -92,7 +92,7 @@ class Leadership:
             self._grouping.answered(now, callers, node.proposals.unsent)
         if not self.has_room() or self._hold(now) is not None:
             return
-        commands = node.proposals.take(limits.ENTRY_BYTES - ENTRY_OVERHEAD_BYTES)
+        commands = node.proposals.take(limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES)
         self._grouping.left()
         if now < node.locks.opens_s:
             commands = node.locks.admitted(commands)

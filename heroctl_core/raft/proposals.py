@@ -21,7 +21,6 @@ from ..state.outcome import Outcome
 from .port import COMMIT_BOUNDS_S, WRITE_TIMEOUT_S, CommitTimes
 from .reply import Answerable, AnyReply, CallerQueue, Reply, fail
 
-ENTRY_OVERHEAD_BYTES: Final = 64
 # One entry is applied in one go: it is bounded in time, not only in bytes.
 ENTRY_COMMANDS_MAX: Final = 512
 
@@ -106,7 +105,7 @@ class Proposals:
 
     def fill_entry(self) -> bool:
         """Whether an entry has no room for more than what is unsent."""
-        return self._queued_bytes >= limits.ENTRY_BYTES - ENTRY_OVERHEAD_BYTES
+        return self._queued_bytes >= limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES
 
     def let_gather(self, enough: int) -> bool:
         """No submission wakes the engine until so many writes are unsent, or until the next

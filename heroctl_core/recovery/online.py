@@ -43,7 +43,8 @@ from ..raft.port import Replicator
 from ..secret_files import read_secret
 from ..snapshot.archive import rewrap
 from ..state.audit import Audit
-from ..state.cluster_commands import CommitRestore, StageRows
+from ..state.cluster_commands import CommitRestore, StageEmptyRows, StageRows
+from ..state.commands import Command
 from ..state.machine import DumpState, StateMachine, View
 from ..state.outcome import Outcome
 from ..state.rows import NOT_ARCHIVED
@@ -56,6 +57,7 @@ from .port import KEY_HEADER, DrillResult, Stored
 
 # Of the rows in one command: other writes go in between.
 _BATCH_BYTES: Final = 64 * 1024
+_RECORD_OVERHEAD_BYTES: Final = 8  # The msgpack headers of a pair of key and row.
 _COMMANDS_IN_FLIGHT: Final = 16
 _AGAIN: Final = "run it again when heroctl status shows a leader"
 
@@ -147,11 +149,10 @@ class RunningCluster:
         self._versions = view.versions
         self._prints = {kind: view.fingerprint(kind).to_bytes(32) for kind in kinds}
         _in_order(
-            self._writer.submit(
-                StageRows(self._name, kind, [list(row) for row in batch]), self._actor
-            )
+            self._writer.submit(command, self._actor)
             for kind in kinds
             for batch in _batches(view.items(kind))
+            for command in _staging_commands(self._name, kind, batch)
         )
 
     def publish(self, plan: RestorePlan) -> None:
@@ -192,7 +193,7 @@ class RunningCluster:
         self, revision: int, time_ms: int, *, paused: bool, over: dict[str, bytes] | None = None
     ) -> None:
         command = CommitRestore(
-            self._name, revision, time_ms, self._prints, paused, over, self._versions
+            self._name, revision, time_ms, self._prints, bool(paused), over, self._versions
         )
         self._writer.write(command, self._actor)
 
@@ -238,6 +239,13 @@ def _in_order(sent: Iterable[Future[Outcome]]) -> None:
         written(future.result())
 
 
+def _staging_commands(restore: str, kind: str, batch: Sequence[Row]) -> Iterator[Command]:
+    if rows := [[key, row] for key, row in batch if row]:
+        yield StageRows(restore, kind, rows)
+    if keys := [key for key, row in batch if not row]:
+        yield StageEmptyRows(restore, kind, keys)
+
+
 def _batches(rows: Iterable[Row]) -> Iterator[Sequence[Row]]:
     batch: list[Row] = []
     size = 0
@@ -246,7 +254,7 @@ def _batches(rows: Iterable[Row]) -> Iterator[Sequence[Row]]:
             yield batch
             batch, size = [], 0
         batch.append((key, row))
-        size += len(key) + len(row)
+        size += len(key.encode()) + len(row) + _RECORD_OVERHEAD_BYTES
     if batch:
         yield batch
 

@@ -48,6 +48,7 @@ def _kinds(*commands: type[Command]) -> frozenset[int]:
 LEFT_OUT: Final = _kinds(
     *(c.AppendMetrics, c.ExpireMetrics, c.PutJobStatus, c.ResealSecret, c.PutNodeState),
     *(c.NoteTask, cluster.PutBackupRecord, cluster.StageRows, locks.TakeLock, locks.DropLocks),
+    cluster.StageEmptyRows,
 )
 _OF_TOKENS: Final = _kinds(acl.PutToken, acl.Bootstrap)
 _RIGHTS: Final = _kinds(

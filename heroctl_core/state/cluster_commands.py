@@ -55,6 +55,18 @@ class StageRows(Command):
     rows: list[list[Any]]
 
 
+@command(46)
+class StageEmptyRows(Command):
+    """Stage rows of an extension that have no bytes, such as the members of a set.
+
+    StageRows refuses them, and must keep doing so to agree with nodes of schema 8.
+    """
+
+    name: str
+    table: str
+    keys: list[str]
+
+
 @command(34)
 class CommitRestore(Command):
     """Put the staged rows in place of all. `fingerprints` by kind, 32 bytes each; `paused`: see

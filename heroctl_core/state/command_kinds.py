@@ -46,11 +46,11 @@ _BODIES: Final[dict[type[Command], Callable[[Command], Any]]] = {
 }
 
 
-def operation(command: Command | Expectation) -> list[Any]:
+def operation(command: Any) -> list[Any]:
     """The command or expectation as a part of a Transaction; TypeError for anything else."""
     if isinstance(command, Expectation):
         return [EXPECT, [command.table, command.key, command.revision]]
-    if not isinstance(command, Command):
+    if type(command) not in _BODIES:
         raise TypeError(f"{type(command).__name__} is no command")
     values = _BODIES[type(command)](command)
     return [command.kind, [values] if len(command.__match_args__) == 1 else list(values)]

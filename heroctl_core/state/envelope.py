@@ -16,16 +16,17 @@ from .cluster_commands import (
     CommitRestore,
     DeleteBackupRecord,
     PutBackupRecord,
+    StageEmptyRows,
     StageRows,
 )
 from .command_kinds import FIELD_COUNTS, KINDS, operation, part_of
-from .commands import CallExtension, Command, Transaction
+from .commands import EXPECT, CallExtension, Command, Transaction
 
 # The newest version of commands. A rule whose effect changes asks `Rows.rules`: a replayed log must
 # give the rows that the other nodes have, so an old command keeps its old effect. A command has the
 # oldest version whose nodes apply it as we do: see `_version_of`.
 VERSION: Final = 3
-SCHEMA: Final = 8  # rises by one with every release that knows more commands than the one before
+SCHEMA: Final = 9  # rises by one with every release that knows more commands than the one before
 LOCKS_SCHEMA: Final = 8  # who knows it knows the messages about locks, too
 OLDEST_SCHEMA: Final = 3  # nodes with an older one cannot be in a cluster with this release
 REQUEST_ID_BYTES: Final = 16
@@ -72,25 +73,21 @@ class Envelope:
 
 def encode(envelope: Envelope) -> bytes:
     """See encode_parts."""
+    kind, body = operation(envelope.command)
     return encode_parts(
-        envelope.request_id,
-        envelope.request_ms,
-        envelope.actor,
-        envelope.source,
-        envelope.command,
+        envelope.request_id, envelope.request_ms, envelope.actor, envelope.source, kind, body
     )
 
 
 def encode_parts(
-    request_id: bytes, request_ms: int, actor: str, source: str, command: Command
+    request_id: bytes, request_ms: int, actor: str, source: str, kind: int, body: list[Any]
 ) -> bytes:
     """The bytes that travel in the log: msgpack of [kind, version, id, ms, actor, source, body].
 
     Raises TypeError or OverflowError for values that msgpack cannot hold.
     """
-    number, body = operation(command)
-    version = _version_of(number, body) if number in _LOOKED_INTO else 2
-    return pack([number, version, request_id, request_ms, actor, source, body])
+    version = _version_of(kind, body) if kind in _LOOKED_INTO else 2
+    return pack([kind, version, request_id, request_ms, actor, source, body])
 
 
 KINDS_OF_2: Final = range(1, 37)
@@ -130,6 +127,7 @@ _SINCE: Final[dict[int, int]] = {
     **{each.kind: 5 for each in (PutBackupRecord, DeleteBackupRecord, StageRows, AbortRestore)},
     CommitRestore.kind: 7,
     **dict.fromkeys(set(KINDS).difference(KINDS_OF_2), _OF_VERSION_3),
+    StageEmptyRows.kind: 9,
 }
 
 
@@ -203,6 +201,8 @@ def open_envelope(data: bytes) -> list[Any]:
         raise ValueError("an envelope with parts of a wrong type")
     count = FIELD_COUNTS.get(kind)
     if count is None or not 1 <= version <= VERSION:
+        if kind == EXPECT:  # Release 0.5.0 let a lone expectation into the log.
+            raise ValueError("an expectation is only valid as a part of a transaction")
         raise UnknownKind(f"command kind {kind} version {version} is not known here")
     if type(body) is not list or (len(body) != count and len(body) not in _FORMER.get(kind, ())):
         raise ValueError(f"command kind {kind} needs a list of {count} fields")

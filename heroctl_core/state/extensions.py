@@ -126,7 +126,7 @@ class Extension:
             )
         if self.section in OWN:
             raise ValueError(f"extension name {self.name} is taken: choose another one")
-        if type(self.version) is not int or self.version < 1:
+        if type(self.version) is not int or not 1 <= self.version < 2**63:
             raise ValueError(f"extension {self.name}: version {self.version!r} is no number from 1")
         for given in ("apply", "before_save", "after_save", "after_restore", "on_mode_change"):
             if not callable(getattr(self, given)):  # a hook that is called by mistake gives None

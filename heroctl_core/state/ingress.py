@@ -12,7 +12,7 @@ import re
 from functools import partial
 from typing import Any, Final
 
-from .rows import Refused, Rows, check_name, checked_text, decode_row
+from .rows import Refused, Rows, check_name, checked_text, decode_row, quote_field
 
 SPEC_FIELDS: Final = frozenset({"host", "job", "path", "port", "tls"})
 _HOST: Final = re.compile(r"(\*\.)?[A-Za-z0-9]([A-Za-z0-9.-]*[A-Za-z0-9])?|\*")
@@ -108,7 +108,7 @@ def _checked_spec(place: str, spec: object, rules: int) -> dict[str, Any]:
     check_name(f"{place}: job", spec["job"])
     port = spec["port"]
     if type(port) is not int or not 1 <= port <= _PORT_MAX:
-        raise Refused("invalid", f"{place}: port is {port!r}, allowed: 1 to {_PORT_MAX}")
+        raise Refused("invalid", f"{place}: port is {quote_field(port)}, allowed: 1 to {_PORT_MAX}")
     if type(spec["tls"]) is not bool:
         raise Refused("invalid", f"{place}: tls must be true or false")
     return spec

@@ -51,6 +51,8 @@ _OPTIONAL: Final = {
     SETTINGS: {"history"},
     "token": {"roles"},
 }
+# The rules accept any unsigned 64-bit integer in these fields, and release 0.5.0 proposed them.
+_UNSIGNED: Final = {"acl": "expires_ms", "nodes": "ttl_s"}
 
 
 def violations(view: View) -> list[str]:
@@ -88,7 +90,7 @@ def _row_violations(view: View, kind: str, key: str, row: bytes) -> Iterator[str
     except ValueError as error:
         yield f"the row cannot be read: {error}"
         return
-    if not _is_canonical(fields, row):
+    if not _is_canonical(fields, row, unsigned=_UNSIGNED.get(kind)):
         yield "the row is not canonical"
     shape = key.partition("/")[0] if kind == "acl" else kind
     wanted = _FIELDS.get(shape, set())
@@ -101,10 +103,23 @@ def _row_violations(view: View, kind: str, key: str, row: bytes) -> Iterator[str
         yield from check(view, key, fields)
 
 
-def _is_canonical(value: object, data: bytes) -> bool:
+def has_required_fields(kind: str, key: str, row: bytes) -> bool:
+    """Return whether a row of a built-in table decodes to a map with the fields of its kind."""
+    try:
+        fields = unpack(row)
+    except ValueError:
+        return False
+    required = _FIELDS.get(key.partition("/")[0] if kind == "acl" else kind)
+    return required is not None and type(fields) is dict and fields.keys() >= required
+
+
+def _is_canonical(value: object, data: bytes, unsigned: str | None = None) -> bool:
     """True when `data`, which `value` was unpacked from, is canonical; three times as fast as
     making the canonical bytes, and a restore waits for it."""
-    return _is_ordered(value) and pack(value) == data
+    ordered = value
+    if unsigned and isinstance(value, dict) and type(value.get(unsigned)) is int:
+        ordered = {**value, unsigned: 0}
+    return _is_ordered(ordered) and pack(value) == data
 
 
 def _is_ordered(value: object) -> bool:

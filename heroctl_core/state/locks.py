@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from .. import limits
 from ..codec import pack, unpack
-from .rows import LOCKS, Refused, Rows, check_name, checked_text, label
+from .rows import LOCKS, Refused, Rows, check_name, checked_text, label, quote_field
 
 LEASE_BYTES: Final = 16
 TTL_MS: Final = (5_000, 120_000)
@@ -26,7 +26,9 @@ def take_lock(rows: Rows, body: list[Any]) -> None:
         checked_text(f"lock {name}: note", note)
     if type(ttl_ms) is not int or not TTL_MS[0] <= ttl_ms <= TTL_MS[1]:
         allowed = " to ".join(f"{ms:_}".replace("_", " ") for ms in TTL_MS)
-        raise Refused("invalid", f"lock {name}: ttl_ms is {ttl_ms!r}, allowed: {allowed}")
+        raise Refused(
+            "invalid", f"lock {name}: ttl_ms is {quote_field(ttl_ms)}, allowed: {allowed}"
+        )
     if (old := rows.current(LOCKS, name, None)) is not None:
         raise Refused("conflict", held(name, old))
     if lease in rows.leases:
@@ -66,7 +68,9 @@ def break_lock(rows: Rows, body: list[Any]) -> None:
     name, at_once = body
     check_name("lock", name)
     if type(at_once) is not bool:
-        raise Refused("invalid", f"lock {name}: at_once is {at_once!r}, not true or false")
+        raise Refused(
+            "invalid", f"lock {name}: at_once is {quote_field(at_once)}, not true or false"
+        )
     row = rows.existing(LOCKS, name, None)
     if at_once:
         _free(rows, row["lease"])

@@ -381,10 +381,10 @@ def _filled(source: Iterable[Row], rows: Rows, fingerprints: Mapping[str, int]) 
 
 
 def _cut(message: str) -> str:
-    """The message with at most limits.MESSAGE_BYTES: it quotes what was sent, and is kept."""
+    """Return the message as encodable text of at most limits.MESSAGE_BYTES: dumps store it."""
     data = message.encode(errors="backslashreplace")
     if len(data) <= limits.MESSAGE_BYTES:
-        return message
+        return data.decode()
     return data[: limits.MESSAGE_BYTES - 3].decode(errors="ignore") + "..."
 
 

@@ -16,7 +16,7 @@ from .. import limits
 from ..codec import pack
 from . import points
 from .points import Sample
-from .rows import Refused, Rows, check_size, checked_labels, decode_row
+from .rows import Refused, Rows, check_size, checked_labels, decode_row, quote_field
 
 BLOCK_MS: Final = 6 * 3600 * 1000
 LABEL_BYTES: Final = 4096
@@ -178,7 +178,8 @@ def _identified(series: str, pairs: tuple[tuple[str, str], ...]) -> tuple[str, d
 
 def _check_series_name(series: object) -> None:
     if type(series) is not str or not _SERIES.fullmatch(series):
-        raise Refused("invalid", f"series {series!r} must be letters, digits, _ : . (up to 128)")
+        shown = quote_field(series)
+        raise Refused("invalid", f"series {shown} must be letters, digits, _ : . (up to 128)")
 
 
 def _checked_sample(rows: Rows, series: str, pair: object) -> Sample:

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from .acl_commands import RESOURCES_OF_3
 from .envelope import VERSION
-from .rows import Refused, Rows, checked_text, decode_row
+from .rows import Refused, Rows, checked_text, decode_row, quote_field
 
 POLICY_PREFIX: Final = "policy/"
 ROLE_PREFIX: Final = "role/"
@@ -68,7 +68,8 @@ def uses(fields: dict[str, Any]) -> list[str]:
 
 def _check_word(place: str, word: object, allowed: frozenset[str]) -> None:
     if type(word) is not str or word not in allowed:
-        raise Refused("invalid", f"{place} is {word!r}, allowed: {', '.join(sorted(allowed))}")
+        choices = ", ".join(sorted(allowed))
+        raise Refused("invalid", f"{place} is {quote_field(word)}, allowed: {choices}")
 
 
 class _NoneLeft(Exception):

@@ -14,6 +14,7 @@ from typing import Any, Final
 from .. import limits
 from ..codec import pack, unpack
 from ..errors import StateDefect
+from ..quoting import quote
 from .envelope import VERSION
 from .events import UNNOTED, Event
 from .extensions import OWN, SETTINGS, TASKS, Extension
@@ -140,7 +141,7 @@ class Rows:
         if expect is None:
             return old
         if type(expect) is not int or expect < 0:
-            raise Refused("invalid", f"expect is {expect!r}, not a revision")
+            raise Refused("invalid", f"expect is {quote_field(expect)}, not a revision")
         if expect != (old["revision"] if old else 0):
             raise Refused("conflict", _conflict(kind, key, old, expect))
         return old
@@ -298,6 +299,14 @@ def _conflict(kind: str, key: str, old: dict[str, Any] | None, expect: int) -> s
     return f"{label(kind, key)} is at revision {old['revision']}, not at {expect}"
 
 
+def quote_field(value: object) -> str:
+    """Return as much of `repr(value)` as a refusal can hold.
+
+    Use it for any field whose type is not checked yet: `repr` fails on a deeply nested value.
+    """
+    return quote(value, limits.MESSAGE_BYTES)
+
+
 def check_size(kind: str, key: str, row: bytes) -> None:
     """Refuses a row above the limit, with both numbers."""
     if len(row) > limits.ROW_BYTES:
@@ -311,7 +320,7 @@ def check_name(noun: str, name: object) -> None:
     """Refuses what cannot be a name."""
     fault = name_fault(name)
     if fault is not None:
-        shown = repr(name)[:60]
+        shown = quote_field(name)[:60]
         raise Refused("invalid", f"{noun} name {shown} {fault}")
 
 

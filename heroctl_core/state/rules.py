@@ -17,6 +17,7 @@ from . import cluster_commands as cluster
 from . import commands as c
 from . import lock_commands as held
 from .audit import note
+from .command_kinds import FIELD_COUNTS
 from .commands import EXPECT
 from .envelope import EXPECTED_OF_2, KINDS_OF_2
 from .extensions import (
@@ -39,12 +40,13 @@ from .rows import (
     checked_labels,
     checked_text,
     label,
+    quote_field,
 )
 
 Rule = Callable[[Rows, list[Any]], None]
 Place = tuple[str, str]  # table and key
 
-_EXPECTED: Final = EXPECTED_OF_2 | {SETTINGS, LOCKS}
+EXPECTED_TABLES: Final = EXPECTED_OF_2 | {SETTINGS, LOCKS}
 STATES: Final = ("ready", "lost")
 _HEARTBEAT_FIELDS: Final = ("state", "state_ms", "ttl_s")
 
@@ -69,13 +71,15 @@ def put_node_state(rows: Rows, body: list[Any]) -> None:
     name, state, was, ttl_s = body
     check_name("node", name)
     if state not in STATES:
-        raise Refused("invalid", f"node {name}: state is {state!r}, allowed: {', '.join(STATES)}")
+        allowed = ", ".join(STATES)
+        raise Refused("invalid", f"node {name}: state is {quote_field(state)}, allowed: {allowed}")
     if ttl_s is not None and (type(ttl_s) is not int or ttl_s < 1):
-        raise Refused("invalid", f"node {name}: ttl_s is {ttl_s!r}, not a number from 1")
+        raise Refused("invalid", f"node {name}: ttl_s is {quote_field(ttl_s)}, not a number from 1")
     row = rows.existing("nodes", name, None)
     found = row.get("state")
     if found != was:
-        raise Refused("conflict", f"node {name} is in state {found}, not {was}")
+        expected = was if type(was) is str else quote_field(was)
+        raise Refused("conflict", f"node {name} is in state {found}, not {expected}")
     observed = {"state": state, "state_ms": rows.time_ms, "ttl_s": ttl_s}
     row = {**row, **observed}
     if ttl_s is None:
@@ -156,8 +160,7 @@ def call_extension(rows: Rows, body: list[Any]) -> None:
         raise Refused("invalid", f"a call of extension {name} must be a version and bytes")
     answer = _answer(_registered(rows, name, version), rows, payload, version)
     if isinstance(answer, Refusal):
-        reason = answer.reason if answer.reason in REJECT_REASONS else "invalid"
-        raise Refused(reason, str(answer.message))
+        raise _convert_refusal(answer)
     if len(answer) > limits.TRANSACTION_OPERATIONS:
         raise Refused(
             "too_large",
@@ -172,6 +175,15 @@ def call_extension(rows: Rows, body: list[Any]) -> None:
         for key in sorted(answer):  # the order of events must not be that of somebody's set
             _change(rows, name, key, answer[key])
     table.version = newest
+
+
+def _convert_refusal(refusal: Refusal) -> Refused:
+    """Reduce an extension's refusal to plain strings, which the request table can store."""
+    reason = next((known for known in REJECT_REASONS if known == refusal.reason), "invalid")
+    try:
+        return Refused(reason, str(refusal.message))
+    except (RecursionError, ValueError):  # The message is a deep or huge value, not text.
+        return Refused(reason, quote_field(refusal.message))
 
 
 def _registered(rows: Rows, name: str, version: int) -> Extension:
@@ -253,7 +265,10 @@ def _operate(rows: Rows, operation: object, rules: Mapping[int, Rule], written: 
         return
     rule = rules.get(kind) if type(kind) is int else None
     if rule is None or (rows.rules < 3 and kind not in KINDS_OF_2):
-        raise Refused("invalid", f"a command of kind {kind!r} cannot be part of a transaction")
+        shown = quote_field(kind)
+        raise Refused("invalid", f"a command of kind {shown} cannot be part of a transaction")
+    if len(body) != FIELD_COUNTS[kind]:
+        raise Refused("invalid", f"command kind {kind} needs a list of {FIELD_COUNTS[kind]} fields")
     before = len(rows.events)
     rule(rows, body)
     for _, table, key, *_ in rows.events[before:]:
@@ -264,8 +279,8 @@ def _operate(rows: Rows, operation: object, rules: Mapping[int, Rule], written: 
 
 def _expect(rows: Rows, body: list[Any], written: set[Place]) -> None:
     """Refuses unless a row is at that revision; 0: it must not exist."""
-    known = EXPECTED_OF_2 if rows.rules < 3 else _EXPECTED
-    if len(body) != 3 or body[0] not in known or body[2] is None:
+    known = EXPECTED_OF_2 if rows.rules < 3 else EXPECTED_TABLES
+    if len(body) != 3 or type(body[0]) is not str or body[0] not in known or body[2] is None:
         raise Refused("invalid", "an expectation must be a table, a name and a revision")
     table, key, revision = body
     check_name(table, key)
@@ -335,6 +350,7 @@ _RULES: Final[dict[type[c.Command], Rule]] = {
     c.ExpireNode: expire_node,
     cluster.DeleteBackupRecord: _drop(BACKUPS, backups.NOUN),
     cluster.StageRows: staging.stage_rows,
+    cluster.StageEmptyRows: staging.stage_empty_rows,
     cluster.CommitRestore: staging.commit_restore,
     c.CallExtension: call_extension,
     cluster.AbortRestore: staging.abort_restore,

@@ -15,7 +15,7 @@ from ..codec import pack, unpack
 from . import acl, ingress, metrics
 from .backups import PAUSED
 from .envelope import are_versions
-from .extensions import is_extension
+from .extensions import is_extension, is_opaque
 from .rows import (
     BACKUPS,
     KINDS,
@@ -27,6 +27,7 @@ from .rows import (
     check_version,
     checked_bytes,
     checked_text,
+    quote_field,
 )
 from .table_view import TableView
 from .tables import STAGED, Table
@@ -47,6 +48,20 @@ def stage_rows(rows: Rows, body: list[Any]) -> None:
     else:
         _check_under_way(rows, restore)
         _take(rows, kind, records)
+    _record_progress(rows, restore)
+
+
+def stage_empty_rows(rows: Rows, body: list[Any]) -> None:
+    """Stage rows of an extension that have no bytes: [restore, kind, [key, ...]]."""
+    restore, kind, keys = body
+    _check_under_way(rows, restore)
+    if type(kind) is not str or not is_opaque(kind) or type(keys) is not list:
+        raise Refused("invalid", "empty rows must be a list of keys of an extension")
+    _take(rows, kind, [[key, b""] for key in keys], are_empty=True)
+    _record_progress(rows, restore)
+
+
+def _record_progress(rows: Rows, restore: str) -> None:
     table = rows.tables.setdefault(STAGED + RESTORE, Table(STAGED + RESTORE))
     table.put(RESTORE, pack([restore, rows.time_ms]))
 
@@ -128,15 +143,16 @@ def _begin(rows: Rows, restore: str) -> None:
         _drop(rows)
 
 
-def _take(rows: Rows, kind: object, records: object) -> None:
+def _take(rows: Rows, kind: object, records: object, *, are_empty: bool = False) -> None:
     if type(kind) is not str or not (kind in KINDS or is_extension(kind)):
-        raise Refused("invalid", f"{kind!r} is no kind of rows")
+        raise Refused("invalid", f"{quote_field(kind)} is no kind of rows")
     if type(records) is not list or any(type(r) is not list or len(r) != 2 for r in records):
         raise Refused("invalid", "the rows must be a list of [key, row]")
     table = rows.tables.get(STAGED + kind) or Table(STAGED + kind)
     for key, row in records:
         key = checked_text("key", key, max_bytes=limits.ARCHIVE_KEY_BYTES)
-        check_size(kind, key, checked_bytes("row", row))
+        if not are_empty:
+            check_size(kind, key, checked_bytes("row", row))
     if len(dict(records)) < len(records) or any(table.get(key) is not None for key, _ in records):
         raise Refused("conflict", f"a row of {kind} comes twice")
     count = sum(each.count for each in _staged(rows).values()) + len(records)

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from .. import limits
 from ..codec import pack, unpack
-from .rows import Refused, Rows, check_name
+from .rows import Refused, Rows, check_name, quote_field
 
 Row = dict[str, Any]
 
@@ -42,7 +42,7 @@ def revert(rows: Rows, kind: str, noun: str, body: list[Any]) -> None:
     if version is not None:
         former = [each for each in former if each["version"] == version]
     if not former:
-        which = "former version" if version is None else f"former version {version!r}"
+        which = "former version" if version is None else f"former version {quote_field(version)}"
         raise Refused("not_found", f"{noun} {name} has no {which}")
     fields = {field: v for field, v in former[-1].items() if field not in VERSION_STAMP}
     put(rows, kind, name, fields, expect)

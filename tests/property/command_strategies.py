@@ -111,6 +111,9 @@ BODIES[33] = st.tuples(restores, st.sampled_from(["", "", "jobs", "x"]), staged)
 BODIES[34] = st.tuples(
     restores, st.sampled_from([0, 1, -1, 2**64 - 1]), times, st.just({}), st.booleans()
 )
+BODIES[46] = st.tuples(
+    restores, st.sampled_from(["ext-notes", "jobs"]), st.lists(names, max_size=2)
+)
 BODIES[36] = st.tuples(restores)
 BODIES[35] = st.tuples(st.just("notes"), st.just(1), st.binary(max_size=3))
 leases = st.sampled_from([b"1" * 16, b"2" * 16, b"3" * 16, b"short"])

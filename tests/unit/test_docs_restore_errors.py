@@ -40,6 +40,7 @@ DEFECTS = [
     "versions must be numbers by kind",
     "is no kind of rows",
     "the rows must be a list of [key, row]",
+    "empty rows must be a list of keys of an extension",
     "a row of ... comes twice",
     "these changes cannot be stored",
 ]

@@ -26,6 +26,7 @@ from heroctl_core.state.cluster_commands import (
     PutBackupRecord,
     RemoveMember,
     SaveSnapshot,
+    StageEmptyRows,
     StageRows,
     TransferLeader,
 )
@@ -61,9 +62,12 @@ from heroctl_core.state.commands import (
     Transaction,
 )
 from heroctl_core.state.lock_commands import BreakLock, DropLocks, TakeLock
+from heroctl_core.tasks.records import Record
 from tests.harness.clock import ManualClock
 
 NOBODY = Actor("nobody")
+ROUTE = {"host": "shop.example.org", "job": "web", "path": "/", "port": 80, "tls": True}
+TASK_RECORD = Record("0 3 * * *", "UTC", 1, 1).to_bytes()
 
 
 def actor(*rules: Rule) -> Actor:
@@ -109,7 +113,7 @@ COMMANDS: list[tuple[Command, str, str, str]] = [
     (RevertJob("web"), "write", "job", "web"),
     (PutNodeState("n1", "ready"), "status", "node", "n1"),
     (ExpireNode("n1", 1), "delete", "node", "n1"),
-    (PutBackupRecord("run/1", b"\x80"), "write", "backup", "run/1"),
+    (PutBackupRecord("key/1", b"\x80"), "write", "backup", "key/1"),
     (DeleteBackupRecord("run/1"), "delete", "backup", "run/1"),
     (CallExtension("flags", 1, b"x"), "write", "extension", "flags"),
     (PutSecret("db", b"s", {}), "write", "secret", "db"),
@@ -126,7 +130,7 @@ COMMANDS: list[tuple[Command, str, str, str]] = [
     (DeletePolicy("ci"), "delete", "acl", "ci"),
     (PutToken("t1", "bot", b"h" * 32, []), "write", "acl", "bot"),
     (DeleteToken("t1"), "delete", "acl", "t1"),
-    (PutIngress("shop", {}), "write", "ingress", "shop"),
+    (PutIngress("shop", ROUTE), "write", "ingress", "shop"),
     (DeleteIngress("shop"), "delete", "ingress", "shop"),
     (PutNode("n1", "a", {}, {}), "write", "node", "n1"),
     (DeleteNode("n1"), "delete", "node", "n1"),
@@ -135,14 +139,15 @@ COMMANDS: list[tuple[Command, str, str, str]] = [
     (PutKeyring(b"k"), "write", "operator", "*"),
     (CloseKeyring(b"k", b"1"), "write", "operator", "*"),
     (DeleteMetrics("cpu", {}), "delete", "metrics", "cpu"),
-    (PutTask("mails", b"\x80"), "write", "task", "mails"),
-    (NoteTask("mails", b"\x80"), "write", "task", "mails"),
+    (PutTask("mails", TASK_RECORD), "write", "task", "mails"),
+    (NoteTask("mails", TASK_RECORD), "write", "task", "mails"),
     (DeleteTask("mails"), "delete", "task", "mails"),
     (PutRole("ops", []), "write", "acl", "ops"),
     (DeleteRole("ops"), "delete", "acl", "ops"),
     (Bootstrap("t1", b"h" * 32), "*", "*", "*"),
     (SaveSnapshot("n1"), "save", "snapshot", "*"),
     (StageRows("r", "jobs", []), "restore", "snapshot", "*"),
+    (StageEmptyRows("r", "ext-flags", []), "restore", "snapshot", "*"),
     (CommitRestore("r", 1, 1, {}), "restore", "snapshot", "*"),
     (AbortRestore("r"), "restore", "snapshot", "*"),
     (RemoveMember("n1"), "delete", "operator", "n1"),

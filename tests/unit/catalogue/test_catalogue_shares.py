@@ -83,7 +83,9 @@ def test_series_that_are_submitted_count(
 ) -> None:
     """Until each has its outcome: who does not wait for it gets no more than who does."""
     monkeypatch.setattr(limits, "METRIC_SERIES", 12)
-    odd = catalogue.submit(AppendMetrics([["shop_orders", None, []]]), SHOP).result()
+    with pytest.raises(CommandRejected, match="labels must be a map"):
+        catalogue.submit(AppendMetrics([["shop_orders", None, []]]), SHOP)
+    odd = catalogue.submit(AppendMetrics([["shop_orders", {}, []]]), SHOP).result()
     assert isinstance(odd, Rejected)  # by the state, as for everybody
     waiting: list[Future[Outcome]] = []
 

@@ -14,6 +14,7 @@ from heroctl_core.raft.guard import Answer, AppendEntries, Entry, Facts, Verdict
 # The follower of the table: first index 10, last 20, committed up to 15. Terms: 10..12 are of
 # term 1, 13..17 of term 2, 18..20 of term 3; its own term is 4.
 FIRST, LAST, COMMITTED, TERM = 10, 20, 15, 4
+LONGEST_ENTRY_BYTES = limits.ENTRY_BYTES + limits.ENTRY_OVERHEAD_BYTES  # as 0.5.0 wrote them
 
 
 def term_at(index: int) -> int:
@@ -168,7 +169,7 @@ MALFORMED = {
     "an empty entry": message(20, ((b"", 21, 4),)),
     "an unknown kind": message(20, ((b"\x03", 21, 4),)),
     "no configuration": message(20, ((b"\x02not a map", 21, 4),)),
-    "too long": message(20, ((bytes(limits.ENTRY_BYTES + 1), 21, 4),)),
+    "too long": message(20, ((bytes(LONGEST_ENTRY_BYTES + 1), 21, 4),)),
 }
 
 
@@ -184,7 +185,7 @@ def test_the_longest_entry_and_all_kinds_are_good() -> None:
     entries = tuple(
         (data, index, 4) for index, data in enumerate((b"\x00", b"\x01", b"\x02\x80"), 21)
     )
-    longest = (bytes(limits.ENTRY_BYTES), 24, 4)
+    longest = (bytes(LONGEST_ENTRY_BYTES), 24, 4)
     assert malformed(message(20, (*entries, longest))) is None
 
 

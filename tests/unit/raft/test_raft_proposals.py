@@ -392,4 +392,4 @@ def test_a_forwarded_command_above_the_limit_cuts_the_peer_off() -> None:
     bench = RaftBench()
     bench.cluster()
     with pytest.raises(ConnectionError, match="above the limit"):
-        bench.receive("a", "b", ["prop", [job(1)[0], bytes(limits.ENTRY_BYTES)]])
+        bench.receive("a", "b", ["prop", [job(1)[0], bytes(limits.ENTRY_BYTES + 1)]])

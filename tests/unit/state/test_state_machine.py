@@ -210,7 +210,7 @@ def test_time_never_goes_back() -> None:
     assert unpack(row)["created_ms"] == NOW_MS == driver.machine.time_ms
 
 
-@pytest.mark.parametrize(("kind", "version"), [(0, 1), (99, 1), (1, 0), (1, VERSION + 1)])
+@pytest.mark.parametrize(("kind", "version"), [(-1, 1), (99, 1), (1, 0), (1, VERSION + 1)])
 def test_an_unknown_command_is_a_defect(kind: int, version: int) -> None:
     """A kind or version from a newer release stops the node, it is not skipped."""
     data = pack([kind, version, bytes(16), NOW_MS, "operator", "test", ["web", None]])

@@ -1,0 +1,109 @@
+"""Check the encoded documents inside a command before it is proposed.
+
+The state machine stores a job spec, a setting or a record as opaque bytes. Reads, restore tests and
+restores decode them later, so they must be readable before they enter the log. Cipher text and the
+payloads of extensions stay opaque.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from ..codec import is_canonical_json, pack, pack_canonical, unpack
+from ..errors import CommandRejected
+from ..state import commands as c
+from ..state.cluster_commands import PutBackupRecord, StageRows
+from ..state.extensions import OWN
+from ..state.invariants import has_required_fields
+from ..state.rows import KINDS
+from ..tasks.records import Record
+from .backup_records import (
+    acknowledgement_of,
+    archive_of,
+    pruned_of,
+    restore_test_of,
+    run_of,
+    sent_of,
+)
+
+# By the first segment of a record's name.
+_BACKUP_PARSERS: Final[dict[str, Callable[[Mapping[str, Any]], object]]] = {
+    "alert": acknowledgement_of,
+    "archive": archive_of,
+    "changes": sent_of,
+    "retention": pruned_of,
+    "run": run_of,
+    "test": restore_test_of,
+}
+_PARSE_ERRORS: Final = (AttributeError, KeyError, TypeError, ValueError)
+
+
+def validate_payloads(kind: int, body: list[Any]) -> None:
+    """Raise CommandRejected if a command carries a document that could not be read back.
+
+    The body must have passed `validate_command`.
+    """
+    check = _CHECKS.get(kind)
+    if check is not None:
+        check(body)
+
+
+def _check_document(noun: str, must_be_map: bool, body: list[Any]) -> None:
+    data = body[1]
+    try:
+        value = unpack(data)
+    except ValueError:
+        raise _unreadable(noun, body[0]) from None
+    is_json = is_canonical_json(value) and (type(value) is dict or not must_be_map)
+    if not is_json or pack(value) != data:
+        raise _unreadable(noun, body[0])
+
+
+def _check_record(noun: str, body: list[Any], parse: Callable[[dict[str, Any]], object]) -> None:
+    try:
+        value = unpack(body[1])
+        if type(value) is dict and pack_canonical(value) == body[1]:
+            parse(value)
+            return
+    except _PARSE_ERRORS as error:
+        raise _unreadable(noun, body[0]) from error
+    raise _unreadable(noun, body[0])
+
+
+def _check_task(body: list[Any]) -> None:
+    _check_record("record of task", body, lambda _: Record.of_bytes(body[1]))
+
+
+def _check_backup_record(body: list[Any]) -> None:
+    _check_record("backup record", body, _BACKUP_PARSERS.get(body[0].partition("/")[0], dict))
+
+
+def _check_staged_rows(body: list[Any]) -> None:
+    _, table, rows = body
+    if table in KINDS or table in OWN:
+        for key, row in rows:
+            if not has_required_fields(table, key, row):
+                raise _unreadable(f"row of {table}", key)
+
+
+def _check_transaction(body: list[Any]) -> None:
+    for kind, operation_body in body[0]:
+        validate_payloads(kind, operation_body)
+
+
+def _unreadable(noun: str, name: str) -> CommandRejected:
+    return CommandRejected("invalid", f"{noun} {name} is not encoded as HeroCtl stores it")
+
+
+_CHECKS: Final[dict[int, Callable[[list[Any]], None]]] = {
+    c.NoteTask.kind: _check_task,
+    c.PutJob.kind: partial(_check_document, "spec of job", True),
+    c.PutJobStatus.kind: partial(_check_document, "status of job", True),
+    c.PutSetting.kind: partial(_check_document, "value of setting", False),
+    c.PutTask.kind: _check_task,
+    c.Transaction.kind: _check_transaction,
+    PutBackupRecord.kind: _check_backup_record,
+    StageRows.kind: _check_staged_rows,
+}
