@@ -8,8 +8,9 @@ from typing import Final
 
 from benchmarks.report import Line, show
 from heroctl_core.backup.names import archive_name
-from heroctl_core.backup.retention import DAY_MS, Policy, plan_retention
+from heroctl_core.backup.retention import DAY_MS, plan_retention
 from heroctl_core.config.model import Keep
+from heroctl_core.config.retention_policy import Policy
 
 OBJECTS: Final = 10_000
 ROUNDS: Final = 5

@@ -182,6 +182,7 @@ class ControlPlane(Coordination):
             cluster=self.config.cluster.name,
             node=self.config.node.name,
             extensions=self._runtime.machine.extensions,
+            retention=self._backing_up.retention_policy,
         )
 
     @cached_property

@@ -26,6 +26,9 @@ _DELETED_AT_ONCE: Final = 50  # at first: a request has to end within the client
 _QUICK_S: Final = 2.0  # then the next request may take twice as many
 _LOCAL: Final = "local@"
 _NONE: Final = "no backup yet: heroctl backup run makes one, where backup.enabled is true"
+_ENDS_HOLD: Final = (
+    "--yes ends the hold on backups from before the restore; only the current policy applies then"
+)
 
 dest_option = click.option(
     "--dest", metavar="NAME|all", default="all", show_default=True, help="Where to look.",
@@ -81,6 +84,8 @@ def prune(addr: str | None, dest: str, *, versions: bool, yes: bool) -> int:
         for place, plan in plans.items():
             for reason in filter(None, (plan["blocked"], plan["doubt"])):
                 output.warn(f"{place}: {reason}")
+            if plan.get("ends_hold"):
+                output.warn(f"{place}: {_ENDS_HOLD}")
         code = 0 if plans == found else StorageError.exit_code
         if not yes:
             none = "no former versions are kept there" if versions else _NONE
@@ -122,6 +127,8 @@ def _prune(client: Client, place: str, plan: Mapping[str, Any]) -> dict[str, Any
     going = [each for each in reversed(plan["archives"]) if each["delete"]]
     done: dict[str, Any] = {"deleted": [], "skipped": {}, "warning": None}
     path, most = path_of("backup", "retention", place), _DELETED_AT_ONCE
+    if plan.get("ends_hold") and not going:
+        client.write("POST", path, {"delete": []})
     while going:
         # Where another object is there instead, the node fetches and opens that: one a request.
         count = next((n for n, each in enumerate(going[:most], 1) if each.get("instead")), most)

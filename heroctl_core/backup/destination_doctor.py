@@ -23,6 +23,7 @@ from typing import Any, Final
 from ..catalogue.backup_records import LOCAL, Archive, Copy, CopyState
 from ..clock import Clock, is_misdated, rfc3339
 from ..config.model import Backup
+from ..config.retention_policy import Policy
 from ..errors import HeroctlError, StorageDenied, StorageError
 from ..files import faults, is_nearly_full
 from ..schedule import Schedule
@@ -30,7 +31,7 @@ from ..words import age, counted, size
 from .destination_contents import cover, places_of
 from .facts import KEY_IDS
 from .names import VERSION, NamedArchive, parse_name
-from .retention import DAY_MS, Policy
+from .retention import DAY_MS
 from .storage.base import Storage
 
 PROBE: Final = "heroctl-probe-"

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any, Final
 
+from ..catalogue.backup_records import RetentionHold
 from ..clock import rfc3339
 from .names import names_up_to, parse_name, parse_piece_name, without_version
 from .storage.base import Listed, Storage
@@ -37,11 +38,18 @@ class PiecePlan:
         return {"delete": len(self.deletes), "reason": self.reason, "base": self.base}
 
 
-def plan_pieces(listed: Iterable[Listed], base: str, since_ms: int, cluster_id: str) -> PiecePlan:
+def plan_pieces(
+    listed: Iterable[Listed],
+    base: str,
+    since_ms: int,
+    cluster_id: str,
+    hold: RetentionHold | None = None,
+) -> PiecePlan:
     """Which pieces go, or versions of them: those that `base` has, an archive's name. `listed` is
     in the order of names, and read only as far as needed.
 
     What was stored after `since_ms` stays in any case: a cluster that went back sends old ones.
+    So do the segments that `hold` covers.
     """
     says_base = parse_name(base)
     assert says_base is not None, base
@@ -53,6 +61,7 @@ def plan_pieces(listed: Iterable[Listed], base: str, since_ms: int, cluster_id: 
         and each.modified_ms <= since_ms
         and (says := parse_piece_name(without_version(each.name))) is not None
         and says.generation <= says_base.generation
+        and not (hold and hold.covers(says.generation, says.revision))
     )
     has = "has them" if names else "has none of them"
     return PiecePlan(names, f"the backup of {rfc3339(says_base.created_ms)} {has}", base)

@@ -14,9 +14,10 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from ..catalogue.access import LEADER, Actor
-from ..catalogue.backup_records import LOCAL, Archive, CopyState, Pruned, Run
-from ..catalogue.backups import RETENTION, Backups
+from ..catalogue.backup_records import LOCAL, Archive, CopyState, Pruned, RetentionHold, Run
+from ..catalogue.backups import HOLD, RETENTION, Backups
 from ..clock import is_misdated, rfc3339
+from ..config.retention_policy import Policy
 from ..crypto.keys import BackupKey
 from ..errors import ObjectMissing, StorageDenied
 from ..raft.port import Replicator
@@ -25,7 +26,7 @@ from ..words import counted
 from .destination_contents import described, is_there, reconcile, why_unopened, without_copy
 from .names import VERSION, names_up_to
 from .piece_retention import PiecePlan, delete_some, plan_pieces
-from .retention import DAY_MS, Plan, Policy, plan_retention, plan_versions
+from .retention import DAY_MS, Plan, holds_segments, plan_retention, plan_versions
 from .storage.base import Storage
 
 log: Final = logging.getLogger("heroctl.backup")
@@ -116,10 +117,16 @@ class Retention:
         is_behind = last is not None and is_misdated(last.started_ms, clock_ms)
         return state_ms if is_behind else min(state_ms, clock_ms)
 
-    def plan(self, lost: Iterable[str] = ()) -> Plan:
-        """What would be deleted now, and why the rest stays, `lost` as if it were there.
-        StorageError."""
-        return plan_retention(
+    def plan(self, lost: Iterable[str] = (), *, manual: bool = False) -> Plan:
+        """Return what would be deleted now and why the rest stays, as if `lost` were there.
+
+        A `manual` plan is for an operator to confirm, so it ignores the hold after a restore.
+
+        Raises:
+            StorageError: The destination cannot be listed.
+        """
+        hold = self._hold()
+        plan = plan_retention(
             [*(listed.name for listed in self.storage.list()), *lost],
             self._policy,
             self._now_ms(),
@@ -127,7 +134,22 @@ class Retention:
             verified=self._verified(),
             last_run=self._last_run(),
             tests=self._backups.restore_tests(),
+            hold=None if manual else hold,
         )
+        # A blocked plan shows no deletions, so confirming it must not release any.
+        return replace(plan, ends_hold=manual and hold is not None and not plan.blocked)
+
+    def _hold(self) -> RetentionHold | None:
+        hold = self._backups.retention_hold()
+        return None if hold is None or self.name in hold.ended_at else hold
+
+    def end_hold(self, actor: Actor) -> None:
+        """End the hold after a restore at this destination. The caller has checked permissions."""
+
+        def add_destination(record: dict[str, Any] | None) -> dict[str, Any] | None:
+            return record and {**record, "ended_at": sorted({*record["ended_at"], self.name})}
+
+        self._backups.change(HOLD, add_destination, replace(actor, operator=True))
 
     def plan_versions(self) -> Plan:
         """The same for former versions, which take room and open with the keys of then."""
@@ -136,9 +158,9 @@ class Retention:
         plan = self.plan(versions)
         return self._with_pieces(plan_versions(plan, versions, present), are_former=True)
 
-    def plan_all(self) -> Plan:
-        """The same as `plan`, with the pieces of continuous backup."""
-        return self._with_pieces(self.plan())
+    def plan_all(self, *, manual: bool = False) -> Plan:
+        """Return the result of `plan`, extended by the change segments."""
+        return self._with_pieces(self.plan(manual=manual))
 
     def _with_pieces(self, plan: Plan, *, are_former: bool = False) -> Plan:
         is_on = self._policy.changes_days > 0
@@ -149,8 +171,11 @@ class Retention:
         since_ms = self._now_ms() - self._policy.changes_days * DAY_MS
         first = names_up_to(self._cluster_id)
         listed = self._changes.former() if are_former else self._changes.list(first)
+        hold = None if plan.ends_hold else self._hold()
+        if hold is not None and not holds_segments(hold, self._now_ms()):
+            hold = None
         try:
-            pieces = plan_pieces(listed, plan.base, since_ms, self._cluster_id)
+            pieces = plan_pieces(listed, plan.base, since_ms, self._cluster_id, hold)
         except StorageDenied:
             if is_on:
                 raise
@@ -222,7 +247,7 @@ class Retention:
         done = self.delete(plan.deletes)
         if plan.pieces and not done.warning:
             self._old_pieces = deque(plan.pieces.deletes)
-        return Pruned(now_ms, len(done.names), done.warning)
+        return Pruned(now_ms, len(done.names), done.warning or _describe_hold(plan))
 
     def note(self, pruned: Pruned) -> None:
         """Puts it on record, for alerts and `heroctl backup status`."""
@@ -293,3 +318,13 @@ class Retention:
     @property
     def _cluster_id(self) -> str:
         return self._replicator.status().cluster_id
+
+
+def _describe_hold(plan: Plan) -> str | None:
+    if not plan.held:
+        return None
+    return (
+        f"keeping {counted(len(plan.held), 'backup')} from before the restore that the current "
+        "policy would delete; correct the retention settings in server.yaml, or review them with "
+        "heroctl snapshot prune"
+    )

@@ -8,50 +8,20 @@ was found by name. So the rule of age never decides alone.
 from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from ..catalogue.backup_records import RestoreTest, Run
+from ..catalogue.backup_records import RestoreTest, RetentionHold, Run
 from ..catalogue.backup_records import Verdict as Tested
 from ..clock import SLACK_MS, is_misdated, rfc3339
-from ..config.model import Backup, Keep
-from ..errors import ConfigError
+from ..config.model import Keep
+from ..config.retention_policy import Policy
 from ..words import counted
 from .names import NamedArchive, parse_name, without_version
 from .piece_retention import PiecePlan
 
 DAY_MS: Final = 86_400_000
-
-
-@dataclass(frozen=True, slots=True)
-class Policy:
-    """What is to be kept; ConfigError for one that would keep nothing. `changes_days`: in which a
-    restore finds any moment; 0 without continuous backup."""
-
-    retention_days: int
-    keep_at_least: int
-    keep: Keep = field(default_factory=Keep)
-    changes_days: int = 0
-
-    def __post_init__(self) -> None:
-        if self.retention_days < 1 or self.keep_at_least < 1:
-            raise ConfigError(
-                f"retention_days {self.retention_days} and keep_at_least {self.keep_at_least} would"
-                " delete every backup; allowed: 1 or more"
-            )
-
-    @classmethod
-    def of(cls, block: Backup) -> Policy:
-        """As `backup:` says it."""
-        days = block.continuous.keep_days if block.continuous else 0
-        return cls(block.retention_days, block.keep_at_least, block.keep, days)
-
-    @property
-    def days(self) -> int:
-        """How long each snapshot stays. Without those of the days whose changes are kept, a restore
-        would read the changes of all of them."""
-        return max(self.retention_days, self.changes_days)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +43,9 @@ class Plan:
     say yes first. `error`: why the destination was not examined; then nobody knows what is there.
     `base`: the snapshot with which the changes begin that are to be kept; None: all are, because
     `waits`. `pieces`: what becomes of them.
+
+    `held` are the archives that only the hold after a restore keeps. `ends_hold` is set in a plan
+    that ignores such a hold, because confirming that plan ends it.
     """
 
     verdicts: tuple[Verdict, ...]
@@ -82,6 +55,8 @@ class Plan:
     base: str | None = None
     waits: str | None = None
     pieces: PiecePlan | None = None
+    held: tuple[str, ...] = ()
+    ends_hold: bool = False
 
     @property
     def deletes(self) -> tuple[str, ...]:
@@ -94,6 +69,7 @@ class Plan:
             "blocked": self.blocked,
             "doubt": self.doubt,
             "error": self.error,
+            "ends_hold": self.ends_hold,
             "archives": [
                 {"name": each.name, "delete": each.delete, "reason": each.reason}
                 | ({"instead": each.instead} if each.instead else {})
@@ -126,12 +102,13 @@ def plan_retention(
     verified: Collection[str],
     last_run: Run | None,
     tests: Iterable[RestoreTest] = (),
+    hold: RetentionHold | None = None,
 ) -> Plan:
     """What becomes of each object at one destination.
 
     `verified` are the names of archives whose copies were confirmed, `last_run` the newest run of
     the cluster, `tests` its restore tests, the newest first. `now_ms` must not be ahead of the real
-    time because one machine's clock is.
+    time because one machine's clock is. `hold` protects the backups from before a restore.
     """
     ours: list[_Ours] = []
     others: list[Verdict] = []
@@ -152,6 +129,8 @@ def plan_retention(
     base = _base(present, doubted, now_ms - policy.changes_days * DAY_MS)
     if base and policy.changes_days:
         kept.setdefault(base, f"changes of {counted(policy.changes_days, 'day')} begin with it")
+    held = {name: why for name, why in _held(present, hold, now_ms) if name not in kept}
+    kept |= held
     age = f"older than {counted(policy.days, 'day')}"
     verdicts = [Verdict(a.name, a.name not in kept, kept.get(a.name, age)) for a in ours]
     going = [archive for archive in ours if archive.name not in kept]
@@ -163,7 +142,26 @@ def plan_retention(
     blocked, doubt = (wrong, unsure) if going else (None, None)
     if blocked:
         verdicts = [replace(verdict, delete=False) for verdict in verdicts]
-    return Plan((*verdicts, *others), blocked, doubt, base=None if waits else base, waits=waits)
+    base = None if waits else base
+    return Plan((*verdicts, *others), blocked, doubt, base=base, waits=waits, held=tuple(held))
+
+
+def holds_segments(hold: RetentionHold, now_ms: int) -> bool:
+    """Return whether the stored policy may still need change segments from before the restore."""
+    return hold.policy is None or now_ms - hold.policy.changes_days * DAY_MS < hold.restored_ms
+
+
+def policy_in_force(
+    configured: Policy, hold: RetentionHold | None, destinations: Iterable[str]
+) -> Policy | None:
+    """Return the policy to store in a new snapshot, or None if a hold keeps older backups forever.
+
+    A hold counts until it has ended at all `destinations`. Otherwise a second restore into an empty
+    directory would find only the configured policy and delete what the first one protected.
+    """
+    if hold is None or set(destinations) <= set(hold.ended_at):
+        return configured
+    return None if hold.policy is None else configured.union(hold.policy)
 
 
 def plan_versions(plan: Plan, versions: Collection[str], present: Collection[str]) -> Plan:
@@ -202,6 +200,28 @@ def _kept(present: list[_Ours], policy: Policy, now_ms: int) -> dict[str, str]:
     for name, reason in _periods(present, policy.keep):
         kept.setdefault(name, reason)
     return kept
+
+
+def _held(
+    present: list[_Ours], hold: RetentionHold | None, now_ms: int
+) -> Iterator[tuple[str, str]]:
+    """Yield the name of each archive that `hold` protects, with the reason."""
+    if hold is None:
+        return
+    older = [archive for archive in present if hold.covers(*archive.facts.state)]
+    if hold.policy is None:
+        for archive in older:
+            yield archive.name, "from before the restore, and no policy was stored with it"
+        return
+    kept = _kept(present, hold.policy, now_ms)
+    # A restore drops the records of verified copies, so the base is chosen by date alone.
+    since_ms = now_ms - hold.policy.changes_days * DAY_MS
+    base = next((a for a in present if a.facts.created_ms <= since_ms), None)
+    if base is not None and hold.policy.changes_days:
+        kept.setdefault(base.name, "point-in-time recovery begins with it")
+    for archive in older:
+        if archive.name in kept:
+            yield archive.name, f"the policy from before the restore: {kept[archive.name]}"
 
 
 def _base(present: list[_Ours], doubted: Container[str], since_ms: int) -> str | None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -20,6 +20,7 @@ from ..catalogue.access import OPERATOR, Actor, check_right
 from ..catalogue.reads import between_entries
 from ..catalogue.writes import Writer
 from ..codec import pack, unpack
+from ..config.retention_policy import Policy
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, Damaged, HeroctlError, NoKey, NotApplied, ReadOnly, UsageError
@@ -69,8 +70,10 @@ class Snapshots:
         cluster: str,
         node: str,
         extensions: Sequence[Extension] = (),
+        retention: Callable[[], Policy | None] = lambda: None,
     ) -> None:
-        """Each of `wrappers` opens what is saved."""
+        """Each of `wrappers` opens what is saved. `retention` returns the policy in force."""
+        self._retention = retention
         self._extensions = extensions
         self._replicator = replicator
         self._writer = writer
@@ -120,10 +123,11 @@ class Snapshots:
             self._writer.note(SaveSnapshot(self._node), actor)
         view, audit, status = between_entries(self._replicator, self._current, _CALL_S)
         keyring, now_ms = self._keyring_at(view), self._replicator.clock_ms()
+        header = header_of(view, status, self._cluster, self._node, now_ms, stale=stale)
         saved, left_out = write_view(
             target,
             view,
-            header_of(view, status, self._cluster, self._node, now_ms, stale=stale),
+            replace(header, retention=self._retention()),
             self._wrappers if encrypted else (),
             keyring,
             self._spool_dir,

@@ -185,7 +185,7 @@ class StoredBackups:
         """What retention would delete now, by destination, or why one was not examined; `versions`:
         of those that were deleted or replaced, and are kept. CommandRejected as of `list`."""
         chosen = self._chosen(place, "list", actor)
-        answers = ask_all({e.name: e.plan_versions if versions else e.plan_all for e in chosen})
+        answers = ask_all({e.name: partial(_plan_for_operator, e, versions) for e in chosen})
         return {
             name: Plan((), error=_said(answer, name))
             if isinstance(answer, HeroctlError)
@@ -195,7 +195,7 @@ class StoredBackups:
 
     def prune(self, place: str, names: Sequence[str], *, actor: Actor = OPERATOR) -> Deleted:
         """Deletes exactly these, which the plan of a destination named. CommandRejected conflict
-        when it would keep one of them by now."""
+        when it would keep one of them by now. This ends the hold after a restore there."""
         [retention] = self._chosen(place, "delete", actor)
         silence_s = _OPENING_MAX_S if any(VERSION in name for name in names) else _SILENCE_MAX_S
         return self._done(retention, partial(_pruned, retention, names, actor), silence_s)
@@ -315,10 +315,14 @@ class StoredBackups:
         return [self._retentions[name] for name in names]
 
 
+def _plan_for_operator(retention: Retention, of_versions: bool) -> Plan:
+    return retention.plan_versions() if of_versions else retention.plan_all(manual=True)
+
+
 def _pruned(retention: Retention, names: Sequence[str], actor: Actor) -> Deleted:
     """What became of `names`, when the plan still lets each of them go."""
     of_versions = any(VERSION in name for name in names)
-    plan = retention.plan_versions() if of_versions else retention.plan()
+    plan = retention.plan_versions() if of_versions else retention.plan(manual=True)
     kept = set(names) - set(plan.deletes)
     if kept:
         raise CommandRejected(
@@ -326,13 +330,15 @@ def _pruned(retention: Retention, names: Sequence[str], actor: Actor) -> Deleted
             f"{retention.name}: retention keeps {min(kept)}",
             hint="look at the plan again: heroctl snapshot prune",
         )
+    if plan.ends_hold:
+        retention.end_hold(actor)
     instead = {verdict.name: verdict.instead for verdict in plan.verdicts}
     return retention.delete(names, actor, instead=instead)
 
 
 def _pruned_pieces(retention: Retention, base: str, *, versions: bool) -> Deleted:
     """What became of the pieces that are in the snapshot `base`, when the plan still says so."""
-    plan = retention.plan_versions() if versions else retention.plan_all()
+    plan = _plan_for_operator(retention, versions)
     if plan.base != base:
         raise CommandRejected(
             "conflict",

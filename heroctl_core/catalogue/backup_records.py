@@ -13,6 +13,8 @@ from dataclasses import dataclass, field, fields, is_dataclass, replace
 from enum import StrEnum
 from typing import Any, TypeVar
 
+from ..config.retention_policy import Policy
+
 T = TypeVar("T")
 
 LOCAL = "local@"  # before the name of the node that keeps the archive in its data folder
@@ -106,6 +108,27 @@ class Pruned:
     time_ms: int
     deleted: int
     warning: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RetentionHold:
+    """Protects the backups from before a restore into an empty directory, whose server.yaml may
+    lack the retention settings of the lost cluster.
+
+    The restored cluster began with `generation` and `revision` at `restored_ms`. `policy` was
+    stored in the restored snapshot; without one, all older backups are kept. `ended_at` names the
+    destinations where an operator has ended the hold.
+    """
+
+    generation: int
+    revision: int
+    restored_ms: int
+    policy: Policy | None
+    ended_at: tuple[str, ...] = ()
+
+    def covers(self, generation: int, revision: int) -> bool:
+        """Return whether a backup of that state was made before the restore."""
+        return generation < self.generation or revision < self.revision
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,6 +253,13 @@ def archive_of(kept: Mapping[str, Any]) -> Archive:
 def pruned_of(kept: Mapping[str, Any]) -> Pruned:
     """What retention did, of `to_json`; errors as of `run_of`."""
     return _known(Pruned, kept)
+
+
+def parse_hold(record: Mapping[str, Any]) -> RetentionHold:
+    """Read a hold from the form that `to_json` gives it."""
+    policy = None if record["policy"] is None else Policy.parse(record["policy"])
+    ended_at = tuple(record["ended_at"])
+    return _known(RetentionHold, {**record, "policy": policy, "ended_at": ended_at})
 
 
 def sent_of(kept: Mapping[str, Any]) -> Sent:

@@ -21,10 +21,12 @@ from .backup_records import (
     Archive,
     Pruned,
     RestoreTest,
+    RetentionHold,
     Run,
     Verdict,
     acknowledgement_of,
     archive_of,
+    parse_hold,
     pruned_of,
     restore_test_of,
     run_of,
@@ -39,6 +41,7 @@ RUNS: Final = "run/"  # prefix of the names of records, as the others here
 ARCHIVES: Final = "archive/"
 TESTS: Final = "test/"
 RETENTION: Final = "retention/"
+HOLD: Final = "hold"  # see RetentionHold
 CHANGES: Final = "changes/"  # followed by a destination: how far continuous backup is there
 TROUBLE: Final = "trouble/"  # the same: what is wrong with the changes that are there
 KEYS: Final = "key/"  # followed by the id of a backup key of which somebody has shown a copy
@@ -76,6 +79,11 @@ class Backups:
         """What retention did last, by destination."""
         found = self._values(RETENTION, pruned_of).items()
         return {name.removeprefix(RETENTION): pruned for name, pruned in found}
+
+    def retention_hold(self) -> RetentionHold | None:
+        """Return the hold on backups from before a restore, or None if there is none."""
+        record = self.record(HOLD)
+        return None if record is None else parse_hold(record)
 
     def restore_tests(self) -> list[RestoreTest]:
         """The restore tests that ended, the newest first."""

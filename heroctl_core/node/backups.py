@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING, Final
 
 from ..backup.changes.outlook import Outlook
 from ..backup.recovery_point import RecoveryPoint, recovery_point_of
-from ..catalogue.backup_records import Archive
-from ..catalogue.backups import KEYS, Backups
+from ..catalogue.backup_records import LOCAL, Archive
+from ..catalogue.backups import HOLD, KEYS, Backups
 from ..catalogue.rotation import KeyringSource
 from ..clock import Clock
 from ..config.model import Backup, Config
+from ..config.retention_policy import Policy
 from ..config.values import digest
 from ..errors import NotApplied
 from ..raft.folder.data_folder import DataFolder
@@ -131,6 +132,16 @@ class NodeBackups:
         if self._config.backup.test_restore.enabled:
             self.restore_tests.begin_due()
 
+    def retention_policy(self) -> Policy | None:
+        """Return the policy to store in a new snapshot, or None if no policy deletes backups."""
+        block = self._config.backup
+        if not block.enabled:
+            return None
+        from ..backup.retention import policy_in_force
+
+        destinations = [each.name for each in block.storage] or [LOCAL + self._config.node.name]
+        return policy_in_force(Policy.of(block), self._backups.retention_hold(), destinations)
+
     def publish(self) -> None:
         """Tells the other nodes what this one would do; see Agreement."""
         self._agreement.publish()
@@ -243,7 +254,9 @@ class Agreement:
 
     def publish(self) -> None:
         """Writes this node's digest when the cluster knows another one, or none."""
-        if self._is_default and not self._replicator.machine.count(BACKUPS):
+        machine = self._replicator.machine
+        left_by_restore = machine.get(BACKUPS, HOLD) is not None
+        if self._is_default and machine.count(BACKUPS) <= left_by_restore:
             return
         name = BLOCKS + self._node
         if self._replicator.status().leader_id and self._backups.record(name) != self._block:

@@ -7,7 +7,6 @@ from functools import partial
 
 from ..backup.destination_contents import archives_at, merged, places_of
 from ..backup.prune import Retention
-from ..backup.retention import Policy
 from ..backup.storage.base import Storage
 from ..backup.storage.directory import DirectoryStorage
 from ..backup.storage.factory import open_changes, open_storage
@@ -15,6 +14,7 @@ from ..backup.stored_archives import Listing, StoredBackups, ask_all, seen
 from ..catalogue.backup_records import LOCAL
 from ..catalogue.backups import Backups
 from ..config.model import Config
+from ..config.retention_policy import Policy
 from ..crypto.keys import BackupKey
 from ..raft.folder.data_folder import DataFolder
 from ..raft.port import Replicator

@@ -94,8 +94,10 @@ def state_for(
     revoke_tokens: bool,
     paused: bool,
     audit: Audit,
+    records: Mapping[str, object] | None = None,
 ) -> DumpState:
-    """What the new generation begins with; the keyring, if there is one, wrapped for this node."""
+    """What the new generation begins with; the keyring, if there is one, wrapped for this node.
+    `records` are backup records to add, by name and as JSON has them."""
     view = content.view
     if view.time_ms > time_ms:  # a wrong clock had put it ahead
         dated = dated_by(view, time_ms)
@@ -112,9 +114,12 @@ def state_for(
         rest = [("acl", *row) for row in view.items("acl") if not row[0].startswith(TOKEN_PREFIX)]
         tables["acl"] = view_of(rest, revision).tables["acl"]
     tables[LOCKS] = view_of((), revision).tables[LOCKS]  # of a former generation
-    if paused:
-        record = _row(view, {"record": pack_canonical({"since_ms": time_ms})})
-        tables[BACKUPS] = view_of([(BACKUPS, PAUSED, record)], revision).tables[BACKUPS]
+    added = {**(records or {}), **({PAUSED: {"since_ms": time_ms}} if paused else {})}
+    if added:
+        rows = dict(view.items(BACKUPS))
+        rows |= {name: _row(view, {"record": pack_canonical(each)}) for name, each in added.items()}
+        table = [(BACKUPS, name, row) for name, row in sorted(rows.items())]
+        tables[BACKUPS] = view_of(table, revision).tables[BACKUPS]
     return DumpState(View(revision, epoch, time_ms, tables), Requests(), audit)
 
 

@@ -25,6 +25,7 @@ from ..state.outcome import Applied
 from .content import Content, losses, revived_tokens, state_for
 from .evidence import store_report
 from .facts import Loss
+from .initial_records import initial_records
 from .plan import COPY_PREFIX, RestorePlan, refuse_more_losses
 from .plan_json import RestoreReport
 from .port import RestoreTarget, Stored
@@ -87,6 +88,7 @@ class PreparedRestore:
             revoke_tokens=plan.options.revoke_tokens,
             paused=plan.options.paused,
             audit=self._audit(),
+            records=initial_records(plan, self.stored.view),
         )
 
     def _audit(self) -> Audit:

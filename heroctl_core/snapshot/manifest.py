@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from .. import limits
 from ..clock import rfc3339
+from ..config.retention_policy import Policy
 from ..errors import Damaged, UnsupportedVersion
 from ..state.extensions import OWN, is_extension
 from ..version import __version__
@@ -57,7 +58,8 @@ class ManifestHeader:
     """What the caller of a save knows: whose state this is, of when, and how it was taken.
 
     `created_ms` is the time of the save (kept to the second), `time_ms` the state machine's time,
-    `lineage` the pairs (generation, restore id), the oldest first.
+    `lineage` the pairs (generation, restore id), the oldest first. `retention` is the policy that
+    was in force, if the writer knew one.
     """
 
     cluster_name: str
@@ -74,6 +76,7 @@ class ManifestHeader:
     compression_level: int = 1  # twice as fast as 3 and about 5 % larger, on catalogues
     heroctl_version: str = __version__
     made_of: MadeOf | None = None
+    retention: Policy | None = None
 
     @property
     def created_at(self) -> str:
@@ -148,6 +151,7 @@ class Manifest:
                     for s in self.sections
                 ],
                 **({"made_of": asdict(head.made_of)} if head.made_of else {}),
+                **({"retention": asdict(head.retention)} if head.retention else {}),
             }
         )
 
@@ -251,6 +255,7 @@ def _header(tree: dict[str, Any], writer: str) -> ManifestHeader:
         compression_level=level,
         heroctl_version=writer,
         made_of=_made_of(tree) if "made_of" in tree else None,
+        retention=Policy.parse(tree["retention"]) if "retention" in tree else None,
     )
 
 

@@ -21,7 +21,6 @@ from heroctl_core.backup.destination_contents import Place
 from heroctl_core.backup.planned import Planned
 from heroctl_core.backup.prune import Retention
 from heroctl_core.backup.recovery_point import recovery_point_of
-from heroctl_core.backup.retention import Policy
 from heroctl_core.backup.save import Snapshots
 from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.catalogue.access import OPERATOR, Actor
@@ -32,6 +31,7 @@ from heroctl_core.catalogue.rotation import KeyringSource, Rotation
 from heroctl_core.client.http_client import Client
 from heroctl_core.clock import Clock, SystemClock
 from heroctl_core.config.model import Backup, Config, Limits, Node
+from heroctl_core.config.retention_policy import Policy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected, RecoveryError, UsageError

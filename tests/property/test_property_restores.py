@@ -79,7 +79,9 @@ def test_any_state_comes_back(history: list[tuple[bytes, Stamp]], values: dict[s
             archive, view, ManifestHeader(*facts), [KEY], keyring, folder, machine.audit.head()
         )
         found = restored(archive, folder / "data")
-    assert set(found.kinds) == set(view.kinds) - set(NOT_ARCHIVED)
-    same = [kind for kind in found.kinds if kind != "keyring"]  # it is wrapped anew
+    assert [name for name, _ in found.items("backups")] == ["hold"]
+    archived = set(found.kinds) - {"backups"}
+    assert archived == set(view.kinds) - set(NOT_ARCHIVED)
+    same = archived - {"keyring"}  # it is wrapped anew
     assert {k: found.fingerprint(k) for k in same} == {k: view.fingerprint(k) for k in same}
     assert opened(found) == opened(view)

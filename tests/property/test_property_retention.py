@@ -8,10 +8,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from heroctl_core.backup.names import archive_name, parse_name
-from heroctl_core.backup.retention import DAY_MS, Policy, plan_retention
+from heroctl_core.backup.retention import DAY_MS, plan_retention
 from heroctl_core.catalogue.backup_records import Run, RunState
 from heroctl_core.clock import SLACK_MS
 from heroctl_core.config.model import Keep
+from heroctl_core.config.retention_policy import Policy
 
 OURS, THEIRS = "a1" * 16, "b2" * 16
 START_MS = 1_797_390_000_000

@@ -127,7 +127,8 @@ def test_what_a_release_saved_comes_back(name: str, tmp_path: Path) -> None:
     view, expected = state_in(tmp_path / "data"), told(name)
     found = {kind: view.fingerprint(kind).to_bytes(32).hex() for kind in expected["fingerprints"]}
     assert found == expected["fingerprints"]
-    assert set(view.kinds) - found.keys() == {"keyring"}
+    assert set(view.kinds) - found.keys() == {"keyring", "backups"}
+    assert [name for name, _ in view.items("backups")] == ["hold"]
     assert not violations(view)
     keyring = keyring_of(view, [KEY])
     assert keyring is not None

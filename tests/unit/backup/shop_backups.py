@@ -8,11 +8,12 @@ from pathlib import Path
 
 from heroctl_core.backup.facts import archive_of, metadata_of
 from heroctl_core.backup.prune import Retention
-from heroctl_core.backup.retention import DAY_MS, Policy
+from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.backup.storage.base import Storage
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, Run, RunState
 from heroctl_core.catalogue.backups import Backups
 from heroctl_core.catalogue.catalogue import Catalogue
+from heroctl_core.config.retention_policy import Policy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.snapshot.archive import Outline

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core.backup.names import archive_name
-from heroctl_core.backup.retention import DAY_MS, Plan, Policy, plan_retention, plan_versions
+from heroctl_core.backup.retention import DAY_MS, Plan, plan_retention, plan_versions
 from heroctl_core.catalogue.backup_records import RestoreTest, Run, RunState, Verdict
 from heroctl_core.config.model import Keep
+from heroctl_core.config.retention_policy import Policy
 from heroctl_core.errors import ConfigError
 
 NOW_MS = 1_797_390_000_000  # 2026-12-16T03:00:00Z

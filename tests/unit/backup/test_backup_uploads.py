@@ -10,9 +10,9 @@ import pytest
 from backed_up import DAY_MS, BackedUp
 
 from heroctl_core.backup.prune import Retention
-from heroctl_core.backup.retention import Policy
 from heroctl_core.backup.scheduler import AWAY_S
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RunState, with_copy
+from heroctl_core.config.retention_policy import Policy
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.raft.port import RaftStatus
 from tests.harness.memory_storage import MemoryStorage

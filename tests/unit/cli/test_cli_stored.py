@@ -29,11 +29,12 @@ from heroctl_core.catalogue.backup_records import (
     CopyState,
     Pruned,
     RestoreTest,
+    RetentionHold,
     Run,
     RunState,
     Verdict,
 )
-from heroctl_core.catalogue.backups import TESTS
+from heroctl_core.catalogue.backups import HOLD, TESTS
 from heroctl_core.client import tries
 from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S
 from heroctl_core.clock import rfc3339
@@ -437,3 +438,16 @@ def test_a_request_of_a_prune_has_the_node_open_one_backup_at_most() -> None:
     long = TRANSFER_TIMEOUT_S
     assert asked == [(["a", "b", "c"], long), (["d"], long), (["e"], None)]
     assert done["deleted"] == [*"abcde"]
+
+
+def test_prune_ends_the_hold_even_with_nothing_to_delete(
+    cli: Cli, served: ServedNode, names: list[str]
+) -> None:
+    for name in names[4:]:
+        served.node.far.delete(name)
+    served.node.backups.change(HOLD, lambda _: RetentionHold(2, 100, 0, None))
+    assert "--yes ends the hold" in cli("snapshot", "prune").err
+    assert served.node.backups.retention_hold() == RetentionHold(2, 100, 0, None)
+    assert cli("snapshot", "prune", "--yes").code == 0
+    assert served.node.backups.retention_hold() == RetentionHold(2, 100, 0, None, ("far",))
+    assert "hold" not in cli("snapshot", "prune").err

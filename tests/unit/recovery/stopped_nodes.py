@@ -7,6 +7,7 @@ import shutil
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from heroctl_core.catalogue.backups import HOLD
 from heroctl_core.codec import pack, pack_canonical, unpack
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
@@ -19,6 +20,7 @@ from heroctl_core.state.commands import Command, DeleteJob, PutJob, PutKeyring, 
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import View
 from heroctl_core.state.rights import TOKEN_PREFIX
+from heroctl_core.state.rows import BACKUPS
 from heroctl_core.state.secrets import KEYRING_KEY
 from tests.harness.clock import ManualClock
 
@@ -131,8 +133,10 @@ def life_after_the_snapshot(node: StoppedNode) -> None:
 
 
 def rows(view: View) -> dict[tuple[str, str], bytes]:
-    """Every row but the keyring's, which each node wraps anew."""
-    return {(kind, key): row for kind, key, row in view.rows() if kind != "keyring"}
+    """Return every row except the keyring, which each node wraps again, and the retention hold."""
+    found = {(kind, key): row for kind, key, row in view.rows() if kind != "keyring"}
+    found.pop((BACKUPS, HOLD), None)
+    return found
 
 
 def opened_secret(view: View, key: BackupKey) -> bytes:

@@ -1,0 +1,22 @@
+"""Decide which backup records a restored generation begins with. Archives contain none."""
+
+from __future__ import annotations
+
+from ..catalogue.backup_records import RetentionHold, to_json
+from ..catalogue.backups import HOLD
+from ..codec import unpack
+from ..state.machine import View
+from ..state.rows import BACKUPS
+from .plan import RestorePlan
+
+
+def initial_records(plan: RestorePlan, replaced: View | None) -> dict[str, object]:
+    """Return the records by name. `replaced` is the state of the data directory before the restore,
+    or None if it is empty or unreadable."""
+    if plan.options.online or plan.options.undo:  # Both keep the records that the state has.
+        return {}
+    if replaced is None or plan.is_foreign:
+        policy = plan.archive.header.retention
+        return {HOLD: to_json(RetentionHold(plan.generation, plan.revision, plan.now_ms, policy))}
+    row = replaced.get(BACKUPS, HOLD)
+    return {} if row is None else {HOLD: unpack(unpack(row)["record"])}

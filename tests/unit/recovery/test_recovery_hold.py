@@ -1,0 +1,45 @@
+"""A restore into an empty directory puts older backups on hold under the snapshot's policy."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+from restores import restore
+from stopped_nodes import StoppedNode
+
+from heroctl_core import ControlPlane, generate_key_file
+from heroctl_core import restore as restore_directory
+from heroctl_core.catalogue.backups import HOLD
+from heroctl_core.config.model import Backup, Keep
+from heroctl_core.config.retention_policy import Policy
+from heroctl_core.snapshot.archive import outline
+from heroctl_core.state.rows import BACKUPS
+
+
+def enable_backups(plane: ControlPlane, key: Path, keep: Keep) -> None:
+    block = Backup(enabled=True, keep=keep, encryption_key_file=(key,))
+    plane.reload(replace(plane.config, backup=block))
+
+
+def test_stored_policy_survives_repeated_restores(tmp_path: Path) -> None:
+    generate_key_file(key := tmp_path / "key")
+    policy, new = Policy(30, 3, Keep(yearly=3)), tmp_path / "new"
+    with ControlPlane.open(data_dir=tmp_path / "lost", key_file=key) as plane:
+        plane.snapshot.save(without_policy := tmp_path / "without-policy")
+        enable_backups(plane, key, policy.keep)
+        plane.snapshot.save(with_policy := tmp_path / "with-policy")
+    assert outline(without_policy).manifest.header.retention is None
+    for archive in (with_policy, without_policy):
+        restore_directory(archive, data_dir=new, key_file=key, confirm_cluster="heroctl")
+    with ControlPlane.open(data_dir=new, key_file=key) as plane:
+        hold = plane.backups.retention_hold()
+        assert hold is not None and (hold.generation, hold.policy) == (2, policy)
+        enable_backups(plane, key, Keep())
+        plane.snapshot.save(tmp_path / "next")
+    assert outline(tmp_path / "next").manifest.header.retention == policy
+
+
+def test_restore_over_the_same_cluster_holds_nothing(node: StoppedNode, archive: Path) -> None:
+    restore(archive, node.local())
+    assert node.view().get(BACKUPS, HOLD) is None
