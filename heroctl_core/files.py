@@ -247,7 +247,7 @@ def read_private(path: Path | str, *, max_bytes: int, any_mode: bool = False) ->
                 mode = stat.S_IMODE(status.st_mode)
                 raise FileFault(
                     f"{path} can be read or written by others (mode {mode:04o}, allowed is 0600)",
-                    hint=f"chmod 600 {in_command(path)}",
+                    hint=f"chmod 600 {in_command(Path(path))}",
                 )
             data = file.read(max_bytes + 1)
     if len(data) > max_bytes:

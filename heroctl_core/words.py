@@ -77,3 +77,8 @@ def in_command(word: str | os.PathLike[str]) -> str:
         return shlex.quote(text)
     shown = (chr(byte) if 0x20 <= byte < 0x7F else f"\\x{byte:02x}" for byte in os.fsencode(text))
     return "$'" + "".join("\\" + c if c in "\\'" else c for c in shown) + "'"
+
+
+def as_last_argument(name: str) -> str:
+    """Quote `name` as the last argument of a heroctl command, after -- if it begins with a dash."""
+    return ("-- " if name.startswith("-") else "") + in_command(name)

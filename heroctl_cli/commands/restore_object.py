@@ -9,7 +9,7 @@ import click
 
 from heroctl_core.errors import CommandRejected, UsageError
 from heroctl_core.snapshot.archive import open_archive
-from heroctl_core.words import in_command
+from heroctl_core.words import as_last_argument
 
 from ..backups import archives, states, stored_names
 from ..cluster import connection, local
@@ -110,7 +110,7 @@ def _found(
                     "not_found",
                     f"{file or stored} has no {kind} {name}",
                     hint="what it has and the cluster has not: "
-                    f"heroctl snapshot diff live {in_command(file)}"
+                    f"heroctl snapshot diff live {as_last_argument(file)}"
                     if file
                     else "heroctl snapshot diff shows what it has, with the same options and live",
                 )

@@ -20,7 +20,7 @@ from heroctl_core.locks.election import Election
 from heroctl_core.locks.session import Session
 from heroctl_core.tasks.agenda import Holder, plan_of
 from heroctl_core.tasks.runner import ActiveRun, TaskRunner
-from heroctl_core.words import in_command
+from heroctl_core.words import as_last_argument
 
 from ..cluster import connection
 from ..cluster.names import name_argument
@@ -91,10 +91,13 @@ def _run(addr: str | None, name: str) -> None:
             asked = client.write("POST", path_of("task-run", name), {}, retry=False).body
             run = _ended(client, name, asked["due_at"])
         except KeyboardInterrupt as stop:
-            hint = f"what was asked for runs all the same: heroctl task history {in_command(name)}"
+            command = f"heroctl task history {as_last_argument(name)}"
+            hint = f"what was asked for runs all the same: {command}"
             raise Interrupted("interrupted", hint=hint) from stop
         except OutcomeUnknown as error:
-            error.hint = f"heroctl task history {in_command(name)} shows whether it was asked for"
+            error.hint = (
+                f"heroctl task history {as_last_argument(name)} shows whether it was asked for"
+            )
             raise
     output.emit(run, text=lambda: output.line(f"task {name}: {run['state']}"))
     if run["state"] != "done":

@@ -18,7 +18,7 @@ from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
 
 from . import guards
 from .cluster import Cluster
-from .frame import Frame, frame
+from .frame import Frame, describe_copy_age, frame
 from .page import Page, Request
 from .pages import access, audit, backups, ingress, job, jobs, locks, machines, overview, secrets
 from .templates import render
@@ -172,7 +172,7 @@ class Application:
                 "watch": page.watch,
                 "frame": rail,
                 "is_live": is_live,
-                "age_s": cluster and cluster.age_s,
+                "copy_age": describe_copy_age(cluster.age_s if cluster else None),
                 "path": request.path,
                 "token": self._session.token_of(request.path),
                 "now_ms": request.now_ms,

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Any
 
 from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client, path_of, with_query
 from heroctl_core.errors import CommandRejected, NotApplied
+
+
+def _or_infinite(age_s: float | None) -> float:
+    """Treat a node that has not been up to date since its start as infinitely far behind."""
+    return math.inf if age_s is None else age_s
 
 
 class Cluster:
@@ -17,7 +23,7 @@ class Cluster:
         self._client = client
         self.status: Mapping[str, Any] = client.get("/v1/status").body
         has_quorum, age_s = self.status["has_quorum"], self.status["age_s"]
-        self.age_s: float | None = None if has_quorum else age_s or 0.0
+        self.age_s: float | None = None if has_quorum else _or_infinite(age_s)
 
     def get(
         self, path: str, query: Mapping[str, object] | None = None, *, of_node: bool = False
@@ -45,6 +51,10 @@ class Cluster:
             if error.reason not in ("denied", "not_found"):
                 raise
             return None
+
+    def sees_all(self, *parts: str) -> bool:
+        """Return whether the user may see every row of a list: only then does the node count it."""
+        return "total" in (self.allowed(path_of(*parts), {"limit": 1}) or {})
 
     def write(self, method: str, path: str, body: object, *, expect: int | None = None) -> Any:
         """The body of the answer to a write, which counts only at the revision `expect`."""

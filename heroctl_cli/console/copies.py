@@ -17,7 +17,7 @@ _STATES: Final[Mapping[str, State]] = {
     "missing": State("warn", "missing"),
     "stale": State("warn", "stale"),
     "unverified": State("none", "not verified"),
-    "failed": State("bad", "refused"),
+    "failed": State("bad", "failed"),
 }
 _WORST_LAST: Final = tuple(_STATES)
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from .copies import on_nodes
 from .page import Tone
-from .verdict import Status, alerts_of, in_words, voters
+from .verdict import Status, alerts_of, count_spare_voters, in_words, voters
 from .written import ago, day, due
 
 Answer = Mapping[str, Any]
@@ -45,10 +45,11 @@ def nodes(status: Status) -> Fact:
     all_of = voters(status)
     working = sum(member["is_connected"] for member in all_of)
     needed = len(all_of) // 2 + 1
-    spare, now = working - needed, f"{working} of {len(all_of)} work"
-    if spare < 0 or not status["has_quorum"]:
-        enough = "one works" if needed == 1 else f"{needed} work"
-        return Fact("Nodes", now, f"Writes have stopped until {enough}.", "bad")
+    spare, now = count_spare_voters(status), f"{working} of {len(all_of)} work"
+    if spare < 0:
+        return Fact("Nodes", now, f"Writes have stopped until {needed} work.", "bad")
+    if not status["has_quorum"]:
+        return Fact("Nodes", now, "Writes have stopped, although a majority is reachable.", "bad")
     if working < len(all_of):
         more = f"{in_words(spare)} more may fail." if spare else "If one more fails, they stop."
         return Fact("Nodes", now, f"Writes go on. {more}", "warn")
@@ -58,13 +59,22 @@ def nodes(status: Status) -> Fact:
     return Fact("Nodes", now, f"{in_words(spare)} may fail, and writes go on.")
 
 
+def explain_standstill(status: Status) -> str:
+    """Say why no scheduled backup or restore test begins now; return "" if they do."""
+    if not status["has_quorum"]:
+        return "None begins without a quorum."
+    return "None begins while the cluster is paused." if status["is_paused"] else ""
+
+
 def newest_backup(status: Status, backups: Answer, now_ms: int) -> Fact:
     """How old it is; where offsite places lack it, how old the newest is that is there."""
     next_at = backups["next_run"]
     note = "Automatic backups are off."
     if next_at is not None:
-        note = f"The next one is {due(next_at, now_ms)}."
-    snapshots = backups["snapshots"]
+        note = explain_standstill(status) or f"The next one is {due(next_at, now_ms)}."
+    snapshots = [each for each in backups["snapshots"] if "ok" in each["copies"].values()]
+    if backups["snapshots"] and not snapshots:
+        return Fact("Newest backup", "None confirmed", note, "bad")
     if not snapshots:
         return Fact("Newest backup", "None yet", note, "warn" if next_at else "bad")
     offsite = [n for n, place in backups.get("destinations", {}).items() if place["offsite"]]
@@ -95,7 +105,7 @@ def copies(backups: Answer) -> Fact:
         return Fact("Copies", "3-2-1 holds", note, copies=picture)
     states = list(newest["copies"].values())
     good, is_on_its_way = states.count("ok"), "pending" in states and "failed" not in states
-    told = f"It lacks {', '.join(lacks)}."
+    told = f"It falls short: {', '.join(lacks)}."
     if good == len(here) == 1:
         told = f"The newest is on {here[0]} only."
     words = f"{good} of {_COPIES}" if good < _COPIES else "3-2-1 does not hold"
@@ -117,11 +127,13 @@ def _picture(newest: Answer, places: Mapping[str, Answer]) -> tuple[Copy, ...]:
 
 
 def restore_test(
-    backups: Answer, tests: Sequence[Answer], next_at: str | None, now_ms: int
+    status: Status, backups: Answer, tests: Sequence[Answer], next_at: str | None, now_ms: int
 ) -> Fact:
     """How the last one went, and when."""
     last = backups["last_test"]
-    note = "None is planned." if next_at is None else f"The next one is {due(next_at, now_ms)}."
+    note = "None is planned."
+    if next_at is not None:
+        note = explain_standstill(status) or f"The next one is {due(next_at, now_ms)}."
     if last is None:
         return Fact("Restore test", "None yet", note, "warn")
     if last["verdict"] == "passed":

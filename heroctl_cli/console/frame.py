@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
@@ -18,7 +19,7 @@ _PAGES: Final[tuple[tuple[str, str, tuple[str, ...], bool], ...]] = (
     ("jobs", "Jobs", ("jobs",), True),
     ("machines", "Machines", ("nodes",), False),
     ("ingress", "Ingress", ("ingress",), False),
-    ("locks", "Locks and tasks", ("locks",), False),
+    ("locks", "Locks and tasks", (), False),
     ("secrets", "Secrets", ("secrets",), True),
     ("access", "Who may do what", (), False),
     ("audit", "Audit log", (), False),
@@ -47,6 +48,15 @@ class Frame:
     caller: str  # who asked it; empty where an older node does not tell
     state: State
     links: tuple[Link, ...]
+
+
+def describe_copy_age(age_s: float | None) -> str:
+    """Say how old the node's copy of the state is; None means that it is current."""
+    if age_s is None:
+        return ""
+    if math.isinf(age_s):
+        return "The age of its copy is unknown."
+    return f"Its copy is {counted(int(age_s), 'second')} old."
 
 
 def frame(status: Mapping[str, Any], now_ms: int) -> Frame:

@@ -71,6 +71,21 @@ class Found:
     items: tuple[Mapping[str, Any], ...]
     pages: Pages
     authors: Mapping[str, str]
+    sees_all: bool  # False if the user's permissions may hide rows.
+    is_filtered: bool  # A search, a filter or a page position leaves rows out.
+
+    def describe_total(self, total: int, one: str, many: str) -> str:
+        """Say how many rows the cluster has, and whether the list may leave some out."""
+        count = f"{number(total)} {one if total == 1 else many}"
+        if self.sees_all or not total:
+            return f"{count}."
+        return f"{count} in the cluster. The list has only those that you may see."
+
+    def describe_empty(self, noun: str, if_none_exist: str) -> str:
+        """Say why the list has no rows."""
+        if self.is_filtered:
+            return f"No {noun} fits."
+        return if_none_exist if self.sees_all else f"There is no {noun} that you may see."
 
     def changed(self, item: Mapping[str, Any]) -> tuple[Cell, Cell]:
         """When it was written, and by whom."""
@@ -81,11 +96,6 @@ class Found:
 def labels(item: Mapping[str, Any]) -> Cell:
     """The labels of a document."""
     return Cell(", ".join(f"{key}={value}" for key, value in item["labels"].items()))
-
-
-def all_of(number_of: int, one: str, many: str) -> str:
-    """How many there are, as a sentence."""
-    return f"{number(number_of)} {one if number_of == 1 else many}."
 
 
 def find(
@@ -118,13 +128,16 @@ def find(
 
     total = found.get("total")  # an older node does not tell it
     of = "" if total is None else f" of {number(total)}"
-    words = f"{number(first)}–{number(last)}{of}, by name" if first > 1 or following else ""
+    words = (
+        f"{number(first)}–{number(last)}{of}, by name" if items and (first > 1 or following) else ""
+    )
     pages = Pages(
         words,
         next=to(last + 1, after=following) if following else "",
         back=to(first - PER_PAGE, before=items[0]["name"] if items else "") if place else "",
     )
-    return Found(items, pages, authors(cluster, items))
+    sees_all = total is not None or cluster.sees_all(*parts)
+    return Found(items, pages, authors(cluster, items), sees_all, bool(asked or narrowed or place))
 
 
 def authors(cluster: Cluster, items: tuple[Mapping[str, Any], ...]) -> Mapping[str, str]:

@@ -10,6 +10,7 @@ from typing import Any, Final
 from heroctl_core.backup.names import parse_name
 from heroctl_core.clock import rfc3339
 
+from . import facts
 from .page import Tone
 from .verdict import Status, alerts_of, in_words, voters
 from .written import inside, moment, since
@@ -131,7 +132,7 @@ def steps(status: Status, backups: Answer) -> tuple[Step, ...]:
             (_PLACES,),
             (_RELOAD,) if has_unit else (),
         ),
-        Step("Somebody hears when something fails", f"{', '.join(channels)}.", is_done=True)
+        Step("An alert channel is configured", f"{', '.join(channels)}.", is_done=True)
         if channels
         else Step(
             "Say who hears when something fails",
@@ -155,9 +156,9 @@ def left(all_of: Sequence[Step]) -> str:
 
 
 def _nodes(status: Status) -> Step:
-    names = [member["name"] for member in voters(status) if member["is_connected"]]
+    names = [member["name"] for member in voters(status)]
     if len(names) < 3:
         told = "With three, one may fail, and writes go on. On each new machine:"
         return Step("Three nodes", told, commands=("heroctl cluster join HOST:PORT",))
-    told = f"{', '.join(names[:-1])} and {names[-1]} work. One may fail, and writes go on."
+    told = f"{', '.join(names[:-1])} and {names[-1]} are members. {facts.nodes(status).note}"
     return Step(f"{in_words(len(names))} nodes", told, is_done=True)

@@ -13,6 +13,10 @@ from .written import since
 
 Status = Mapping[str, Any]  # the answer of /v1/status
 _IN_WORDS: Final = ("No", "One", "Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine")
+# Critical alerts about the cluster itself, rather than about its backups.
+_CLUSTER_ALERTS: Final = frozenset(
+    {"read_only", "state_differs", "contested", "certificate_expired"}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,19 +49,24 @@ def verdict(
         told = "No backups, no alerts, and nothing expires, until you type heroctl cluster resume."
         return Verdict(State("warn", "Paused since the restore"), (Part(told),))
     if alerts_of(status, "critical"):
-        works = Part(" The cluster itself works.")
-        return Verdict(State("bad", "Not safe"), (*loss(status), works))
+        names = {alert.get("name") for alert in alerts_of(status, "critical")}
+        works = "The cluster itself works." if names.isdisjoint(_CLUSTER_ALERTS) else ""
+        return Verdict(State("bad", "Not safe"), (*loss(status), *_also(works)))
     if "recovery_point" not in status:
         told = "This node has just started, or is of a release that does not say it."
         return Verdict(State("none", "Not known yet"), (Part(told),))
     if is_new(status):
         return Verdict(State("warn", "Not safe yet"), (*loss(status), *_also(steps_left)))
+    if status["recovery_point"]["seconds"] is None:
+        return Verdict(State("bad", "Not safe"), loss(status))
     safe = (*loss(status), *_restore(recovery_s))
     if warnings := alerts_of(status, "warning"):
         words = f"Safe, with {counted(len(warnings), 'warning')}"
         return Verdict(State("warn", words), safe)
-    if away := sum(not member["is_connected"] for member in voters(status)):
+    if away := sum(not member["is_connected"] for member in status["members"]):
         return Verdict(State("warn", f"Safe, with {counted(away, 'node')} away"), safe)
+    if notices := status.get("warnings"):
+        return Verdict(State("warn", f"Safe, with {counted(len(notices), 'warning')}"), safe)
     return Verdict(State("ok", "All is well"), safe)
 
 
@@ -76,6 +85,12 @@ def voters(status: Status) -> Sequence[Mapping[str, Any]]:
     return [member for member in status["members"] if member["voter"]]
 
 
+def count_spare_voters(status: Status) -> int:
+    """Count the reachable voters beyond a majority; the result is negative without one."""
+    members = voters(status)
+    return sum(bool(member["is_connected"]) for member in members) - (len(members) // 2 + 1)
+
+
 def in_words(number: int) -> str:
     """A small number at the begin of a sentence."""
     return _IN_WORDS[number] if number < len(_IN_WORDS) else str(number)
@@ -89,7 +104,8 @@ def loss(status: Status) -> Sentence:
     fire = "everything burned" if point["offsite"] else "every node were lost"
     begin = Part(f"If {fire} now, you would lose ")
     if point["seconds"] is None:
-        return begin, Part("everything", is_bold=True), Part(": there is no backup elsewhere.")
+        where = "offsite" if point["offsite"] else "elsewhere"
+        return begin, Part("everything", is_bold=True), Part(f": there is no backup {where}.")
     if not point["seconds"]:
         return begin, Part("nothing", is_bold=True), Part(".")
     most = "at most " if point["at_most"] else ""
@@ -104,14 +120,20 @@ def _also(text: str) -> Sentence:
 def _restore(recovery_s: int | None) -> Sentence:
     if recovery_s is None:
         return ()
-    return Part(" A restore takes "), Part(age(recovery_s), is_bold=True), Part(".")
+    return (
+        Part(" The last successful restore test took "),
+        Part(age(recovery_s), is_bold=True),
+        Part("."),
+    )
 
 
 def _who_is_away(status: Status, now_ms: int) -> Sentence:
     all_of, at = voters(status), Part(since(status["mode_since"], now_ms), is_bold=True)
     away = sum(not member["is_connected"] for member in all_of)
-    if not away:
+    missing = -count_spare_voters(status)
+    if missing <= 0:
         return Part("No node leads since "), at, Part(". Look at their disks and their network.")
-    has = "has" if away == 1 else "have"
-    told = f"{in_words(away)} of {in_words(len(all_of)).lower()} nodes {has} been away since "
-    return Part(told), at, Part(". Start one of them.")
+    unreachable, total, needed = (in_words(n).lower() for n in (away, len(all_of), missing))
+    # This node may be the one that is cut off, so the others are not said to be down.
+    reason = f"It cannot reach {unreachable} of {total} nodes. Start or reconnect {needed} of them."
+    return Part("This node has had no quorum since "), at, Part(". " + reason)

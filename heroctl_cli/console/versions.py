@@ -60,6 +60,7 @@ class Writers:
 
     shown: tuple[tuple[str, str], ...]
     more: int
+    sees_all: bool  # False if the user may not read every token.
 
 
 def writers(cluster: Cluster, kind: str, name: str) -> Writers | None:
@@ -69,7 +70,8 @@ def writers(cluster: Cluster, kind: str, name: str) -> Writers | None:
     if found is None:
         return None
     told = [(each["token"], each["why"]) for each in found["items"]]
-    return Writers(tuple(told[:_WRITERS]), max(0, len(told) - _WRITERS))
+    sees_all = cluster.sees_all("acl", "policies")
+    return Writers(tuple(told[:_WRITERS]), max(0, len(told) - _WRITERS), sees_all)
 
 
 def revert(cluster: Cluster, request: Request, kind: str) -> None:

@@ -6,6 +6,7 @@ import re
 from datetime import UTC, datetime
 from urllib.parse import quote, urlencode
 
+from heroctl_core.schedule import Schedule, complaint
 from heroctl_core.words import age
 
 _DAY_MS = 86_400_000
@@ -29,6 +30,12 @@ def moment(text: str, now_ms: int) -> str:
     near = {-1: "Tomorrow", 0: "Today", 1: "Yesterday"}.get(days)
     year = "" if at.year == now.year else f" {at.year}"
     return f"{near or f'{at.day} {at:%b}{year}'} {at:%H:%M}"
+
+
+def describe_cron(line: str, zone: str) -> str:
+    """Put a cron line into words, or show it as it is. This machine need not know the zone."""
+    words = line if complaint(line) else Schedule(line).words().removesuffix(" (UTC)")
+    return f"{words} ({zone})"
 
 
 def unbroken(command: str) -> list[str]:

@@ -20,7 +20,7 @@ import click
 
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.errors import HeroctlError, UsageError
-from heroctl_core.words import in_command
+from heroctl_core.words import as_last_argument, in_command
 
 from ..terminal import output
 from . import reading
@@ -75,7 +75,7 @@ class Text:
         group = click.get_current_context().parent
         command = group.command_path if group else "heroctl"
         if is_late:
-            newest = f"{command} edit {in_command(self._name)}"
+            newest = f"{command} edit {as_last_argument(self._name)}"
             return f"your text is kept in {self._path}: take it over into the newest: {newest}"
         put = f"{command} put -f {in_command(self._path)} --expect {self._revision:d}"
         return f"your text is kept; when it is right: {put}"

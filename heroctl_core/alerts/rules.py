@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from ..words import in_command
+from ..words import as_last_argument
 from . import about_backups as backups
 from . import about_nodes as nodes
 from . import about_tasks as tasks
@@ -37,7 +37,7 @@ class Rule:
     def alert(self, subject: str, fault: Fault, *, has_unit: bool) -> Alert:
         """The one about a subject."""
         commands = [_BY_HAND if each == _START and not has_unit else each for each in self.commands]
-        typed = tuple(command.format(in_command(subject)) for command in commands)
+        typed = tuple(command.format(as_last_argument(subject)) for command in commands)
         return Alert(
             self.name,
             subject,

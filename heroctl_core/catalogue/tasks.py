@@ -24,7 +24,7 @@ from ..values.rows import Written
 from ..values.tasks import Task as Task
 from ..values.tasks import TaskRun, TaskRunState
 from ..values.value import value_of
-from ..words import in_command
+from ..words import as_last_argument
 from .access import OPERATOR, Actor
 from .reads import Consistency, Fields, Reader
 from .resource import Resource
@@ -120,7 +120,8 @@ class Tasks(Resource[Task]):
             raise CommandRejected(
                 "conflict",
                 f"task {name} is held by {holder}, which would make it anew",
-                hint=f"stop the processes that have it, or: heroctl task pause {in_command(name)}",
+                hint="stop the processes that have it, or: "
+                f"heroctl task pause {as_last_argument(name)}",
             )
         return super().delete(name, expect=expect, request_id=request_id, actor=actor)
 

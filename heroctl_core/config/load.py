@@ -137,7 +137,7 @@ def _check_inline_secrets(
         if is_secret and value not in (None, HIDDEN):
             what = (
                 "a secret stands here, and others can read this file; allowed: ${VARIABLE}, or the "
-                f"key {path[-1]}_file, or chmod o= {in_command(name)}"
+                f"key {path[-1]}_file, or chmod o= {in_command(Path(name))}"
             )
             document.problems.append((document.place(path), path, what))
 
@@ -208,7 +208,7 @@ def _open_files(document: Document) -> list[tuple[tuple[int, int], KeyPath, str]
         if not key.endswith("_file") or key in _PUBLIC_FILES or not isinstance(value, str):
             continue
         if is_exposed(value):
-            what = f"{value} can be read by others; allowed: chmod 600 {in_command(value)}"
+            what = f"{value} can be read by others; allowed: chmod 600 {in_command(Path(value))}"
             found.append((document.place(path), path, what))
     return found
 

@@ -120,7 +120,7 @@ def load_key_file(path: Path | str, environ: Mapping[str, str] | None = None) ->
         if isinstance(error.__cause__, FileNotFoundError):  # a new key opens no old archive
             hint = (
                 "put the cluster's key there; for a new cluster: "
-                f"heroctl key generate {in_command(path)}"
+                f"heroctl key generate {in_command(Path(path))}"
             )
         raise NoKey(f"key file {error.message}", hint=hint) from error
     return parse_key(text, str(path))

@@ -13,7 +13,7 @@ import pytest
 import heroctl_cli
 import heroctl_core
 from heroctl_cli.main import COMMANDS
-from heroctl_core.words import in_command
+from heroctl_core.words import as_last_argument, in_command
 
 # Text in front of a value: of a command that has begun, or of an option in the middle of a text.
 _IN_COMMAND = re.compile(
@@ -49,7 +49,7 @@ def bare_values(source: str) -> Iterator[tuple[int, str]]:
 
 def _is_quoted(value: ast.expr, quoted: set[str]) -> bool:
     if isinstance(value, ast.Call):
-        return ast.unparse(value.func) == in_command.__name__
+        return ast.unparse(value.func) in (in_command.__name__, as_last_argument.__name__)
     return isinstance(value, ast.Name) and value.id in quoted
 
 

@@ -13,7 +13,7 @@ from heroctl_core.words import counted
 
 from .. import copies, recovery
 from ..cluster import Cluster
-from ..facts import Fact
+from ..facts import Fact, explain_standstill
 from ..listing import Pages
 from ..page import Page, Request
 from ..restoring import Plans, Restore, restore_of
@@ -34,6 +34,7 @@ class Backups:
     pages: Pages
     first: int
     restore: Restore | None
+    is_only_on_nodes: bool  # No destination has the chosen backup.
     ask: str
     any_second_days: int
     year: recovery.Year | None
@@ -47,7 +48,9 @@ def read(cluster: Cluster, request: Request) -> Page:
     tests = cluster.allowed(path_of("backup", "tests"), of_node=True)
     if (asked := request.query.get("plan")) is not None:
         _PLANS.ask(cluster, asked, request.now_ms)
-    model = backups(found, schedule, tests["items"] if tests else (), request, _PLANS)
+    model = backups(
+        cluster.status, found, schedule, tests["items"] if tests else (), request, _PLANS
+    )
     return Page("Backups", "backups.html", model)
 
 
@@ -60,6 +63,7 @@ def act(cluster: Cluster, request: Request) -> None:
 
 
 def backups(
+    status: Mapping[str, Any],
     found: Mapping[str, Any],
     schedule: Mapping[str, Any],
     tests: Sequence[Mapping[str, Any]],
@@ -76,11 +80,12 @@ def backups(
     shown, name = copies.matrix(found, first, _PER_PAGE), chosen.name if chosen else ""
     return Backups(
         _answer(len(good), total),
-        _facts(found, schedule, now_ms),
+        _facts(status, found, schedule, now_ms),
         shown,
         _pages(first, len(shown.rows), total, asked),
         first,
         None if chosen is None else restore_of(chosen, tests, plans.get(name, now_ms)),
+        chosen is not None and all(copy.tone != "ok" for copy in chosen.copies[1:]),
         "?" + urlencode({"of": name, "from": first, "plan": name}),
         schedule.get("keeps", {}).get("every_second_days", 0),
         recovery.year_of(tests, now_ms) if tests else None,
@@ -92,8 +97,8 @@ def _answer(good: int, total: int) -> str:
     if not total:
         return "There is no backup yet."
     if good == total:
-        return "Every backup can be restored."
-    return f"{number(good)} of {number(total)} backups can be restored: no other was read back."
+        return "Every backup has a confirmed copy."
+    return f"{number(good)} of {number(total)} backups have a confirmed copy."
 
 
 def _pages(first: int, shown: int, total: int, chosen: str | None) -> Pages:
@@ -108,14 +113,20 @@ def _pages(first: int, shown: int, total: int, chosen: str | None) -> Pages:
     )
 
 
-def _facts(found: Mapping[str, Any], schedule: Mapping[str, Any], now_ms: int) -> tuple[Fact, ...]:
+def _facts(
+    status: Mapping[str, Any], found: Mapping[str, Any], schedule: Mapping[str, Any], now_ms: int
+) -> tuple[Fact, ...]:
     keys = (_key(key, now_ms) for key in found.get("keys", ())[:1])
-    return (_next(found, schedule, now_ms), _changes(found), _kept(schedule), *keys)
+    return (_next(status, found, schedule, now_ms), _changes(found), _kept(schedule), *keys)
 
 
-def _next(found: Mapping[str, Any], schedule: Mapping[str, Any], now_ms: int) -> Fact:
+def _next(
+    status: Mapping[str, Any], found: Mapping[str, Any], schedule: Mapping[str, Any], now_ms: int
+) -> Fact:
     if found["next_run"] is None:
         return Fact("Next backup", "None", "Automatic backups are off.", "bad")
+    if reason := explain_standstill(status):
+        return Fact("Next backup", "On hold", reason, "warn")
     words = schedule["words"]
     told = f"{words[0].upper()}{words[1:]}."
     return Fact("Next backup", moment(found["next_run"], now_ms), told)
@@ -128,14 +139,21 @@ def _changes(found: Mapping[str, Any]) -> Fact:
         return Fact("Changes since the newest", "Not stored", note)
     places = exposure["destinations"].items()
     lacks = ", ".join(f"{name} {each['lacks_s']:.0f} s" for name, each in places)
-    return Fact("Changes not yet there", lacks, "They are sent as they come.")
+    if problems := [f"{name}: {each['problem']}" for name, each in places if each.get("problem")]:
+        return Fact("Changes not yet there", lacks, "; ".join(problems), "warn")
+    limit = " These are upper bounds; the leader knows more." if exposure.get("at_most") else ""
+    return Fact("Changes not yet there", lacks, f"They are sent at a fixed interval.{limit}")
 
 
 def _kept(schedule: Mapping[str, Any]) -> Fact:
     keeps = schedule.get("keeps", {})
     spans = ("daily", "weekly", "monthly", "yearly")
     more = [f"{keeps[span]} {span}" for span in spans if keeps.get(span)]
-    note = f"Then {', '.join(more)} ones." if more else "Older ones are deleted."
+    note = (
+        f"Then {', '.join(more)} ones."
+        if more
+        else "Older ones are deleted, except the newest few."
+    )
     return Fact("Kept", counted(keeps.get("retention_days", 0), "day"), note)
 
 

@@ -8,14 +8,14 @@ from typing import Any
 from heroctl_core.client.http_client import path_of
 
 from ..cluster import Cluster
-from ..listing import Cell, Column, Found, Listing, all_of, find
+from ..listing import Cell, Column, Found, Listing, find
 from ..page import Page, Request
 from ..written import link
 from .jobs import copies
 
 _COLUMNS = (
     Column("Route", ""),
-    Column("Job runs"),
+    Column("Reported running"),
     Column("Host and path", ""),
     Column("To", "less"),
     Column("Changed"),
@@ -37,10 +37,10 @@ def listed(found: Found, jobs: Mapping[str, Any], total: int, search: str) -> Li
     user may not see."""
     return Listing(
         "Ingress",
-        all_of(total, "route", "routes"),
+        found.describe_total(total, "route", "routes"),
         _COLUMNS,
         tuple((*cells(route, jobs[route["job"]]), *found.changed(route)) for route in found.items),
-        "No route fits." if search else "No routes yet: heroctl ingress put -f FILE makes some.",
+        found.describe_empty("route", "No routes yet: heroctl ingress put -f FILE makes some."),
         search,
         example="shop",
         pages=found.pages,

@@ -6,11 +6,12 @@ import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Any, Final
 from urllib.parse import urlencode
 
 from heroctl_core.client.http_client import path_of
-from heroctl_core.words import in_command
+from heroctl_core.words import as_last_argument
 
 from ..cluster import Cluster
 from ..page import Page, Request, State
@@ -23,7 +24,7 @@ _STATUS_NAMES: Final = {"running": "Running", "nodes": "On"}
 _NAMES: Final = {
     "image": "Image",
     "replicas": "Copies",
-    "schedule": "Runs at",
+    "schedule": "Schedule",
     "ports": "Ports",
     "env": "Environment",
     "secrets": "Secrets",
@@ -58,6 +59,7 @@ class Image:
     version: str
     since: str
     before: str
+    is_since_exact: bool  # False if versions that are no longer kept may have had it too.
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,22 +108,24 @@ def shown(history: Sequence[Mapping[str, Any]], may_write: Writers | None = None
             Line(f"{key}={value}", href="/jobs?" + urlencode({"q": f"{key}={value}"}))
             for key, value in job["labels"].items()
         ),
-        f"heroctl job get {in_command(job['name'])} -o yaml",
+        f"heroctl job get -o yaml {as_last_argument(job['name'])}",
         may_write,
     )
 
 
 def image(history: Sequence[Mapping[str, Any]]) -> Image | None:
     """Which version of its image the job names, since when, and which one before."""
-    told = [(image_parts(each["spec"].get("image"))[1], each["meta"]) for each in history]
-    version, meta = told[0]
-    before = ""
-    for other, each in told:
-        if other != version:
-            before = other
-            break
-        meta = each
-    return Image(version, meta["modified_at"], before) if version else None
+    images = [each["spec"].get("image") for each in history]
+    name, version = image_parts(images[0])
+    if not version:
+        return None
+    count = len(list(takewhile(lambda each: each == images[0], images)))
+    meta, before = history[count - 1]["meta"], ""
+    if count < len(images) and isinstance(previous := images[count], str):
+        previous_name, previous_version = image_parts(previous)
+        is_upgrade = previous_name == name and previous_version != version
+        before = previous_version if is_upgrade else previous
+    return Image(version, meta["modified_at"], before, count < len(images) or meta["version"] == 1)
 
 
 def fields(values: Mapping[str, Any], names: Mapping[str, str]) -> Iterator[Field]:

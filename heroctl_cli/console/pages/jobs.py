@@ -7,16 +7,16 @@ from collections.abc import Mapping
 from typing import Any
 
 from heroctl_core.clock import rfc3339
-from heroctl_core.schedule import Schedule, complaint
 
 from ..cluster import Cluster
-from ..listing import Cell, Column, Found, Listing, all_of, find, labels
+from ..listing import Cell, Column, Found, Listing, find, labels
 from ..page import Page, Request, State
-from ..written import link, number
+from ..written import describe_cron, link, number
 
 _COLUMNS = (
     Column("Job", ""),
-    Column("Runs"),
+    Column("Reported running"),
+    Column("Declared schedule", ""),
     Column("Image", ""),
     Column("Labels", "less"),
     Column("Changed"),
@@ -24,6 +24,7 @@ _COLUMNS = (
 )
 
 _CHOICES = {"": "All", "lacking": "Too few copies", "today": "Changed today"}
+_ZONE_KEYS = ("timezone", "time_zone", "timeZone", "tz")
 _DAY_MS = 86_400_000
 
 
@@ -44,10 +45,10 @@ def listed(found: Found, total: int, search: str, only: str = "") -> Listing:
     """The list, of so many jobs in all."""
     return Listing(
         "Jobs",
-        all_of(total, "job", "jobs"),
+        f"{found.describe_total(total, 'job', 'jobs')} HeroCtl stores jobs and does not run them.",
         _COLUMNS,
         tuple((*cells(job), *found.changed(job)) for job in found.items),
-        "No job fits." if total else "No jobs yet: heroctl apply -f FOLDER makes some.",
+        found.describe_empty("job", "No jobs yet: heroctl apply -f FOLDER makes some."),
         search,
         "Name or label",
         "pay-  or  team=payments",
@@ -62,15 +63,11 @@ def cells(job: Mapping[str, Any]) -> tuple[Cell, ...]:
     quiet, version = image_parts(job["spec"].get("image"))
     return (
         Cell(job["name"], href=link("jobs", job["name"])),
-        _runs(job),
+        Cell(state=copies(job)),
+        Cell(quiet=describe_schedule(job["spec"])),
         Cell(version, quiet),
         labels(job),
     )
-
-
-def _runs(job: Mapping[str, Any]) -> Cell:
-    state = copies(job)
-    return Cell(state=state) if state else Cell(quiet=times(job["spec"].get("schedule")))
 
 
 def copies(job: Mapping[str, Any]) -> State | None:
@@ -83,11 +80,13 @@ def copies(job: Mapping[str, Any]) -> State | None:
     return State("ok", word) if running >= wanted else State("warn", word, "wait")
 
 
-def times(schedule: object) -> str:
-    """When a job runs by a cron line, in words; empty for anything else."""
-    if not isinstance(schedule, str) or complaint(schedule):
+def describe_schedule(spec: Mapping[str, Any]) -> str:
+    """Describe the schedule that a job's spec declares, with its time zone."""
+    schedule = spec.get("schedule")
+    if not isinstance(schedule, str):
         return ""
-    return Schedule(schedule).words().removesuffix(" (UTC)")
+    zone = next((spec[key] for key in _ZONE_KEYS if spec.get(key)), "no time zone given")
+    return describe_cron(schedule, str(zone))
 
 
 def image_parts(image: object) -> tuple[str, str]:

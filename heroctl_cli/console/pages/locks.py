@@ -6,11 +6,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from heroctl_core.schedule import Schedule
+from heroctl_core.errors import CommandRejected
 
 from ..cluster import Cluster
-from ..listing import Cell, Column, Listing, find
+from ..listing import Cell, Column, Found, Listing, Pages, find
 from ..page import Page, Request, State, Tone
+from ..written import describe_cron
 
 _LOCKS = (
     Column("Lock", ""),
@@ -25,7 +26,13 @@ _TASKS = (
     Column("Process", "less"),
     Column("Next"),
 )
-_TONES: Mapping[str, Tone] = {"done": "ok", "failed": "bad", "lost": "bad", "unknown": "warn"}
+_TONES: Mapping[str, Tone] = {
+    "done": "ok",
+    "failed": "bad",
+    "lost": "bad",
+    "missed": "warn",
+    "unknown": "warn",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,10 +45,7 @@ class Coordination:
 
 def read(cluster: Cluster, request: Request) -> Page:
     """The page of locks that was asked for, and of tasks."""
-    locks, tasks = (
-        find(cluster, request, "locks"),
-        find(cluster, request, "tasks", place_of="tasks"),
-    )
+    locks, tasks = _find(cluster, request, "locks"), _find(cluster, request, "tasks", "tasks")
     search = request.query.get("q", "")
     model = Coordination(
         Listing(
@@ -49,7 +53,7 @@ def read(cluster: Cluster, request: Request) -> Page:
             "",
             _LOCKS,
             tuple(lock_cells(lock) for lock in locks.items),
-            "No lock fits." if search else "No lock is held.",
+            locks.describe_empty("lock", "No lock is held."),
             search,
             pages=locks.pages,
         ),
@@ -57,12 +61,22 @@ def read(cluster: Cluster, request: Request) -> Page:
             "Tasks",
             "",
             _TASKS,
-            tuple(task_cells(task) for task in tasks.items),
-            "No task fits." if search else "No tasks yet: a service has some with cp.task.",
+            tuple(task_cells(task, cluster.status) for task in tasks.items),
+            tasks.describe_empty("task", "No tasks yet: a service has some with cp.task."),
             pages=tasks.pages,
         ),
     )
     return Page("Locks and tasks", "locks.html", model, watch="locks/")
+
+
+def _find(cluster: Cluster, request: Request, collection: str, place_of: str = "") -> Found:
+    """Find one of the two lists. A user who may see only the other one still gets the page."""
+    try:
+        return find(cluster, request, collection, place_of=place_of)
+    except CommandRejected as error:
+        if error.reason != "denied":
+            raise
+        return Found((), Pages(), {}, sees_all=False, is_filtered=False)
 
 
 def lock_cells(lock: Mapping[str, Any]) -> tuple[Cell, ...]:
@@ -75,14 +89,28 @@ def lock_cells(lock: Mapping[str, Any]) -> tuple[Cell, ...]:
     )
 
 
-def task_cells(task: Mapping[str, Any]) -> tuple[Cell, ...]:
+def task_cells(task: Mapping[str, Any], status: Mapping[str, Any]) -> tuple[Cell, ...]:
     """A task in the list."""
     last = next(iter(task["runs"]), None)
-    words = Schedule(task["cron"], task["zone"]).words()
+    words = describe_cron(task["cron"], task["zone"])
     return (
         Cell(task["name"]),
         Cell(state=State(_TONES.get(last["state"], "none"), last["state"])) if last else Cell(),
         Cell(words),
         Cell(task["process"] or ""),
-        Cell(f"paused by {task['paused_by']}") if task["paused_by"] else Cell(at=task["next_at"]),
+        _next_run(task, status),
     )
+
+
+def _next_run(task: Mapping[str, Any], status: Mapping[str, Any]) -> Cell:
+    """Show when the task runs next, or why it will not."""
+    if task["paused_by"]:
+        return Cell(f"paused by {task['paused_by']}")
+    reasons = {
+        "not without a quorum": not status["has_quorum"],
+        "not while the cluster is paused": status["is_paused"],
+        "no process runs it": not task["process"],
+        "unknown": task["next_at"] is None,
+    }
+    reason = next((text for text, applies in reasons.items() if applies), None)
+    return Cell(state=State("warn", reason)) if reason else Cell(at=task["next_at"])

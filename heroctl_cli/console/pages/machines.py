@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ..cluster import Cluster
-from ..listing import Cell, Column, Found, Listing, all_of, find, labels
+from ..listing import Cell, Column, Found, Listing, find, labels
 from ..page import Page, Request, State
 
 _COLUMNS = (
@@ -30,10 +30,10 @@ def listed(found: Found, total: int, search: str) -> Listing:
     """The list, of so many machines in all."""
     return Listing(
         "Machines",
-        all_of(total, "machine", "machines"),
+        found.describe_total(total, "machine", "machines"),
         _COLUMNS,
         tuple(map(cells, found.items)),
-        "No machine fits." if search else "No machines yet: heroctl node put -f FILE names some.",
+        found.describe_empty("machine", "No machines yet: heroctl node put -f FILE names some."),
         search,
         "Name or label",
         "node-  or  hall=a",

@@ -72,6 +72,7 @@ class Overview:
 
     verdict: Verdict
     alerts: tuple[todo.Alert, ...]
+    warnings: tuple[str, ...]
     steps: tuple[todo.Step, ...]
     facts: tuple[facts.Fact, ...]
     backups: copies.Matrix | None
@@ -130,6 +131,7 @@ def overview(answers: Answers, now_ms: int) -> Overview:
     return Overview(
         verdict(status, now_ms, steps_left=todo.left(steps), recovery_s=recovery_s),
         todo.alerts(status, now_ms),
+        tuple(status.get("warnings", ())),
         steps,
         _facts(answers, now_ms),
         copies.matrix(backups, 1, _BACKUPS) if backups and backups["snapshots"] else None,
@@ -149,7 +151,7 @@ def _facts(answers: Answers, now_ms: int) -> tuple[facts.Fact, ...]:
         nodes,
         facts.newest_backup(answers.status, backups, now_ms),
         facts.copies(backups),
-        facts.restore_test(backups, answers.tests, next_test, now_ms),
+        facts.restore_test(answers.status, backups, answers.tests, next_test, now_ms),
     )
 
 
@@ -221,7 +223,7 @@ def _week(answers: Answers, now_ms: int) -> tuple[lines.Line, ...]:
                 lines.by_time(series.get(_DISK, ()), min),
                 now_ms,
                 lines.room,
-                beside=f"of {lines.room(size)}",
+                beside=f"of {lines.room(size)}" if size else "",
                 top=size,
             ),
         ]

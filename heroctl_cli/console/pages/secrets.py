@@ -9,7 +9,7 @@ from typing import Any
 from heroctl_core.client.http_client import path_of
 
 from ..cluster import Cluster
-from ..listing import Cell, Column, Found, Listing, all_of, find
+from ..listing import Cell, Column, Found, Listing, find
 from ..page import Page, Request
 from ..versions import Version, Writers, revert, versions, writers
 from ..written import link
@@ -58,10 +58,10 @@ def listed(found: Found, total: int, search: str) -> Listing:
     """The list, of so many secrets in all."""
     return Listing(
         "Secrets",
-        f"{all_of(total, 'secret', 'secrets')} No page shows a value.",
+        f"{found.describe_total(total, 'secret', 'secrets')} No page shows a value.",
         _COLUMNS,
         tuple((*cells(secret), *found.changed(secret)) for secret in found.items),
-        "No secret fits." if search else "No secrets yet: heroctl secret put -f FILE makes some.",
+        found.describe_empty("secret", "No secrets yet: heroctl secret put -f FILE makes some."),
         search,
         example="pay-",
         pages=found.pages,

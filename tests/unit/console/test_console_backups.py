@@ -30,7 +30,7 @@ def test_a_restore_is_a_command_to_copy(served: ServedNode, browser: ConsoleBrow
     drilled(served.node)
     newest, yesterday, *_ = served.node.stored.overview().to_json()["snapshots"]
     shown = browser.get("/backups")
-    assert "Every backup can be restored." in shown.text and "1–14 of 16" in shown.text
+    assert "Every backup has a confirmed copy." in shown.text and "1–14 of 16" in shown.text
     assert f"heroctl snapshot restore --online --dry-run --at {newest['created_at']}" in shown.text
     assert "Takes about 35 seconds" in shown.text
     chosen = browser.get(f"/backups?of={names[1]}&from=1").text
@@ -53,7 +53,7 @@ def test_what_nobody_read_back_cannot_be_chosen(
 
     served.node.backups.change_archive(names[0], forget)
     shown = browser.get(f"/backups?of={names[0]}")
-    assert "2 of 3 backups can be restored" in shown.text and "not verified" in shown.text
+    assert "2 of 3 backups have a confirmed copy" in shown.text and "not verified" in shown.text
     assert "Restore the backup of yesterday" in shown.text
     assert shown.html.count(" disabled>") == 1
 

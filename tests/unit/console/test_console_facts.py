@@ -64,7 +64,7 @@ def snapshot(created_at: str = "2026-12-23T03:00:02Z", **states: str) -> dict[st
         (
             {"near": "ok", "far": "missing"},
             *(["2 of 3 copies", "no copy offsite"], "2 of 3"),
-            "It lacks 2 of 3 copies, no copy offsite.",
+            "It falls short: 2 of 3 copies, no copy offsite.",
         ),
     ],
 )
@@ -96,7 +96,7 @@ def test_a_backup_that_is_still_being_copied_is_no_alarm() -> None:
         ("missing", "missing", "warn"),
         ("stale", "stale", "warn"),
         ("unverified", "not verified", "none"),
-        ("failed", "refused", "bad"),
+        ("failed", "failed", "bad"),
     ],
 )
 def test_the_words_for_a_copy(state: str, word: str, tone: str) -> None:

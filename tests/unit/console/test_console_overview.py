@@ -68,7 +68,7 @@ def test_a_cluster_that_is_well_says_so_first(served: ServedNode, browser: Conso
     reads(
         browser.get("/overview"),
         "All is well. If everything burned now, you would lose the last 60 minutes of changes.",
-        "A restore takes 35 seconds .",
+        "The last successful restore test took 35 seconds .",
         "Newest backup 60 minutes old",
         "3-2-1 holds",
         "Restore test Passed 60 minutes ago",
@@ -101,7 +101,7 @@ def test_a_bad_day_says_what_to_type(served: ServedNode, browser: ConsoleBrowser
         "Newest backup offsite 2 days old",
         "1 of 3 The newest is on memory only.",
         "Restore test Failed 60 minutes ago The last that passed is of",
-        "refused refused",
+        "failed failed",
         "failed",
     )
     assert "<b>node-3" not in shown.html
@@ -119,7 +119,7 @@ def test_a_cluster_without_a_quorum_still_has_its_page(
     drilled(served.node)
     served.node.replicator.go_read_only()
     shown = browser.get("/overview")
-    reads(shown, "Nothing can be written.", "Writes have stopped until one works", "Today")
+    reads(shown, "Nothing can be written.", "Writes have stopped, although a majority", "Today")
 
 
 def test_who_may_see_less_sees_less(served: ServedNode) -> None:

@@ -122,7 +122,7 @@ def test_a_question_about_rights(served: ServedNode, browser: ConsoleBrowser) ->
     asked = "/access?token=test&action=write&what="
     assert "Yes : rule 1 of policy test" in browser.get(asked + "job/pay-api").text
     assert "No : no rule" in browser.get(asked + "job/web").text
-    assert "No : ask for a kind and a name" in browser.get(asked + "web").text
+    assert "Cannot answer : ask for a kind and a name" in browser.get(asked + "web").text
     assert "test test may write job pay-*" in browser.get("/access").text
     rule = "Who may change it test rule 1 of policy test allows it"
     assert rule in browser.get("/jobs/pay-api").text

@@ -40,7 +40,10 @@ LOSS = "If everything burned now, you would lose the last 8 seconds of changes."
         (
             {"has_quorum": False, "is_paused": True, "members": AWAY, "alerts": [CRITICAL]},
             *("bad", "Nothing can be written"),
-            "Two of three nodes have been away since 04:11. Start one of them.",
+            (
+                "This node has had no quorum since 04:11. It cannot reach two of three nodes. "
+                "Start or reconnect one of them."
+            ),
         ),
         (
             {"has_quorum": False, "mode_since": "2026-12-22T23:11:00Z"},

@@ -84,6 +84,9 @@ def test_rules_in_words() -> None:
     rule = {"actions": ["read", "write"], "effect": "allow", "resource": "job", "name": "pay-*"}
     assert access.sentence(rule) == "may read and write job pay-*"
     everything = {**rule, "actions": ["*"], "effect": "deny"}
-    assert access.sentence(everything) == "must not do everything with job pay-*"
-    assert access.sentence({**everything, "resource": "*"}) == "must not do everything"
+    assert access.sentence(everything) == "must not do anything with job pay-*"
+    assert (
+        access.sentence({**everything, "resource": "*"})
+        == "must not do everything with anything named pay-*"
+    )
     assert access.sentence({**rule, "effect": "deny"}) == "must not read or write job pay-*"
