@@ -91,6 +91,7 @@ if TYPE_CHECKING:
     from .interpreter import let_threads_alternate
     from .locks.election import Election
     from .locks.lock import Lock
+    from .log_handler import NonBlockingLogHandler
     from .node.doctor import Doctor
     from .node.drill_host import DrillHost
     from .node.lifecycle import Lifecycle
@@ -174,6 +175,7 @@ _HOMES: Final = {
         "control_plane": "ControlPlane",
         "copies.async_copy": "AsyncLocalCopy",
         "copies.local_copy": "LocalCopy",
+        "log_handler": "NonBlockingLogHandler",
         "crypto.keys": "BackupKey generate_key_file",
         "errors": (
             "ArchiveError Busy CommandRejected Compacted ConfigError Damaged EpochChanged "
@@ -240,18 +242,18 @@ __all__ = [
     "ExtensionTable", "FileFault", "Finding", "FindingLevel", "HeldLock", "HeroctlError", "Ingress",
     "IngressRoute", "Job", "Jobs", "Leases", "Lifecycle", "LocalCopy", "Lock", "LockLost", "Locks",
     "Loss", "MadeOf", "Manifest", "ManifestHeader", "Member", "Members", "MetricSeries", "Metrics",
-    "Mode", "NoKey", "NoLeader", "Node", "NodeFault", "NodeStatus", "Nodes", "NotAnArchive",
-    "NotApplied", "Outcome", "OutcomeUnknown", "Outline", "Overloaded", "Part", "Planned",
-    "Policies", "Policy", "PrunedArchive", "RaftStatus", "ReadOnly", "RecoveryError", "Refusal",
-    "Rejected", "RestoreOptions", "RestorePlan", "RestoreRefusal", "RestoreReport",
-    "RestoreReportJson", "RestoreTest", "RestoreTestVerdict", "RestoreTests", "RightsChanged",
-    "Role", "Roles", "Rotation", "RotationProgress", "Rule", "Sample", "Secret", "Secrets",
-    "Setting", "Settings", "Severity", "SlowConsumer", "Snapshot", "Snapshots", "Status",
-    "StorageError", "StoredBackups", "TableView", "Task", "TaskRun", "TaskRunState", "Tasks",
-    "TlsStatus", "Token", "TokenWritten", "Tokens", "Truncated", "Unreachable",
-    "UnsupportedVersion", "UsageError", "View", "Watch", "WatchEnded", "Watches", "Written",
-    "WrongKey", "__version__", "generate_key_file", "let_threads_alternate", "new_request_id",
-    "outline", "restore",
+    "Mode", "NoKey", "NoLeader", "Node", "NodeFault", "NodeStatus", "Nodes",
+    "NonBlockingLogHandler", "NotAnArchive", "NotApplied", "Outcome", "OutcomeUnknown", "Outline",
+    "Overloaded", "Part", "Planned", "Policies", "Policy", "PrunedArchive", "RaftStatus",
+    "ReadOnly", "RecoveryError", "Refusal", "Rejected", "RestoreOptions", "RestorePlan",
+    "RestoreRefusal", "RestoreReport", "RestoreReportJson", "RestoreTest", "RestoreTestVerdict",
+    "RestoreTests", "RightsChanged", "Role", "Roles", "Rotation", "RotationProgress", "Rule",
+    "Sample", "Secret", "Secrets", "Setting", "Settings", "Severity", "SlowConsumer", "Snapshot",
+    "Snapshots", "Status", "StorageError", "StoredBackups", "TableView", "Task", "TaskRun",
+    "TaskRunState", "Tasks", "TlsStatus", "Token", "TokenWritten", "Tokens", "Truncated",
+    "Unreachable", "UnsupportedVersion", "UsageError", "View", "Watch", "WatchEnded", "Watches",
+    "Written", "WrongKey", "__version__", "generate_key_file", "let_threads_alternate",
+    "new_request_id", "outline", "restore",
 ]
 # fmt: on
 

@@ -265,7 +265,9 @@ class ControlPlane(Coordination):
 
     def status(self) -> Status:
         """What this node last knew of itself and the cluster; at once, also without a quorum."""
+        from .file_limit import accept_failures
         from .files import is_unit
+        from .log_handler import count_dropped_lines, list_drop_warnings
         from .node.keys import tls_status
         from .server.status import Status
         from .state.rows import KINDS
@@ -294,6 +296,14 @@ class ControlPlane(Coordination):
             has_unit=is_unit(),
             alerts=self.alerts.current,
             channels=self.alerts.deliveries,
+            dropped_log_lines=count_dropped_lines(),
+            process_warnings=(
+                *list_drop_warnings(),
+                *accept_failures.list_warnings(),
+                *self._duties.list_warnings(),
+                *self._sealing.list_warnings(),
+                *self.alerts.list_warnings(),
+            ),
         )
 
     @property

@@ -32,6 +32,7 @@ class Duties:
     def __init__(self, *duties: Duty, every_s: float = INTERVAL_S) -> None:
         self._duties = duties
         self._every_s = every_s
+        self._failures: dict[Duty, Exception] = {}  # of the last call
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, name="heroctl-duties", daemon=True)
 
@@ -50,9 +51,27 @@ class Duties:
             try:
                 duty()
             except HeroctlError as error:  # it is tried again after the interval
-                log.warning("%s: %s", duty.__qualname__, error)
-            except Exception:  # a defect of one: without this thread certificates run out
-                log.exception("%s failed", duty.__qualname__)
+                if self._record_failure(duty, error):
+                    log.warning("%s: %s", duty.__qualname__, error)
+            except Exception as error:  # a defect of one: without this thread certificates run out
+                if self._record_failure(duty, error):
+                    log.exception("%s failed", duty.__qualname__)
+            else:
+                if self._failures.pop(duty, None) is not None:
+                    log.info("%s works again", duty.__qualname__)
+
+    def list_warnings(self) -> list[str]:
+        """Return a warning for each duty whose last call hit an unexpected error. Thread-safe."""
+        return [
+            f"the periodic task {duty.__qualname__} fails with {type(error).__name__}: see the log"
+            for duty, error in self._failures.copy().items()
+            if not isinstance(error, HeroctlError)
+        ]
+
+    def _record_failure(self, duty: Duty, error: Exception) -> bool:
+        """Record a failure, and return whether it differs from that of the previous call."""
+        previous, self._failures[duty] = self._failures.get(duty), error
+        return repr(previous) != repr(error)
 
     def _run(self) -> None:
         while not self._stopped.wait(self._every_s):

@@ -8,7 +8,7 @@ An error answers the caller's only question, "what may I do now?":
     ├─ CommandRejected      do not retry: .reason is one of REJECT_REASONS
     ├─ NotApplied           safe to retry: NoLeader, Overloaded, ReadOnly
     ├─ OutcomeUnknown       retry only with the same request id
-    ├─ NodeFault            this node stopped itself; StateDefect, LogFault, LogFull
+    ├─ NodeFault            this node stopped itself; StateDefect, LogFault, LogFull, FileLost
     ├─ ArchiveError         NotAnArchive, UnsupportedVersion, Truncated, Damaged, WrongKey, NoKey
     ├─ StorageError         ObjectMissing, StorageDenied, StorageUnavailable, PartialCopy
     ├─ ChannelError         nobody took an alert; it is sent again
@@ -158,6 +158,16 @@ class LogFull(NodeFault):
 
     reason, http_status = "log_full", 507
     default_hint = "make room on the file system of the data folder"
+
+
+class FileLost(NodeFault):
+    """A file that the node needs for its next start is gone, so writes would not be durable."""
+
+    reason = "file_lost"
+    default_hint = (
+        "save the state before you stop this node: heroctl snapshot save FILE "
+        "(docs/runbooks.md, Files of a running node are gone)"
+    )
 
 
 class ArchiveError(HeroctlError):

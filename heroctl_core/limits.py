@@ -45,6 +45,9 @@ FRAME_BYTES: Final = 4 * MIB
 RENEWAL_BYTES: Final = 3 * MIB  # the leases and waiters in one frame to or from the leader
 DUMP_CHUNK_BYTES: Final = 128 * KIB  # a few of them are under way, and heartbeats behind them
 LEADER_TIME_SLACK_MS: Final = 60_000
+LOG_QUEUE_BYTES: Final = MIB  # log lines that wait for a slow reader of stderr
+LOG_REPEATS_PER_MINUTE: Final = 60  # warnings and errors from one logging statement
+RESERVED_FILES: Final = 200  # descriptors kept for the log, dumps, peers and the unix socket
 
 TOKEN_RULES: Final = 1000  # in all policies that one token has
 API_BODY_BYTES: Final = MIB

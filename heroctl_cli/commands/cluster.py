@@ -10,6 +10,7 @@ import click
 
 from heroctl_core.client.http_client import path_of, with_query
 from heroctl_core.errors import RecoveryError, Unreachable
+from heroctl_core.words import age
 
 from ..backups.restores import typed_name
 from ..cluster import connection, local
@@ -55,6 +56,17 @@ def transfer_leader(addr: str | None, node: str | None) -> None:
         path = path_of("cluster", "transfer-leader")
         leader = client.write("POST", path, {"to": node}, retry=False).body
     output.emit(leader, text=lambda: output.line(f"leader: {leader['name']}"))
+
+
+@click.command("sync-time", help="Move the state's time forward to the clocks.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@connection.online
+def sync_time(addr: str | None, *, yes: bool) -> None:
+    output.confirm("the state's time cannot be moved back: are the nodes' clocks right?", yes=yes)
+    with connection.connect(addr) as client:
+        result = client.write("POST", path_of("cluster", "sync-time"), {}, retry=False).body
+    moved = age(int(result["moved_s"]))
+    output.emit(result, text=lambda: output.line(f"state time moved forward by {moved}"))
 
 
 @click.command("remove", help="Remove a member, by name or id; its node stops itself.")
@@ -170,5 +182,5 @@ def _refuse_own(status: dict[str, Any], node: str) -> None:
 command = click.Group(
     "cluster",
     help="The members of the cluster.",
-    commands=[bootstrap, join, members, remove, transfer_leader, _resume, _yield],
+    commands=[bootstrap, join, members, remove, sync_time, transfer_leader, _resume, _yield],
 )

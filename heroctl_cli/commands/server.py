@@ -25,12 +25,13 @@ from heroctl_core.interpreter import (
     let_threads_alternate,
     without_collections,
 )
+from heroctl_core.limits import RESERVED_FILES
 from heroctl_core.version import __version__
 
 from ..terminal import logs, output, signals
 from .config import config_option
 
-_OWN_FILES: Final = 200  # the log, dumps, other nodes
+_NOTIFY_TIMEOUT_S: Final = 2.0  # a service manager that does not read must not delay SIGTERM
 _POLL_S: Final = 0.5  # a node that stopped itself ends the program so soon
 
 _log = logging.getLogger("heroctl.server")
@@ -43,7 +44,14 @@ _log = logging.getLogger("heroctl.server")
 def command(settings: output.Settings, path: Path, *, bootstrap: bool) -> None:
     """SIGHUP reads the configuration again."""
     came = signals.queue_of(signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
-    logs.to_stderr()
+    with logs.server_logging():
+        _serve(path, settings, came, bootstrap=bootstrap)
+
+
+def _serve(
+    path: Path, settings: output.Settings, came: SimpleQueue[int], *, bootstrap: bool
+) -> None:
+    """Run the node until a signal in `came` stops it."""
     with without_collections():
         plane = _open(path, settings, bootstrap=bootstrap)
         leave_out_of_collections()
@@ -84,7 +92,7 @@ def _allow_connections(count: int) -> None:
     """Each is an open file; shells and systemd begin with 1024, for programs that are old."""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    if most < count + _OWN_FILES:
+    if most < count + RESERVED_FILES:
         _log.warning("%d open files are allowed: limits.api_connections is %d", most, count)
 
 
@@ -149,6 +157,7 @@ def notify(state: str) -> bool:
         return False
     name = "\0" + address[1:] if address.startswith("@") else address
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as channel:
+        channel.settimeout(_NOTIFY_TIMEOUT_S)
         try:
             channel.sendto(state.encode(), name)
         except OSError:

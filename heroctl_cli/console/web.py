@@ -6,16 +6,19 @@ The standard library's is enough: a handful of browsers of one person, whom guar
 from __future__ import annotations
 
 import re
+import socket
 import socketserver
 import sys
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
-from typing import Final, cast
+from typing import Any, Final, cast
 
 from heroctl_core.client.http_client import Client
 from heroctl_core.errors import Busy
+from heroctl_core.file_limit import EXHAUSTED, accept_failures
 
 from .application import Application, Response
 from .guards import HEADERS, Session
@@ -23,6 +26,7 @@ from .peer import user_of
 
 _LOOPBACK: Final = "127.0.0.1"
 _IDLE_S: Final = 60.0
+_ACCEPT_PAUSE_S: Final = 0.5
 _FORM_BYTES: Final = 65_536
 _SIZE: Final = re.compile("[0-9]{1,5}")  # Python refuses to read a number of any length
 
@@ -57,6 +61,16 @@ class _Server(ThreadingHTTPServer):
         """Without the question for the machine's name that http.server asks of the network."""
         socketserver.TCPServer.server_bind(self)
         self.server_name, self.server_port = self.server_address[:2]  # type: ignore[assignment]
+
+    def get_request(self) -> tuple[socket.socket, Any]:
+        """Accept a connection. Without a free descriptor, warn and pause instead of spinning."""
+        try:
+            return super().get_request()
+        except OSError as error:
+            if error.errno in EXHAUSTED:
+                accept_failures.record("the console", str(error.strerror).lower())
+                time.sleep(_ACCEPT_PAUSE_S)
+            raise
 
     def handle_error(self, request: object, client_address: object) -> None:
         """Tells on the terminal what failed, but not that a browser turned to another page."""

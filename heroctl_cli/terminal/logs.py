@@ -9,11 +9,16 @@ from __future__ import annotations
 import json
 import logging
 import os
-import sys
+import select
+import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 from typing import Any, Final
 
 from heroctl_core.config.model import Log
+from heroctl_core.log_handler import NonBlockingLogHandler
 from heroctl_core.redaction import redact
 
 from .output import in_one_line
@@ -68,8 +73,39 @@ class _Json(logging.Formatter):
 
 def to_stderr() -> None:
     """Sends the logs of this process to stderr, in the default form."""
-    logging.basicConfig(handlers=[logging.StreamHandler(sys.stderr)], force=True)
+    logging.basicConfig(handlers=[NonBlockingLogHandler()], force=True)
     use(Log(), node="")
+
+
+@contextmanager
+def server_logging() -> Iterator[None]:
+    """Log to stderr in this block, so that a blocked reader stops neither the node nor its exit."""
+    to_stderr()
+    # By default, warnings and the exceptions of threads are written directly to stderr.
+    logging.captureWarnings(True)
+    previous_hook, threading.excepthook = threading.excepthook, _log_thread_exception
+    try:
+        yield
+    finally:
+        threading.excepthook = previous_hook
+        logging.captureWarnings(False)
+        for handler in logging.getLogger().handlers:
+            handler.flush()
+        _discard_stderr_if_blocked()
+
+
+def _log_thread_exception(failure: threading.ExceptHookArgs) -> None:
+    name = failure.thread.name if failure.thread else "unknown"
+    logging.getLogger("heroctl.server").error("thread %s died", name, exc_info=failure.exc_value)
+
+
+def _discard_stderr_if_blocked() -> None:
+    """Redirect a full stderr to /dev/null, so that printing a final error cannot block the exit."""
+    poll = select.poll()
+    poll.register(2, select.POLLOUT)
+    if not poll.poll(0):
+        with Path(os.devnull).open("wb") as null:
+            os.dup2(null.fileno(), 2)
 
 
 def use(log: Log, *, node: str) -> None:

@@ -65,6 +65,14 @@ def time_ahead(facts: Facts) -> Found:
     return {"": Fault(ahead, "tokens expire early, and what is written is dated so")}
 
 
+def time_behind(facts: Facts) -> Found:
+    """Report a state time that has not yet followed clocks that were set forward."""
+    if -facts.state_ahead_s <= STATE_AHEAD_S:
+        return {}
+    behind = f"the state's time is {age(int(-facts.state_ahead_s))} behind the clocks"
+    return {"": Fault(behind, "writes get old dates, and current metric samples may be refused")}
+
+
 def state_differs(facts: Facts) -> Found:
     """Nodes with the same log have different states."""
     return {} if facts.diverged is None else {"": Fault(facts.diverged)}

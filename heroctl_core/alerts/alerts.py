@@ -119,6 +119,10 @@ class Alerts:
         """How each channel does."""
         return {teller.channel.name: teller.delivery for teller in self._tellers}
 
+    def list_warnings(self) -> list[str]:
+        """Return a warning for each alerting thread that fails: alerts may be missing then."""
+        return [warning for thread in self._threads for warning in thread.list_warnings()]
+
     def evaluate(self) -> None:
         """Finds what holds now, and writes what is new to the log."""
         status, now_s = self._replicator.status(), self._clock.monotonic_s()

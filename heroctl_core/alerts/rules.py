@@ -198,6 +198,13 @@ RULES: Final = (
         "time_ahead", _WARNING, nodes.time_ahead, "bring it back: docs/errors.md, A clock was wrong"
     ),
     Rule(
+        "time_behind",
+        _WARNING,
+        nodes.time_behind,
+        "check that the clocks are right, then move the state's time forward",
+        ("heroctl cluster sync-time",),
+    ),
+    Rule(
         "state_differs",
         _CRITICAL,
         nodes.state_differs,

@@ -38,7 +38,7 @@ class Acl:
         time_ms: Callable[[], int],
         entropy: Callable[[int], bytes],
     ) -> None:
-        """`time_ms` is the state's time: a node whose clock is wrong takes no expired token."""
+        """`time_ms` returns the time by which tokens expire."""
         self._reader = reader
         self.time_ms = time_ms
         self.policies = Policies(writer, reader)

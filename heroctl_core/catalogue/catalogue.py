@@ -64,7 +64,13 @@ class Catalogue:
         self.jobs = Jobs(self.writer, self.reader)
         self.secrets = Secrets(self.writer, self.reader, seals)
         self.settings = Settings(self.writer, self.reader)
-        self.acl = Acl(self.writer, self.reader, replicator.time_ms, entropy)
+
+        def read_expiry_time_ms() -> int:
+            """Return the time by which tokens expire: the later of state and wall-clock time."""
+            # State time follows a clock that was set forward only slowly, and never goes back.
+            return max(replicator.time_ms(), replicator.clock_ms())
+
+        self.acl = Acl(self.writer, self.reader, read_expiry_time_ms, entropy)
         self.ingress = Ingress(self.writer, self.reader)
         self.nodes = Nodes(self.writer, self.reader, replicator)
         self.locks = Locks(self.writer, self.reader, replicator)

@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
-from ..errors import OutcomeUnknown
+from .. import limits
+from ..errors import CommandRejected, NotApplied, OutcomeUnknown
 from ..raft.members.membership import CERTIFICATE
-from ..raft.port import Member, Order, Replicator
+from ..raft.port import SYNC_TIME, Member, Order, Replicator
 from ..state.cluster_commands import RemoveMember, TransferLeader
+from ..state.lock_commands import DropLocks
 from .access import OPERATOR, Actor, check_right
 from .reads import Consistency, check_type
 from .writes import Writer
 
 _WAIT_S: Final = 12.0  # the engine ends every order after 10 s and knows better what became of it
+
+log = logging.getLogger("heroctl.raft")
 
 
 class Members:
@@ -52,6 +58,37 @@ class Members:
         self._writer.note(TransferLeader(to or "*"), actor)
         [leader] = self._ask(Order.TRANSFER, to)
         return leader
+
+    def sync_time(self, *, actor: Actor = OPERATOR) -> float:
+        """Move the state's time forward to the clocks, after they were set forward.
+
+        This cannot be undone, so check the clocks first. Writes that are in flight during the jump
+        may be refused as request_expired. Blocks for at most 18 s.
+
+        Returns:
+            By how many seconds the state's time was behind.
+
+        Raises:
+            CommandRejected: The actor may not write `operator`.
+            NotApplied: There is no leader, or it did not move the time.
+            OutcomeUnknown: No answer came in time; it is safe to repeat the call.
+        """
+        check_right(actor, "write", "operator", "*")
+        lag_ms = self._measure_time_lag_ms()
+        self._ask(Order.MEMBERS, SYNC_TIME)
+        # Only a log entry carries time. This command changes nothing else, and is always refused.
+        with suppress(CommandRejected):
+            self._writer.write(DropLocks([]), OPERATOR)
+        if self._measure_time_lag_ms() > limits.LEADER_TIME_SLACK_MS:
+            raise NotApplied(
+                "the leader did not move the state's time",
+                hint="try again; if it fails again, compare the clocks and upgrade the leader",
+            )
+        log.warning("%s moved the state's time forward by %d s", actor.name, lag_ms // 1000)
+        return lag_ms / 1000
+
+    def _measure_time_lag_ms(self) -> int:
+        return max(0, self._replicator.clock_ms() - self._replicator.time_ms())
 
     def _ask(self, order: Order, member: str) -> tuple[Member, ...]:
         try:

@@ -17,7 +17,7 @@ from ..errors import CommandRejected, HeroctlError, NotApplied, Overloaded, Reco
 from .leader_orders import ORDER_TIMEOUT_S, Members, encode
 from .members.membership import CERTIFICATE
 from .members.roster import alive
-from .port import Heard, Member, Order
+from .port import SYNC_TIME, Heard, Member, Order
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -90,6 +90,8 @@ class Changes:
     def _go_on(self, task: Task) -> Members | Heard | None:
         """The outcome once there is one; a HeroctlError for what cannot be done."""
         if task.order is Order.MEMBERS:
+            if task.member == SYNC_TIME:
+                self._node.leadership.sync_time()
             return self._node.members()
         if task.order is Order.HEARTBEAT:
             return self._hear(task.member)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from .. import codec, limits
 from . import guard
+from .clocks import EntryTime
 from .members.membership import Configuration, next_change
 from .members.roster import alive
 from .proposals import ENTRY_COMMANDS_MAX
@@ -56,6 +57,10 @@ class Leadership:
         self._grouping = Grouping(ENTRY_COMMANDS_MAX)
         self._node.divergence.begin()
         self._node.locks.begin()
+
+    def sync_time(self) -> None:
+        """Let the next entry take the real time, however far that is ahead of the state's."""
+        self._time = EntryTime()
 
     def forget_told(self) -> None:
         """Nobody has heard a commit index from this leader yet."""

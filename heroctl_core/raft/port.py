@@ -94,6 +94,10 @@ class Order(StrEnum):
     HEARTBEAT = "heartbeat"  # see Replicator.heartbeat
 
 
+# As the member of a MEMBERS request: move the state's time forward to the real time. It is not an
+# Order of its own, because an older leader would disconnect; this way it only lists the members.
+SYNC_TIME: Final = "!sync-time"
+
 # How long a write waits for the leader. Then it fails with NoLeader, or with OutcomeUnknown when it
 # was sent.
 WRITE_TIMEOUT_S: Final = 5.0

@@ -17,12 +17,13 @@ from typing import Final, TypeVar, cast
 
 from .. import files
 from ..clock import Clock
-from ..errors import HeroctlError, LogFault, LogFull, NodeFault, ReadOnly, StateDefect
+from ..errors import FileLost, HeroctlError, LogFault, LogFull, NodeFault, ReadOnly, StateDefect
 from ..state.machine import StateMachine
 from ..state.outcome import Outcome
 from .calls import Calls, failed
 from .elections import Timing
 from .folder.data_folder import DataFolder
+from .folder.file_monitor import FileMonitor
 from .folder.header import Header
 from .generations import opening
 from .generations.actions import GenerationActions
@@ -60,6 +61,8 @@ class Runtime:
         self.generations = GenerationActions(self, folder, settings, self._address)
         self._rng = random.Random(os.urandom(16))
         self._free_space = FreeSpace(folder.path)
+        self._files = FileMonitor(folder)
+        self._lost: FileLost | None = None
         self._calls = Calls(self._transport.wake)
         self.node: RaftNode | None = None
         self._machine = StateMachine()  # while no node runs
@@ -287,6 +290,8 @@ class Runtime:
                     self._turn()
                 except LogFull as error:
                     self._wait_for_space(error)
+                except FileLost as error:
+                    self._stop_writing(error)
             if self.node is not None and self._fault is None:
                 self.node.log.sync_commit()
         except HeroctlError as error:
@@ -315,7 +320,19 @@ class Runtime:
         synced does not count, and nothing was promised of it."""
         log.critical("%s: this node is read-only until there is room", error)
         self._free_space.ran_out(error, self._clock.monotonic_s())
-        self._machine = self.machine  # for stale reads
+        self._withdraw()
+
+    def _stop_writing(self, error: FileLost) -> None:
+        """Become read-only instead of stopping: memory may hold the only copy of the state."""
+        self._files.check_directory()
+        log.critical("%s: this node is read-only", error, extra={"hint": error.hint})
+        self._lost = error
+        self._withdraw()
+        self.publish()
+
+    def _withdraw(self) -> None:
+        """Close the log and all peer connections, and keep the state for stale reads."""
+        self._machine = self.machine
         self.close_generation()
         self._transport.close_all()
 
@@ -327,6 +344,7 @@ class Runtime:
         first = self.node is not None and self.node.awaits_callers
         self._transport.poll(self._wait_s, callers_first=first)
         self._calls.run()
+        self._files.check_if_due(self.node.log if self.node else None, self._clock.monotonic_s())
         if self.node is not None:
             self._wait_s = self.node.turn()
         else:
@@ -353,7 +371,8 @@ class Runtime:
         node = self.node
         if node is None or node.core.applied_index == node.core.commit_index:
             self._check()  # not a former state, on the way through the log: its key may be gone
-        if self._frozen:  # a restore writes into the folder: what follows is done after it
+        # While a restore writes into the folder, or files are gone, the generation must stay.
+        if self._frozen or self._lost is not None:
             self.generations.note_changes(now)
         else:
             self.generations.act(now)
@@ -367,7 +386,7 @@ class Runtime:
             before,
             self.generations,
             self._clock,
-            problems=[error for error in (self._fault, self._free_space.shortage) if error],
+            problems=[e for e in (self._fault, self._lost, self._free_space.shortage) if e],
             has_ended=self._has_ended,
             peers_cut_off=self._transport.cut_off,
         )
@@ -402,6 +421,8 @@ class Runtime:
         if self._closing:
             what = "closed: open it again" if self._has_ended else "stopping"
             return NodeFault(f"this node is {what}", hint="ask another node")
+        if self._lost is not None:
+            return ReadOnly(str(self._lost), hint=self._lost.hint)
         if self._free_space.shortage is not None:
             return ReadOnly(str(self._free_space.shortage), hint=self._free_space.shortage.hint)
         return ReadOnly(

@@ -55,6 +55,11 @@ def transfer_leader(node: Node, actor: Actor, call: Call) -> Reply:
     return Reply(leader)
 
 
+def sync_time(node: Node, actor: Actor, _: Call) -> Reply:
+    """Move the state's time forward to the clocks. This cannot be undone."""
+    return Reply({"moved_s": node.members.sync_time(actor=actor)})
+
+
 def join(node: Node, actor: Actor, call: Call) -> Reply:
     """Names a member of the cluster that this node, with an empty folder, shall join."""
     actor.check_operator("a node joins a cluster")

@@ -173,6 +173,9 @@ FAMILIES: Final[dict[str, Family]] = {
     "heroctl_alert_failures_total": Family(
         "counter", "Messages that a channel did not take, since the start.", ("channel",)
     ),
+    "heroctl_log_dropped_lines_total": Family(
+        "counter", "Log lines dropped because the log output was blocked or failed."
+    ),
     "process_start_time_seconds": Family("gauge", "When this process was started."),
     "process_cpu_seconds_total": Family("counter", "CPU time of this process."),
     "process_resident_memory_bytes": Family("gauge", "Memory that this process has."),
@@ -196,6 +199,7 @@ def exposition(status: Status, others: Mapping[str, Value], actor: Actor = OPERA
         "heroctl_clock_ahead_seconds": _own_clock_ahead_s(raft),
         "heroctl_state_ahead_seconds": round(raft.state_ahead_s, 3),
         "heroctl_read_only_seconds_total": round(raft.read_only_s, 3),
+        "heroctl_log_dropped_lines_total": status.dropped_log_lines,
         "heroctl_generation": status.generation,
         "heroctl_revision": status.revision,
         "heroctl_state_rows": {(kind,): count for kind, count in status.rows.items()},

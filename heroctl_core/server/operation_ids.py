@@ -38,6 +38,7 @@ _SPECIAL: Final = {
     "GET /v1/watch": "watch",
     "POST /v1/snapshot": "restore_snapshot",
     "POST /v1/restore": "force_bootstrap",
+    "POST /v1/cluster/sync-time": "sync_time",
     "POST /v1/cluster/transfer-leader": "transfer_leader",
     "POST /v1/cluster/yield": "yield_generation",
     "POST /v1/backup/runs": "start_backup",

@@ -37,12 +37,11 @@ from .metrics import backup_samples, process_facts, restore_test_samples, task_s
 from .node_interface import Node
 from .restores import options_of, restore_stored
 from .route import Function, Route, Stream
+from .status import STALLED_AFTER_S
 from .wire import Call, Reply, encode, summary
 
 if TYPE_CHECKING:
     from ..backup.save import Snapshot
-
-_TICK_AGE_MAX_S: Final = 10.0
 
 
 def status(node: Node, actor: Actor, _: Call) -> Reply:
@@ -53,7 +52,7 @@ def status(node: Node, actor: Actor, _: Call) -> Reply:
 def livez(node: Node, _: Actor, __: Call) -> Reply:
     """Whether the engine's loop turns."""
     age_s = node.status().raft.tick_age_s
-    if age_s > _TICK_AGE_MAX_S:
+    if age_s > STALLED_AFTER_S:
         raise NodeFault(f"the engine's loop is still since {age_s:.1f} s")
     return Reply({"status": "ok"})
 
@@ -66,7 +65,7 @@ def readyz(node: Node, _: Actor, __: Call) -> Reply:
     if not look.has_quorum:
         raise ReadOnly(f"mode is {look.mode}")
     if not look.is_ready:
-        raise NotApplied("no leader is known")
+        raise NotApplied(look.stall or "no leader is known")
     return Reply({"status": "ok", "mode": str(look.mode)})
 
 
@@ -374,6 +373,12 @@ ROUTES: Final[tuple[Route, ...]] = (
         cluster.transfer_leader,
         body=shapes.body(to=shapes.optional(shapes.TEXT)),
         answer=cluster.MEMBER,
+    ),
+    Route(
+        "POST",
+        "/v1/cluster/sync-time",
+        cluster.sync_time,
+        answer=shapes.answer(moved_s=shapes.NUMBER),
     ),
     Route(
         "POST",

@@ -23,6 +23,7 @@ from ..raft.port import Member, Mode, RaftStatus
 from ..version import __version__
 from ..words import counted
 
+STALLED_AFTER_S: Final = 10.0
 _PAUSED: Final = (
     "PAUSED since the restore: no backups, no retention, no alerts, no scheduled tasks, nothing "
     "expires. When all is as it should be: heroctl cluster resume"
@@ -68,6 +69,8 @@ class Status:
     recovery_point: RecoveryPoint | None = None  # if everything burned now; None: not known yet
     tested_ms: int | None = None  # when a restore test last passed, 0: never; None: the same
     has_unit: bool = True  # systemd runs this node, as heroctl-server
+    dropped_log_lines: int = 0  # since the process started
+    process_warnings: tuple[str, ...] = ()  # listeners and periodic tasks that fail
 
     @property
     def mode(self) -> Mode:
@@ -83,7 +86,18 @@ class Status:
     def is_ready(self) -> bool:
         """True when a write sent to this node would be taken, and a read shows what is there: a
         node that starts has applied its committed log."""
-        return self.has_quorum and self.raft.leader_id is not None and self.age_s is not None
+        has_leader = self.has_quorum and self.raft.leader_id is not None
+        return has_leader and self.age_s is not None and self.stall is None
+
+    @property
+    def stall(self) -> str | None:
+        """A warning while the Raft thread is blocked, which makes the rest of the status old."""
+        if self.raft.tick_age_s <= STALLED_AFTER_S or self.raft.role == "stopped":
+            return None
+        return (
+            f"the Raft thread has been blocked for {self.raft.tick_age_s:.0f} s: check the disk of "
+            "the data directory and, in an embedded node, log handlers and extensions"
+        )
 
     @property
     def leader(self) -> str | None:
@@ -161,6 +175,8 @@ class Status:
             "alerts": [told_of(alert) for alert in visible_alerts(self.alerts, actor)],
             "warnings": [
                 *([_PAUSED] if self.is_paused else ()),
+                *filter(None, [self.stall]),
+                *self.process_warnings,
                 *member_warnings(raft, actor),
                 *_filter(self.tls.warnings if self.tls else (), "operator", actor),
                 *_filter(self.exposed, "acl", actor, ANONYMOUS),

@@ -23,6 +23,7 @@ from heroctl_core.errors import (
 from heroctl_core.raft.leases import Leases, Turns
 from heroctl_core.raft.lock_duties import refusal_of_take
 from heroctl_core.raft.port import (
+    SYNC_TIME,
     Generation,
     Heard,
     Member,
@@ -170,7 +171,7 @@ class InMemoryReplicator:
             fault = self._fault or self._no_quorum("an order")
             if fault is not None:
                 future.set_exception(fault)
-            elif member not in ("", only.name, only.member_id):
+            elif member not in ("", SYNC_TIME, only.name, only.member_id):
                 future.set_exception(CommandRejected("not_found", f"{member} is no member"))
             elif order in (Order.MEMBERS, Order.TRANSFER) and (member or order is Order.MEMBERS):
                 future.set_result((only,))

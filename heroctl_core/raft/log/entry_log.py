@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, NoReturn, Self
 
 from ... import files, limits
-from ...errors import HeroctlError, LogFault, LogFull, UsageError
+from ...errors import FileLost, HeroctlError, LogFault, LogFull, NodeFault, UsageError
 from . import records, segments
 from .disk import Disk
 from .records import DumpRef
@@ -29,12 +29,18 @@ _CHECK_EVERY_S: Final = 1.0
 _NEEDED_BYTES: Final = SEGMENT_BYTES + limits.MIB  # the log grows by whole segments
 
 
+def describe_lost_file(path: Path) -> FileLost:
+    """Return the error for a needed file that is no longer at `path`."""
+    return FileLost(f"{path} was deleted, moved or replaced while the node was running")
+
+
 class Log(LogState):
     """Raft's log, term and vote on disk.
 
     Every method raises LogFault once a sync has failed: the page cache may then show what the disk
     lacks, so the caller stops and starts again in another boot. LogFull: there was no space,
-    nothing of the call counts, and the same call may be made again when there is.
+    nothing of the call counts, and the same call may be made again when there is. FileLost: the
+    open segment is no longer in the data directory, and every later call fails too.
     """
 
     def __init__(
@@ -50,7 +56,8 @@ class Log(LogState):
         self._frame_number, self._frame_crc = scan.frame_number, scan.frame_crc
         self._fd = fd
         self._end = self._zeroed = scan.end  # zeros were tried up to `_zeroed`
-        self._file_bytes = os.fstat(fd).st_size
+        self._opened = os.fstat(fd)
+        self._file_bytes = self._opened.st_size
         self._junk_end = scan.end  # how far a write that found no space may have come
         self._pending: list[bytes] = []
         self._synced_base = scan.replay.base()
@@ -112,6 +119,23 @@ class Log(LogState):
     def dirty(self) -> bool:
         """Whether something waits for `sync`."""
         return bool(self._pending)
+
+    @property
+    def segment_paths(self) -> list[Path]:
+        """The files that hold the log."""
+        return [segment.path for segment in self._segments]
+
+    def check_open_segment(self) -> None:
+        """Raise FileLost unless the path of the open segment still leads to it, at full size."""
+        path = self._segments[-1].path
+        try:
+            found = path.stat()
+            is_intact = os.path.samestat(found, self._opened) and found.st_size == self._file_bytes
+        except OSError:
+            is_intact = False
+        if not is_intact:
+            self._failed = describe_lost_file(path)
+            raise self._failed
 
     def append(self, data: bytes, index: int, term: int) -> None:
         """Adds the next entry; durable after `sync`. Its term is at least the last entry's."""
@@ -228,6 +252,7 @@ class Log(LogState):
         except OSError as error:
             self._write_failed(error)
         self._sync_data()
+        self.check_open_segment()  # after the sync: a deleted file accepts writes without an error
         self._end += len(data)
         self._frame_number, self._frame_crc = self._frame_number + 1, crc
 
@@ -259,6 +284,7 @@ class Log(LogState):
 
     def _next_segment(self, frame_bytes: int) -> None:
         """Goes on in a new segment with room for `frame_bytes`."""
+        self.check_open_segment()  # or the new segment could start in a replaced directory
         if self._junk_end > self._end:  # or it would look like damage before a later frame
             self._disk.write(self._fd, bytes(self._junk_end - self._end), self._end)
             self._sync_data()
@@ -270,7 +296,7 @@ class Log(LogState):
         )
         fd = self._disk.open(path)
         self._disk.close(self._fd)
-        self._fd, self._file_bytes = fd, size
+        self._fd, self._file_bytes, self._opened = fd, size, os.fstat(fd)
         self._end = self._zeroed = self._junk_end = end
         self._segments.append(Segment(number, path, self._synced_base.last_index))
         self._frame_number, self._frame_crc = frame[0], crc
@@ -282,6 +308,12 @@ class Log(LogState):
 
     def _fault(self, error: OSError) -> NoReturn:
         path = self._segments[-1].path
+        if error.errno in (errno.EMFILE, errno.ENFILE):  # the disk is fine: no reboot is needed
+            self._failed = NodeFault(
+                f"the log in {self._folder} cannot open a new segment: {error.strerror}",
+                hint="raise the limit on open files (LimitNOFILE, ulimit -n) and start the node",
+            )
+            raise self._failed from error
         self._failed = LogFault(
             f"{path} could not be written: {error.strerror or error}",
             hint="the disk or its file system failed; look at the kernel's log, then reboot",

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from ...config.model import split_address
 from ...errors import Busy, ConfigError
+from ...file_limit import EXHAUSTED, accept_failures
 from .channel import Channel
 
 Target = tuple[int, Any]  # family and socket address
@@ -156,8 +157,10 @@ class ListeningSocket:
             sock, where = self._server.accept()
         except (BlockingIOError, ConnectionAbortedError):
             return None
-        except OSError:
+        except OSError as error:
             # No descriptor or memory left: what is open goes on, the others wait.
+            if error.errno in EXHAUSTED:
+                accept_failures.record("the Raft listener", str(error.strerror).lower())
             self._epoll.unregister(self._server.fileno())
             self._accepting = False
             self._resume_s = now_s + _PAUSE_S

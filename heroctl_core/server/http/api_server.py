@@ -15,7 +15,7 @@ from ...errors import HeroctlError
 from ..node_interface import Node
 from .connection import Connections
 from .dispatcher import Dispatcher
-from .listeners import Strangers, listen_tcp, tls_of_the_moment
+from .listeners import Listener, Strangers, handle_loop_exception, listen_tcp, tls_of_the_moment
 
 _SHUTDOWN_TIMEOUT_S: Final = 5.0
 _HANDSHAKE_TIMEOUT_S: Final = 10.0
@@ -41,6 +41,7 @@ class ApiServer:
         self._inode: int | None = None
         self._limit = limit = limit or Limits()
         self._loop = asyncio.new_event_loop()
+        self._loop.set_exception_handler(handle_loop_exception)
         self._strangers = Strangers()
         self._dispatcher = Dispatcher(
             node, self._loop, limit, self._strangers, metrics_require_token=metrics_require_token
@@ -90,7 +91,7 @@ class ApiServer:
             if self._listen is not None:
                 opened.append(listen_tcp(self._listen, self._strangers))
             if self._socket_path is not None:
-                opened.append(local_socket.listen(self._socket_path))
+                opened.append(Listener(fileno=local_socket.listen(self._socket_path).detach()))
                 self._inode = self._socket_path.stat().st_ino
         except HeroctlError:
             for listener in opened:

@@ -6,14 +6,15 @@ import errno
 import os
 import socket
 import ssl
+from asyncio import AbstractEventLoop
 from asyncio.sslproto import SSLProtocol
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Final
 
 from ... import limits
 from ...config.model import split_address
 from ...errors import Busy, ConfigError
+from ...file_limit import EXHAUSTED, accept_failures, is_reserved
 
 _CONNECTIONS_MAX: Final = 1000  # each has buffers of 80 kB, from before its TLS handshake on
 
@@ -31,9 +32,20 @@ class Strangers:
         self._met.pop(descriptor, None)  # of one that is closed
         self._met[descriptor] = connection
         if len(self._met) > _CONNECTIONS_MAX:
-            oldest = self._met.pop(next(iter(self._met)))
-            with suppress(OSError):  # it is closed
-                oldest.shutdown(socket.SHUT_RDWR)
+            self._drop_oldest()
+
+    def evict_oldest(self) -> None:
+        """Close the oldest open connection that has not authenticated, if there is one."""
+        while self._met and not self._drop_oldest():
+            pass
+
+    def _drop_oldest(self) -> bool:
+        """Forget and shut down the oldest connection; return False if it was closed already."""
+        try:
+            self._met.pop(next(iter(self._met))).shutdown(socket.SHUT_RDWR)
+        except OSError:
+            return False
+        return True
 
     def recognise(self, connection: socket.socket) -> None:
         """A request of somebody who may call has come: the connection may stay."""
@@ -42,13 +54,55 @@ class Strangers:
 
 
 class Listener(socket.socket):
-    """A TCP socket that tells of each connection before asyncio begins with TLS."""
+    """A listening socket for asyncio that stays quiet when file descriptors run out.
 
+    When accept() fails for that reason, asyncio logs a traceback and schedules a retry in one
+    second, but then repeats both for its whole backlog. Here only the first failure reaches it.
+    """
+
+    label = "the API's unix socket"
+    _has_failed = False
+
+    def accept(self) -> tuple[socket.socket, Any]:
+        """Accept a connection. BlockingIOError ends asyncio's round of accepting."""
+        if self._has_failed:
+            self._has_failed = False
+            raise BlockingIOError
+        try:
+            return super().accept()
+        except OSError as error:
+            if error.errno not in EXHAUSTED:
+                raise
+            self._has_failed = True
+            accept_failures.record(self.label, str(error.strerror).lower())
+            raise _AcceptPaused(error.errno, error.strerror) from error
+
+
+class _AcceptPaused(OSError):
+    """Makes asyncio pause a listener. The failure has been reported already."""
+
+
+def handle_loop_exception(loop: AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Log an exception of the event loop, unless a Listener has reported it."""
+    if not isinstance(context.get("exception"), _AcceptPaused):
+        loop.default_exception_handler(context)
+
+
+class TcpListener(Listener):
+    """A listener that tracks each connection before TLS begins, and leaves the reserved file
+    descriptors to the Raft log, to peers and to the operator on the unix socket."""
+
+    label = "the API listener"
     strangers: Strangers
 
     def accept(self) -> tuple[socket.socket, Any]:
-        """As of any socket."""
+        """Accept a connection, or close it if the process is close to its open-file limit."""
         connection, address = super().accept()
+        if is_reserved(connection.fileno()):
+            connection.close()
+            self.strangers.evict_oldest()  # so that the client's next attempt finds room
+            accept_failures.record(self.label, "too many open files")
+            raise BlockingIOError
         self.strangers.meet(connection)
         return connection, address
 
@@ -61,7 +115,7 @@ def listen_tcp(address: str, strangers: Strangers) -> socket.socket:
     """A listener; ConfigError for an address that cannot be had, Busy when somebody has it."""
     host, port = split_address(address)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    listener = Listener(family, socket.SOCK_STREAM)
+    listener = TcpListener(family, socket.SOCK_STREAM)
     listener.strangers = strangers
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
