@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from .backup.save import keyring_of
+from .backup.segments import SegmentStore
 from .backup.storage.directory import DirectoryStorage
 from .catalogue.backup_records import Check
 from .config.model import Cluster
@@ -27,8 +28,7 @@ from .recovery.chain import Target
 from .recovery.checks import check_state, examine
 from .recovery.facts import RestoreOptions
 from .recovery.port import DrillResult
-from .recovery.rebuild import rebuild
-from .recovery.stored_pieces import StoredPieces
+from .recovery.replay import rebuild
 from .server.wire import problem
 
 _NICE: Final = 10  # the live node comes first
@@ -80,7 +80,7 @@ def _test(work: dict[str, Any], keys: Sequence[BackupKey]) -> dict[str, Any]:
 
 def _add_changes(work: dict[str, Any], keys: Sequence[BackupKey]) -> dict[str, Any]:
     """What the new archive is made of, nothing when there is none."""
-    pieces = StoredPieces([DirectoryStorage("copies", Path(work["pieces"]))])
+    pieces = SegmentStore([DirectoryStorage("copies", Path(work["pieces"]))])
     made = rebuild(Path(work["archive"]), pieces, keys, Target(), Path(work["file"]))
     return asdict(made.made_of) if made and made.made_of else {}
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import UsageError
@@ -17,8 +17,11 @@ from heroctl_core.files import faults
 from heroctl_core.snapshot.archive import Outline, called
 from heroctl_core.words import in_command, size
 
+from ..cluster import local
 from ..terminal import output
-from . import remote
+
+if TYPE_CHECKING:
+    from heroctl_core.backup.storage.sources import Source
 
 FILE: Final = "FILE may be DESTINATION/OBJECT or s3://BUCKET/KEY; - is stdin."
 _NAME_MAX: Final = 500  # it also travels in the first line of a request
@@ -38,11 +41,29 @@ def refuse_data_folder(file: str) -> None:
             )
 
 
+def _find_source(file: str) -> Source | None:
+    """Parse `s3://BUCKET/KEY` or `DESTINATION/OBJECT`. An existing file is always a path."""
+    if "/" not in file or os.path.lexists(file):
+        return None
+    from heroctl_core.backup.storage import sources
+
+    here = local.resolve(None)
+    if here.config is None:
+        return sources.source_of(file, ())
+    own = sources.own_folder(here.config.node.name, here.data_dir)
+    return sources.source_of(file, [*here.config.backup.storage, own])
+
+
+def _is_destination(name: str) -> bool:
+    config = local.resolve(None).config
+    return config is not None and name in {storage.name for storage in config.backup.storage}
+
+
 def name_of(file: str) -> str:
     """What a receipt calls the archive: its path, as text that any program can take."""
     if file == "-":
         return "stdin"
-    if remote.source_of(file) is not None:
+    if _find_source(file) is not None:
         return file[-_NAME_MAX:]
     return os.fsencode(Path(file).absolute()).decode(errors="replace")[-_NAME_MAX:]
 
@@ -52,15 +73,21 @@ def as_file(file: str) -> Iterator[Path]:
     """The archive as a file; what comes through a pipe or from a destination is kept for as long as
     it is needed."""
     if file != "-":
-        if (source := remote.source_of(file)) is not None:
-            with remote.fetched(source, file) as path:
+        if (source := _find_source(file)) is not None:
+            from heroctl_core.backup.storage.factory import open_storage
+            from heroctl_core.recovery.downloads import download_object
+
+            from .reporter import TerminalReporter
+
+            storage = open_storage(source.storage)
+            with download_object(storage, source.name, file, TerminalReporter()) as path:
                 yield path
             return
         with faults(file):
             exists = Path(file).exists()
         if not exists:
             hint = "check the path; one of heroctl snapshot list is DESTINATION/NAME"
-            if remote.is_destination(file):
+            if _is_destination(file):
                 name = in_command(file)
                 hint = f"it is a destination: {name}/OBJECT, or restore --latest --dest {name}"
             raise UsageError(f"{file}: no such file or directory", hint=hint)

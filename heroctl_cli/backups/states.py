@@ -17,7 +17,7 @@ from heroctl_core.errors import UsageError
 
 from ..cluster import local
 from ..terminal import output
-from . import archives, remote, stored_names
+from . import archives, stored_names
 
 F = TypeVar("F", bound=Callable[..., Any])
 _SECOND_MS: Final = 1000
@@ -134,6 +134,14 @@ def as_file(
             f"--at {rfc3339(until_ms)} is still to come, so this is the newest state; this "
             f"machine's clock shows {rfc3339(now_ms)}, and a time without a zone is of its zone"
         )
-    wanted = remote.Wanted(moment.dest, until_ms, moment.before, confirmed, pinned=pinned)
-    with remote.newest(here, wanted) as found:
-        yield found
+    from heroctl_core.recovery.repository import BackupRepository, RecoveryRequest
+
+    from .reporter import TerminalReporter
+
+    if here.config is None:
+        raise UsageError("no server.yaml names a destination", hint="name it in HEROCTL_CONFIG")
+    cluster_id = "" if confirmed in (None, here.cluster) else str(confirmed)
+    request = RecoveryRequest(until_ms, moment.before, None, cluster_id, moment.dest, pinned)
+    repository = BackupRepository.open(here.config, keys=here.keys(), data_dir=here.data_dir)
+    with repository.recover(request, TerminalReporter()) as state:
+        yield state.name, state.path

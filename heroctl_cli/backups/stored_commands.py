@@ -49,12 +49,12 @@ def list_(addr: str | None, dest: str) -> int:
         config = local.resolve(None).config
         if connection.is_elsewhere(addr) or config is None:
             raise
+        from heroctl_core.backup.catalog import filter_locations, open_locations
         from heroctl_core.node.destinations import list_archives
 
-        from .destinations import find
-
         output.say("no node answers: asking the destinations of server.yaml")
-        found = list_archives(find(config, dest)).to_json()
+        locations = filter_locations(open_locations(config), dest)
+        found = list_archives([each.snapshots for each in locations]).to_json()
     for warning in found["warnings"]:
         output.warn(warning)
     rows = [

@@ -69,10 +69,12 @@ def _one(here: local.Here, file: Path) -> bool:
 def _all(here: local.Here, dest: str) -> dict[str, dict[str, str]]:
     """For each destination the old and the new name of every archive that got the keys. One that
     cannot be opened does not keep the others from it: it is told, and an error in the end."""
-    from ..backups import destinations  # loads every kind of them
+    from heroctl_core.backup.catalog import filter_locations, open_locations  # a slow import
 
     errors: list[ArchiveError | StorageDenied] = []
-    storages = destinations.find(here.config, dest)
+    if here.config is None:
+        raise UsageError("no server.yaml names a destination", hint="name it in HEROCTL_CONFIG")
+    storages = [each.snapshots for each in filter_locations(open_locations(here.config), dest)]
     renamed = {storage.name: _at(storage, here, errors) for storage in storages}
     if any(renamed.values()):
         _tell_cluster()

@@ -134,7 +134,7 @@ def _put(storage: Storage, name: str, data: bytes) -> float:
 def _unlisted(storage: Storage, name: str) -> list[Finding]:
     """A fault when no listing shows what was stored; without the right to list that was told."""
     try:
-        if any(listed.name == name for listed in storage.list()):
+        if name in (listed.name for listed in islice(storage.list(name[:-1]), 2)):
             return []
     except StorageDenied:
         return []

@@ -58,6 +58,7 @@ class Followed:
     pieces: int
     foreign: int
     behind_hole: int
+    is_at_target: bool = field(default=False, compare=False)  # no later change is wanted
 
 
 @dataclass(slots=True)
@@ -153,7 +154,7 @@ class _Walk:
                 others.add(says.revision)
         behind = max(missed)
         is_reached = self.is_there or behind <= self.state.now.revision
-        return Followed(taken, len(others), 0 if is_reached else behind)
+        return Followed(taken, len(others), 0 if is_reached else behind, self.is_there)
 
     def _take(self, name: str, piece: Piece) -> bool:
         """Goes on by a piece, of the last one only as far as is wanted; False, and nothing is

@@ -18,6 +18,7 @@ from ..backup.agenda import retest_ms
 from ..backup.destination_contents import is_there
 from ..backup.facts import is_called
 from ..backup.run import note_copy, words_of
+from ..backup.segments import SegmentStore, filter_following
 from ..backup.storage.base import Storage
 from ..catalogue.backup_records import Archive, Check, Copy, CopyState, RestoreTest, Verdict
 from ..catalogue.backups import TESTS, Backups
@@ -40,7 +41,6 @@ from ..snapshot.archive import outline
 from ..words import counted
 from .chain import in_order
 from .port import AddsChanges, DrillTarget
-from .stored_pieces import StoredPieces
 
 _RECORD_RETRY_S: Final = 1.0
 
@@ -213,8 +213,10 @@ class Drills:
         whether nothing is missing there."""
         if self._adds_changes is None or place not in self._changes:
             return path, ()
-        stored = StoredPieces([self._changes[place]], log.warning)
-        if not (names := stored.after(outline(path).manifest.header)):
+        stored = SegmentStore([self._changes[place]], log.warning)
+        header = outline(path).manifest.header
+        listed = stored.list_after(header.cluster_id, header.revision)
+        if not (names := filter_following(listed, header)):
             return path, ()
         with faults(path.parent):
             (folder := path.with_name("changes")).mkdir()

@@ -109,7 +109,7 @@ class AddsChanges(Protocol):
     """Makes an archive of a snapshot and the pieces in a folder, where it burdens nobody."""
 
     def add(self, snapshot: Path, pieces: Path, file: Path) -> MadeOf | None:
-        """What the new archive `file` is made of; errors and None as of recovery/rebuild.py."""
+        """What the new archive `file` is made of; errors and None as of recovery/replay.py."""
 
     def close(self) -> None:
         """Ends what is under way. Any thread."""

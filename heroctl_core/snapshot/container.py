@@ -41,6 +41,7 @@ _TRAILER: Final = struct.Struct("<II")
 _USTAR: Final = (257, b"ustar")  # where a tar says that it is one
 _STEP: Final = BLOCK_BYTES + _BLOCK_HEAD.size
 _BLOCKS_AT_ONCE: Final = 16
+_PEEK_BYTES: Final = 8192  # enough for a typical manifest
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +135,32 @@ def read_members(gzip: GzipReader, place: str) -> Iterator[Member]:
         raise NotAnArchive(f"{place} is no heroctl snapshot: empty tar")
     if gzip.size - offset != len(_END) or any(gzip.read(offset, len(_END))):
         raise Damaged(f"{place}: tar does not end with two zero blocks")
+
+
+def peek_first_member(read_start: Callable[[int], bytes], place: str, max_bytes: int) -> bytes:
+    """Return the content of the first member from the start of a file, without checking any sum.
+
+    `read_start` returns the given number of leading bytes of the file.
+    """
+    content = _strip_gzip(read_start(_PEEK_BYTES))
+    if len(content) < BLOCK:
+        raise Truncated(f"{place}: tar has no end")
+    name, size, _ = _parse_header(content[:BLOCK], f"{place}: member 1", is_first=True)
+    if size > max_bytes:
+        raise Damaged(f"{place}: {name} has more than {max_bytes} bytes")
+    end = BLOCK + size
+    if len(content) < end:
+        content = _strip_gzip(read_start(len(HEADER) + (end // BLOCK_BYTES + 1) * _STEP))
+    if len(content) < end:
+        raise Truncated(f"{place}: {name} ends too early")
+    return content[BLOCK:end]
+
+
+def _strip_gzip(start: bytes) -> bytes:
+    if not start.startswith(HEADER):
+        return start
+    blocks = range(len(HEADER) + _BLOCK_HEAD.size, len(start), _STEP)
+    return b"".join(start[offset : offset + BLOCK_BYTES] for offset in blocks)
 
 
 def _header_at(gzip: GzipReader, offset: int, place: str) -> bytes:

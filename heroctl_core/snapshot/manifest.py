@@ -77,6 +77,7 @@ class ManifestHeader:
     heroctl_version: str = __version__
     made_of: MadeOf | None = None
     retention: Policy | None = None
+    replaces: tuple[tuple[str, int], ...] = ()  # timeline ids with their highest stored revision
 
     @property
     def created_at(self) -> str:
@@ -152,6 +153,7 @@ class Manifest:
                 ],
                 **({"made_of": asdict(head.made_of)} if head.made_of else {}),
                 **({"retention": asdict(head.retention)} if head.retention else {}),
+                **({"replaces": dict(head.replaces)} if head.replaces else {}),
             }
         )
 
@@ -256,7 +258,13 @@ def _header(tree: dict[str, Any], writer: str) -> ManifestHeader:
         heroctl_version=writer,
         made_of=_made_of(tree) if "made_of" in tree else None,
         retention=Policy.parse(tree["retention"]) if "retention" in tree else None,
+        replaces=_read_replaces(tree) if "replaces" in tree else (),
     )
+
+
+def _read_replaces(tree: dict[str, Any]) -> tuple[tuple[str, int], ...]:
+    replaces = read_object(tree, "replaces")
+    return tuple((timeline, read_uint(replaces, timeline)) for timeline in sorted(replaces))
 
 
 def _made_of(tree: dict[str, Any]) -> MadeOf:

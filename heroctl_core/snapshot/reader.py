@@ -23,7 +23,15 @@ from ..crypto.stream import open_chunks
 from ..errors import ArchiveError, Damaged, NoKey, NotAnArchive, UsageError, WrongKey
 from ..files import faults
 from ..state.tables import FINGERPRINT_MASK, digest_sum
-from .container import PIECE_BYTES, SUMS, GzipReader, Member, read_members, sums_text
+from .container import (
+    PIECE_BYTES,
+    SUMS,
+    GzipReader,
+    Member,
+    peek_first_member,
+    read_members,
+    sums_text,
+)
 from .file_keys import FileKeys, KeySlot, open_file_key, parse_slots
 from .manifest import DIGESTS, Manifest, parse_manifest
 from .sections import STEP_RECORDS, Pause, Record, decode_records, no_pause
@@ -74,6 +82,15 @@ def outline(path: Path | str | int) -> Outline:
         return _look_at(file.fd, file.place).outline
     finally:
         file.close()
+
+
+def peek_manifest(read_start: Callable[[int], bytes], place: str) -> Manifest:
+    """Parse the manifest from the leading bytes of an archive, which `read_start` returns.
+
+    Nothing is verified or authenticated. Raises ArchiveError.
+    """
+    data = peek_first_member(read_start, place, limits.ARCHIVE_JSON_BYTES)
+    return parse_manifest(data, f"{place}: manifest.json")
 
 
 def open_archive(

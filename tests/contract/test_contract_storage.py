@@ -66,6 +66,16 @@ def test_what_was_put_comes_back(storage: Storage, source: Path) -> None:
     assert sum(sent) == sum(got) == source.stat().st_size
 
 
+def test_read_start_returns_only_the_first_bytes(storage: Storage) -> None:
+    storage.put_bytes("digits", b"0123456789")
+    storage.put_bytes("empty", b"")
+    assert storage.read_start("digits", 4) == b"0123"
+    assert storage.read_start("digits", 40) == b"0123456789"
+    assert storage.read_start("empty", 4) == b""
+    with pytest.raises(ObjectMissing):
+        storage.read_start("absent", 4)
+
+
 def test_the_head_says_size_time_and_metadata(storage: Storage, source: Path) -> None:
     """An object tells what was stored beside it, without being fetched."""
     storage.put("a.tar.gz", source, METADATA)

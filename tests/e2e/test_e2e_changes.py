@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 from heroctl_core.backup.names import parse_piece_name
+from heroctl_core.backup.segments import SegmentStore
 from heroctl_core.backup.storage.factory import open_changes
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.recovery.chain import Target
 from heroctl_core.recovery.content import read_content
-from heroctl_core.recovery.rebuild import rebuild
-from heroctl_core.recovery.stored_pieces import StoredPieces
+from heroctl_core.recovery.replay import rebuild
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.forked import ForkedCluster
 
@@ -54,7 +54,7 @@ def test_nothing_is_lost_with_the_leader(tmp_path: Path) -> None:
         cluster.kill()
         [snapshot] = near.glob("*.tar.gz")
         keys = [load_key_file(cluster.key_file)]
-        pieces = StoredPieces([open_changes(model.Storage("local", "near", path=near))])
+        pieces = SegmentStore([open_changes(model.Storage("local", "near", path=near))])
         head = rebuild(snapshot, pieces, keys, Target(), tmp_path / "made")
         assert head is not None and head.made_of is not None and not head.made_of.behind_hole
         with open_archive(tmp_path / "made", keys) as archive:

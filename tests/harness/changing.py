@@ -62,7 +62,10 @@ class ChangingCluster:
     def __init__(self, seed: int = 0) -> None:
         self.random = Random(seed)
         self.key = KEY
+        self.cluster_id = CLUSTER_ID
         self.lineage = LINEAGE
+        self.replaces: dict[str, int] = {}
+        self.clock_offset_ms = 7  # how far the wall clock is ahead of the state's time
         self.files: dict[str, bytes] = {}
         self.seen: dict[int, dict[str, int]] = {}
         self.time_ms = START_MS
@@ -146,12 +149,12 @@ class ChangingCluster:
         machine, start = self.machine, self.stored if after is None else after
         journal = machine.journal
         assert journal is not None and journal.floor <= start < machine.revision
-        head = PieceHead(CLUSTER_ID, self.lineage, machine.epoch, start, machine.revision)
+        head = PieceHead(self.cluster_id, self.lineage, machine.epoch, start, machine.revision)
         view = machine.view()
         piece = Piece(
             head,
             machine.time_ms,
-            machine.time_ms + 7,
+            machine.time_ms + self.clock_offset_ms,
             view.versions,
             machine.audit.head(),
             machine.fingerprints(),
@@ -185,15 +188,16 @@ class ChangingCluster:
         view = self.machine.view()
         head = ManifestHeader(
             cluster_name="shop",
-            cluster_id=CLUSTER_ID,
-            lineage=LINEAGE,
+            cluster_id=self.cluster_id,
+            lineage=self.lineage,
             epoch=view.epoch,
             revision=view.revision,
             raft_index=1,
             raft_term=1,
-            created_ms=view.time_ms + 7,
+            created_ms=view.time_ms + self.clock_offset_ms,
             time_ms=view.time_ms,
             node="node-1",
+            replaces=tuple(sorted(self.replaces.items())),
         )
         keyring = self._opened(view.get("keyring", KEYRING_KEY))
         write_view(file, view, head, [KEY], keyring, file.parent, self.machine.audit.head())

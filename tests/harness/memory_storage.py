@@ -45,6 +45,9 @@ class MemoryStorage:
         sink.write(data)
         progress(len(data))
 
+    def read_start(self, name: str, size_bytes: int) -> bytes:
+        return self._object("get", name)[0][:size_bytes]
+
     def head(self, name: str) -> Head:
         return self._object("head", name)[1]
 
@@ -61,7 +64,7 @@ class MemoryStorage:
             if name > after:
                 yield Listed(name, head.size_bytes, head.modified_ms)
 
-    def former(self) -> Iterator[Listed]:
+    def former(self, after: str = "") -> Iterator[Listed]:
         return iter(())
 
     def delete(self, name: str) -> None:

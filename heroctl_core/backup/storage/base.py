@@ -95,6 +95,9 @@ class Storage(Protocol):
     def get(self, name: str, sink: BinaryIO, progress: Progress = no_progress) -> None:
         """Writes the object's bytes, as they are stored. ObjectMissing."""
 
+    def read_start(self, name: str, size_bytes: int) -> bytes:
+        """Return the first bytes of an object, or all of a shorter one. Raises ObjectMissing."""
+
     def head(self, name: str) -> Head:
         """Size, time and metadata. ObjectMissing."""
 
@@ -112,9 +115,9 @@ class Storage(Protocol):
         Not what lies in a folder below, nor what has a name that no object of ours could have.
         """
 
-    def former(self) -> Iterator[Listed]:
+    def former(self, after: str = "") -> Iterator[Listed]:
         """The versions that are hidden, because the object was deleted or stored anew: its name,
-        VERSION and an id. Nothing where none are kept."""
+        VERSION and an id. Nothing where none are kept. Only names that sort after `after`."""
 
     def delete(self, name: str) -> None:
         """Returns when there is no such object, also when there was none."""

@@ -14,6 +14,7 @@ What was stored beside an object is no extended attribute: most tools that copy 
 from __future__ import annotations
 
 import errno
+import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -89,6 +90,12 @@ class DirectoryStorage:
                 sink.write(chunk)
                 progress(len(chunk))
 
+    def read_start(self, name: str, size_bytes: int) -> bytes:
+        """See base.Storage."""
+        path = self._file(name)
+        with self._door(), faults(path), path.open("rb") as file:
+            return file.read(size_bytes)
+
     def head(self, name: str) -> Head:
         """See base.Storage."""
         path = self._file(name)
@@ -108,7 +115,8 @@ class DirectoryStorage:
         """See base.Storage."""
         try:
             with self._door(), faults(self._path):
-                names = [path.name for path in self._path.iterdir() if path.name > after]
+                # Path.iterdir would build an object for each of a week's segments.
+                names = [name for name in os.listdir(self._path) if name > after]  # noqa: PTH208
         except ObjectMissing:
             return  # the folder below was not needed yet
         for path in (self._path / name for name in sorted(filter(is_object_name, names))):
@@ -121,7 +129,7 @@ class DirectoryStorage:
             if path.is_file():
                 yield Listed(path.name, status.st_size, status.st_mtime_ns // 1_000_000)
 
-    def former(self) -> Iterator[Listed]:
+    def former(self, after: str = "") -> Iterator[Listed]:
         """See base.Storage."""
         return iter(())
 

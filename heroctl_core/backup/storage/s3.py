@@ -6,7 +6,7 @@ from __future__ import annotations
 import hashlib
 import threading
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
@@ -95,6 +95,29 @@ class S3Storage:
 
         with self._understood():
             self._client.attempt("get_object", key, fetch)
+
+    def read_start(self, name: str, size_bytes: int) -> bytes:
+        """See base.Storage. A server that ignores the range is cut off after those bytes."""
+        key = self._key(name)
+
+        def fetch(client: Any) -> bytes:
+            wanted = f"bytes=0-{size_bytes - 1}"
+            try:
+                body = client.get_object(Bucket=self._config.bucket, Range=wanted, **key)["Body"]
+            except client.exceptions.ClientError as error:
+                if error.response.get("Error", {}).get("Code") == "InvalidRange":
+                    return b""  # an empty object has no first byte
+                raise
+            data = b""
+            with closing(body):
+                for chunk in body.iter_chunks(size_bytes + 1):
+                    data += chunk
+                    if len(data) > size_bytes:
+                        break
+            return data[:size_bytes]
+
+        with self._understood():
+            return self._client.attempt("get_object", key, fetch)
 
     def head(self, name: str) -> Head:
         """See base.Storage."""
@@ -190,9 +213,10 @@ class S3Storage:
                     page["ContinuationToken"] = following
             yield from (listed for listed in found if is_object_name(listed.name))
 
-    def former(self) -> Iterator[Listed]:
+    def former(self, after: str = "") -> Iterator[Listed]:
         """See base.Storage."""
-        prefix, page, more = self._listed_prefix(), dict[str, str](), True
+        prefix, more = self._listed_prefix(), True
+        page = {"KeyMarker": prefix + after} if after else {}
         while more:
             with self._understood():
                 asked = {"Prefix": prefix, "Delimiter": "/", **page}
@@ -214,7 +238,7 @@ class S3Storage:
                     page = {n: answer[f"Next{n}"] for n in markers if answer.get(f"Next{n}")}
                     if page == last:
                         raise ValueError("the listing has no end")
-            yield from found
+            yield from (listed for listed in found if listed.name > after)
 
     def delete(self, name: str) -> None:
         """See base.Storage. In a bucket with versions it hides the object, as S3 does; a version is

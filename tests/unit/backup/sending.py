@@ -12,10 +12,10 @@ from heroctl_core.backup.changes.progress import ASKED_BY
 from heroctl_core.backup.changes.sender import Sender
 from heroctl_core.backup.changes.spool import Spool
 from heroctl_core.backup.names import PieceName, parse_name, parse_piece_name
+from heroctl_core.backup.segments import SegmentStore
 from heroctl_core.recovery.chain import Target
 from heroctl_core.recovery.content import read_content
-from heroctl_core.recovery.rebuild import rebuild
-from heroctl_core.recovery.stored_pieces import StoredPieces
+from heroctl_core.recovery.replay import rebuild
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.snapshot.piece import Piece, read_piece
 from heroctl_core.state.events import UNKEPT
@@ -103,7 +103,7 @@ class Sending(BackedUp):
         snapshot, made = folder / "snapshot", folder / "made"
         snapshot.write_bytes(archives._objects[newest][0])
         made.unlink(missing_ok=True)
-        head = rebuild(snapshot, StoredPieces([self.changes[place]]), [KEY], Target(), made)
+        head = rebuild(snapshot, SegmentStore([self.changes[place]]), [KEY], Target(), made)
         assert head is None or head.made_of is None or not head.made_of.behind_hole
         with open_archive(made if head else snapshot, [KEY]) as archive:
             return compared(read_content(archive, [KEY]).view)  # opens every secret

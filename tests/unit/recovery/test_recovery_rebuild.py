@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.backup.names import piece_name
+from heroctl_core.backup.segments import SegmentStore
 from heroctl_core.backup.storage.base import Storage
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.storage.factory import open_changes
@@ -18,8 +19,7 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import Damaged, ObjectMissing, RecoveryError, StorageUnavailable, WrongKey
 from heroctl_core.recovery.chain import Target
 from heroctl_core.recovery.content import read_content
-from heroctl_core.recovery.rebuild import rebuild
-from heroctl_core.recovery.stored_pieces import StoredPieces
+from heroctl_core.recovery.replay import rebuild
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.snapshot.manifest import MadeOf, ManifestHeader
 from heroctl_core.snapshot.piece import head_of
@@ -49,7 +49,7 @@ class Place:
         return open_changes(model.Storage("local", name, path=self.folder / name))
 
     def rebuild(self, target: Target | None = None) -> ManifestHeader | None:
-        pieces = StoredPieces([self.near, self.far], self.told.append)
+        pieces = SegmentStore([self.near, self.far], self.told.append)
         file = self.folder / "made"
         file.unlink(missing_ok=True)
         return rebuild(self.folder / "snapshot", pieces, [KEY], target or Target(), file)
@@ -119,7 +119,7 @@ def test_a_bad_snapshot_is_found_before_anything_is_added(tmp_path: Path) -> Non
     bad = Path(__file__).parents[2] / "vectors" / "digests-other-row.Damaged.tar.gz"
     key = BackupKey(sha256(b"the public key of the test vectors").digest())
     with pytest.raises(Damaged, match="fingerprint"):
-        rebuild(bad, StoredPieces([]), [key], Target(before=10**6), tmp_path / "made")
+        rebuild(bad, SegmentStore([]), [key], Target(before=10**6), tmp_path / "made")
 
 
 def test_the_versions_of_extensions_are_those_of_the_changes(tmp_path: Path) -> None:
@@ -129,7 +129,7 @@ def test_the_versions_of_extensions_are_those_of_the_changes(tmp_path: Path) -> 
     cluster.do(CallExtension("flags", 3, b"dark=on"))
     (storage := MemoryStorage()).put_bytes(name := cluster.store(), cluster.files[name])
     made = tmp_path / "made"
-    assert rebuild(tmp_path / "snapshot", StoredPieces([storage]), [KEY], Target(), made) != saved
+    assert rebuild(tmp_path / "snapshot", SegmentStore([storage]), [KEY], Target(), made) != saved
     with open_archive(made, [KEY]) as archive:
         assert read_content(archive, [KEY]).view.versions == {"ext-flags": 3}
 

@@ -1,0 +1,24 @@
+"""Show the warnings and the progress of a recovery on the terminal."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+
+from heroctl_core.backup.storage.base import Progress
+from heroctl_core.recovery.downloads import Reporter
+
+from ..terminal import output, progress
+
+
+class TerminalReporter(Reporter):
+    """Print each message when it occurs, so that it is visible even if the recovery fails."""
+
+    def warn(self, text: str) -> None:
+        super().warn(text)
+        output.warn(text)
+
+    def note(self, text: str) -> None:
+        output.say(text)
+
+    def track(self, label: str, total_bytes: int | None = None) -> AbstractContextManager[Progress]:
+        return progress.shown(label, total_bytes)

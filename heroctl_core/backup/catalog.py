@@ -1,0 +1,288 @@
+"""Find out which states of a cluster its destinations hold.
+
+Snapshot names lack the restore id, so the manifest of each snapshot is read with a ranged request.
+Segments are listed only after the newest snapshot of each timeline. Manifests are not
+authenticated here; that takes the whole archive, and is the job of the caller who relies on one.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Iterator, MutableMapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import cached_property, partial
+from pathlib import Path
+from typing import Final
+
+from ..config.model import Config
+from ..crypto.keys import BackupKey
+from ..errors import (
+    ArchiveError,
+    Damaged,
+    NoKey,
+    ObjectMissing,
+    StorageError,
+    StorageUnavailable,
+    UnsupportedVersion,
+    UsageError,
+    WrongKey,
+)
+from ..snapshot.manifest import ManifestHeader
+from ..snapshot.reader import peek_manifest
+from .destination_contents import archive_at
+from .names import NamedArchive, PieceName, archive_name, parse_name
+from .segments import SegmentStore, Warn, timeline_of
+from .storage.base import Storage
+from .storage.factory import open_changes, open_storage
+from .storage.sources import own_folder
+from .timelines import Point, Timeline, group_timelines
+
+_THREADS: Final = 16
+_FORMER_MAX: Final = 10
+_TAIL_ATTEMPTS: Final = 8  # damaged segments at the end of a timeline that are skipped
+
+ManifestCache = MutableMapping[str, ManifestHeader]  # by snapshot name, which includes a digest
+
+
+@dataclass(frozen=True, slots=True)
+class Location:
+    """The snapshots and change segments of one destination. A node's own directory has no
+    segments."""
+
+    snapshots: Storage
+    segments: Storage | None = None
+
+    @property
+    def name(self) -> str:
+        return self.snapshots.name
+
+
+def open_locations(config: Config, data_dir: Path | None = None) -> list[Location]:
+    """Return the node's own backup directory, if it exists, and the configured destinations."""
+    own = own_folder(config.node.name, data_dir or config.node.data_dir)
+    local = [Location(open_storage(own))] if own.path is not None and own.path.is_dir() else []
+    remote = (Location(open_storage(each), open_changes(each)) for each in config.backup.storage)
+    return [*local, *remote]
+
+
+def filter_locations(locations: Sequence[Location], name: str | None) -> list[Location]:
+    """Return the location called `name`, or every one for "all" and None. Raises UsageError."""
+    if not locations:
+        raise UsageError("backup.storage names no destination", hint="see heroctl config show")
+    found = [each for each in locations if name in (None, "all", each.name)]
+    if not found:
+        names = ", ".join(["all", *(each.name for each in locations)])
+        raise UsageError(f"there is no destination {name!r}; allowed: {names}")
+    return found
+
+
+@dataclass(slots=True)
+class StoredSnapshot:
+    """A listed snapshot. `header` is None if no copy has a readable manifest, and `errors` then
+    has the reason for each copy."""
+
+    name: str
+    parsed: NamedArchive
+    storages: list[Storage] = field(default_factory=list)
+    header: ManifestHeader | None = None
+    errors: list[ArchiveError | StorageError] = field(default_factory=list)
+
+
+class Catalog:
+    """What `locations` hold of the clusters called `cluster`. Use it for one operation, from one
+    thread: it lists once and remembers the result.
+
+    `keys` open the last segment of each timeline, which holds its time. `errors` collects the
+    listings that failed.
+    """
+
+    def __init__(
+        self,
+        locations: Sequence[Location],
+        cluster: str,
+        keys: Sequence[BackupKey],
+        warn: Warn = lambda _: None,
+        manifests: ManifestCache | None = None,
+    ) -> None:
+        self.locations = locations
+        self.cluster = cluster
+        self.segments = SegmentStore([each.segments for each in locations if each.segments], warn)
+        self.errors: dict[str, StorageError] = {}
+        self.other_clusters: set[str] = set()
+        self._keys = keys
+        self._manifests = {} if manifests is None else manifests
+        self._outages: dict[Storage, StorageUnavailable] = {}
+
+    @cached_property
+    def snapshots(self) -> dict[str, StoredSnapshot]:
+        """The cluster's snapshots by name, with their manifests."""
+        found: dict[str, StoredSnapshot] = {}
+        for storage in (location.snapshots for location in self.locations):
+            try:
+                names = [listed.name for listed in storage.list()]
+            except StorageError as error:
+                self.errors[storage.name] = error
+                continue
+            for name in names:
+                parsed = parse_name(name)
+                if parsed is not None and parsed.cluster == self.cluster:
+                    found.setdefault(name, StoredSnapshot(name, parsed)).storages.append(storage)
+                elif parsed is not None:
+                    self.other_clusters.add(parsed.cluster)
+        _run_in_parallel([partial(self._read_manifest, each) for each in found.values()])
+        return found
+
+    @cached_property
+    def snapshot_points(self) -> list[Point]:
+        """One point for each snapshot with a readable manifest."""
+        snapshots = self.snapshots.values()
+        return [point_of(each.header, each.name) for each in snapshots if each.header is not None]
+
+    @cached_property
+    def points(self) -> list[Point]:
+        """The snapshots, and the last segment of each timeline that continues after them."""
+        clusters: dict[str, dict[str, Timeline]] = defaultdict(dict)
+        for timeline in group_timelines(self.snapshot_points):
+            clusters[timeline.cluster_id][timeline.id] = timeline
+        tails = (self._find_tails(*cluster) for cluster in clusters.items())
+        return [*self.snapshot_points, *(point for tail in tails for point in tail)]
+
+    def discard(self, name: str) -> None:
+        """Forget a snapshot that turned out to be damaged or forged."""
+        del self.snapshots[name]
+        for derived in ("snapshot_points", "points"):
+            vars(self).pop(derived, None)
+
+    def _read_manifest(self, snapshot: StoredSnapshot) -> None:
+        name = snapshot.name
+        snapshot.header = self._manifests.get(name)
+        for storage in snapshot.storages:
+            if snapshot.header is not None:
+                return
+            if storage in self._outages:  # every further request would wait as long
+                snapshot.errors.append(self._outages[storage])
+                continue
+            try:
+                snapshot.header = self._manifests[name] = read_header(storage, name)
+            except (ArchiveError, StorageError) as error:
+                snapshot.errors.append(error)
+                if isinstance(error, StorageUnavailable):
+                    self._outages[storage] = error
+
+    def _find_tails(self, cluster_id: str, timelines: dict[str, Timeline]) -> Iterator[Point]:
+        revisions = {key: timeline.last.revision for key, timeline in timelines.items()}
+        tails: dict[str, list[tuple[str, PieceName]]] = defaultdict(list)
+        for name, segment in self.segments.list_tails(cluster_id, revisions).items():
+            tails[timeline_of(segment)].append((name, segment))
+        for key, tail in tails.items():
+            tail.sort(key=lambda item: item[1].revision, reverse=True)
+            for name, segment in tail[:_TAIL_ATTEMPTS]:
+                if point := self._read_end(name, segment, timelines.get(key)):
+                    yield point
+                    break
+
+    def _read_end(self, name: str, segment: PieceName, timeline: Timeline | None) -> Point | None:
+        """Return the end of a segment, or None if it is damaged or gone."""
+        try:
+            piece = self.segments.read(name, self._keys)
+        except ObjectMissing:
+            return None
+        except (NoKey, WrongKey, UnsupportedVersion, StorageError):
+            # The name still gives the revision. The last snapshot gives the earliest possible time.
+            lineage = ((segment.generation, segment.restore_id),)
+            known = timeline.last if timeline else Point(segment.cluster_id, lineage, 0, 0, 0)
+            return replace(
+                known, revision=segment.revision, epoch=segment.epoch, snapshot=None, replaces={}
+            )
+        except ArchiveError:
+            return None
+        head = piece.head
+        times = piece.time_ms, piece.real_ms
+        return Point(head.cluster_id, head.lineage, head.revision, *times, epoch=head.epoch)
+
+
+def point_of(header: ManifestHeader, name: str) -> Point:
+    """Return the point that the snapshot called `name` represents."""
+    return Point(
+        header.cluster_id,
+        header.lineage,
+        header.revision,
+        header.time_ms,
+        header.created_ms,
+        name,
+        dict(header.replaces),
+        header.epoch,
+    )
+
+
+def read_header(storage: Storage, name: str) -> ManifestHeader:
+    """Read the manifest of a stored snapshot without downloading the rest.
+
+    Raises:
+        Damaged: The object is not the snapshot that its name describes.
+        UnsupportedVersion: A newer release wrote it.
+        StorageError: The destination refused the request or did not answer.
+    """
+    damaged = Damaged(f"{name} at {storage.name} has other bytes than were stored there")
+    try:
+        header = peek_manifest(partial(storage.read_start, name), f"{storage.name}/{name}").header
+    except UnsupportedVersion:
+        raise
+    except ArchiveError as error:
+        raise damaged from error
+    parsed = parse_name(name)
+    if parsed is None or not header.lineage:
+        raise damaged
+    facts = header.cluster_id, header.lineage[-1][0], header.revision, header.created_ms
+    if archive_name(header.cluster_name, *facts, parsed.sha256) != name:
+        raise damaged
+    return header
+
+
+def list_former_snapshots(
+    storages: Sequence[Storage], is_wanted: Callable[[NamedArchive], bool]
+) -> list[tuple[Storage, str]]:
+    """Return the newest deleted or overwritten snapshots that a versioned bucket still keeps.
+
+    Credentials need not allow this, so a destination that refuses has none.
+    """
+    found: list[tuple[tuple[object, ...], Storage, str]] = []
+    for storage in storages:
+        with suppress(StorageError):
+            wanted = [
+                ((parsed.state, parsed.created_ms, listed.modified_ms), listed.name)
+                for listed in storage.former()
+                if (parsed := parse_name(listed.name)) and is_wanted(parsed)
+            ]
+            for order, name in sorted(wanted, reverse=True)[:_FORMER_MAX]:
+                if archive_at(storage, name) is not None:
+                    found.append((order, storage, name))
+    found.sort(key=lambda each: each[0], reverse=True)
+    return [(storage, name) for _, storage, name in found]
+
+
+def _run_in_parallel(tasks: list[Callable[[], None]]) -> None:
+    """Run the tasks on daemon threads, so that a caller who gives up can still exit."""
+    remaining, failures = iter(tasks), list[Exception]()
+    lock = threading.Lock()
+
+    def work() -> None:
+        while not failures:
+            with lock:
+                task = next(remaining, None)
+            if task is None:
+                return
+            try:
+                task()
+            except Exception as error:  # noqa: BLE001 - raised again in the caller's thread
+                failures.append(error)
+
+    threads = [threading.Thread(target=work, daemon=True) for _ in tasks[:_THREADS]]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    if failures:
+        raise failures[0]

@@ -1,0 +1,52 @@
+"""Where a running cluster stands, as far as selecting a recovery point needs to know. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from typing import Any, Self
+
+from .timelines import Lineage, list_ancestry
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterPosition:
+    """The history of a running cluster, and how much of it the destinations have.
+
+    Attributes:
+        cluster_id: The id of the cluster.
+        lineage: Pairs of generation and restore id, oldest first.
+        epoch: The current epoch. Every restore starts a new one.
+        restored_ms: When the current epoch started, or None if the audit log does not show it.
+        revision: A backup that reaches this revision has every change made so far. It is None
+            without continuous backup.
+        stored: The highest restorable revision by destination.
+    """
+
+    cluster_id: str
+    lineage: Lineage
+    epoch: int
+    restored_ms: int | None = None
+    revision: int | None = None
+    stored: Mapping[str, int] = field(default_factory=dict)
+
+    @property
+    def ancestry(self) -> tuple[str, ...]:
+        """The ids of the timelines in the lineage. The last is the cluster's own."""
+        return list_ancestry(self.cluster_id, self.lineage)
+
+    @property
+    def behind(self) -> list[str]:
+        """The destinations that do not have every change."""
+        return [name for name, stored in self.stored.items() if stored < (self.revision or 0)]
+
+    def to_json(self) -> dict[str, Any]:
+        """Serialize the position for the API."""
+        return {**asdict(self), "timeline": self.ancestry[-1], "behind": self.behind}
+
+    @classmethod
+    def from_json(cls, body: Mapping[str, Any]) -> Self:
+        """Parse what `to_json` returned."""
+        lineage = tuple((generation, restore_id) for generation, restore_id in body["lineage"])
+        rest = (body[key] for key in ("epoch", "restored_ms", "revision", "stored"))
+        return cls(body["cluster_id"], lineage, *rest)

@@ -1,0 +1,300 @@
+"""List and download the change segments at a set of destinations.
+
+A week has tens of thousands of segments, so every listing starts at a revision. Each download is
+one small request, so several run ahead of the reader.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from hashlib import sha256
+from io import BytesIO
+from pathlib import Path
+from shutil import disk_usage
+from typing import Final
+
+from .. import limits
+from ..crypto.keys import BackupKey
+from ..errors import (
+    ArchiveError,
+    Damaged,
+    FileFault,
+    NoKey,
+    ObjectMissing,
+    StorageError,
+    UnsupportedVersion,
+    WrongKey,
+)
+from ..files import faults
+from ..snapshot.manifest import ManifestHeader
+from ..snapshot.piece import Piece, read_piece
+from .names import PieceName, names_up_to, parse_piece_name, piece_name, without_version
+from .storage.base import Listed, Progress, Storage, no_progress
+from .timelines import format_timeline_id
+
+_THREADS: Final = 16
+_PREFETCH_COUNT: Final = 4 * _THREADS
+_PREFETCH_BYTES: Final = 64 * limits.MIB
+# Timelines can interleave in a listing, so one irrelevant name does not end it. Half a page does.
+_IRRELEVANT_RUN: Final = 500
+
+Warn = Callable[[str], object]
+Segments = dict[str, PieceName]
+
+
+def timeline_of(segment: PieceName) -> str:
+    """Return the id of the timeline to which a segment belongs."""
+    return format_timeline_id(segment.cluster_id, segment.generation, segment.restore_id)
+
+
+def filter_following(segments: Mapping[str, PieceName], header: ManifestHeader) -> Segments:
+    """Keep the segments that can follow a snapshot: same timeline and epoch, higher revision."""
+    origin = (*header.lineage[-1], header.epoch)
+    return {
+        name: segment
+        for name, segment in segments.items()
+        if segment.revision > header.revision
+        and (segment.generation, segment.restore_id, segment.epoch) == origin
+    }
+
+
+@dataclass(frozen=True, slots=True)
+class _Stored:
+    segment: PieceName
+    size_bytes: int
+    storages: list[Storage] = field(default_factory=list)
+
+
+class SegmentStore:
+    """The change segments in `storages`, which `open_changes` returns. Use it for one operation,
+    from one thread: it remembers what it has listed.
+
+    `warn` is called for each destination that cannot be listed and each unusable segment.
+    """
+
+    def __init__(self, storages: Sequence[Storage], warn: Warn = lambda _: None) -> None:
+        self.errors: list[StorageError] = []
+        self.key_error: ArchiveError | None = None  # why the first intact segment did not open
+        self._storages = list(storages)
+        self._warn = warn
+        self._stored: dict[str, _Stored] = {}
+        self._listed_from: dict[tuple[Storage, str], str] = {}  # complete from this name onward
+
+    def list_after(
+        self,
+        cluster_id: str,
+        revision: int,
+        is_relevant: Callable[[PieceName], bool] = lambda _: True,
+    ) -> Segments:
+        """Return a cluster's segments above `revision`, until they stop being relevant."""
+        start = names_up_to(cluster_id, revision)
+        for storage in list(self._storages):
+            listed_from = self._listed_from.get((storage, cluster_id[:12]))
+            if listed_from is None or start < listed_from:
+                with self._skip_on_error(storage):
+                    self._scan(storage, cluster_id, start, is_relevant)
+        return self._known(cluster_id, revision)
+
+    def list_tails(self, cluster_id: str, snapshot_revisions: Mapping[str, int]) -> Segments:
+        """Return the segments that follow the newest snapshot of their timeline.
+
+        `snapshot_revisions` has the revision of that snapshot by timeline id.
+        """
+        starts = sorted(names_up_to(cluster_id, each) for each in snapshot_revisions.values())
+
+        def is_tail(segment: PieceName) -> bool:
+            return segment.revision > snapshot_revisions.get(timeline_of(segment), 0)
+
+        for storage in list(self._storages):
+            with self._skip_on_error(storage):
+                position: str | None = ""
+                for start in starts:
+                    if position is not None and start > position:
+                        position = self._scan(storage, cluster_id, start, is_tail)
+                if position is not None:
+                    self._scan(storage, cluster_id, position, lambda _: True)
+        return {name: each for name, each in self._known(cluster_id, 0).items() if is_tail(each)}
+
+    def list_former(
+        self, cluster_id: str, revision: int, is_relevant: Callable[[PieceName], bool]
+    ) -> Segments:
+        """Return deleted or overwritten segments above `revision` that a bucket still keeps.
+
+        Credentials need not allow this, so a destination that refuses has none.
+        """
+        found = {}
+        for storage in self._storages:
+            with suppress(StorageError):
+                listing = storage.former(names_up_to(cluster_id, revision))
+                irrelevant = 0
+                for name, segment in self._register(storage, cluster_id, listing):
+                    found[name] = segment
+                    irrelevant = 0 if is_relevant(segment) else irrelevant + 1
+                    if irrelevant == _IRRELEVANT_RUN:
+                        break
+        return found
+
+    def _scan(
+        self,
+        storage: Storage,
+        cluster_id: str,
+        start: str,
+        is_relevant: Callable[[PieceName], bool],
+    ) -> str | None:
+        """List from `start`. Return the name at which it stopped early, or None at the end."""
+        irrelevant = 0
+        for name, segment in self._register(storage, cluster_id, storage.list(start)):
+            irrelevant = 0 if is_relevant(segment) else irrelevant + 1
+            if irrelevant == _IRRELEVANT_RUN:
+                return name
+        self._listed_from[storage, cluster_id[:12]] = start
+        return None
+
+    def _register(
+        self, storage: Storage, cluster_id: str, listing: Iterable[Listed]
+    ) -> Iterator[tuple[str, PieceName]]:
+        for listed in listing:
+            segment = parse_piece_name(without_version(listed.name))
+            if segment is None:
+                continue
+            if segment.cluster_id != cluster_id[:12]:
+                return
+            stored = self._stored.setdefault(listed.name, _Stored(segment, listed.size_bytes))
+            if storage not in stored.storages:
+                stored.storages.append(storage)
+            yield listed.name, segment
+
+    def _known(self, cluster_id: str, revision: int) -> Segments:
+        return {
+            name: stored.segment
+            for name, stored in self._stored.items()
+            if stored.segment.cluster_id == cluster_id[:12]
+            and stored.segment.revision > revision
+            and name == without_version(name)
+        }
+
+    @contextmanager
+    def _skip_on_error(self, storage: Storage) -> Iterator[None]:
+        try:
+            yield
+        except StorageError as error:
+            self._warn(f"{error}: it may have newer changes")
+            self.errors.append(error)
+            self._storages.remove(storage)
+
+    def read(self, name: str, keys: Sequence[BackupKey]) -> Piece:
+        """Download and authenticate one listed segment. Raises ArchiveError and StorageError."""
+        return self._open(name, self._download(name), keys)
+
+    @contextmanager
+    def reader(
+        self, order: Sequence[str], keys: Sequence[BackupKey], progress: Progress = no_progress
+    ) -> Iterator[Callable[[str], Piece | None]]:
+        """Yield a function that returns a segment by name, or None if it is unusable.
+
+        Names must be requested in `order`, but may be skipped. The function raises
+        StorageUnavailable and StorageDenied.
+        """
+        with ThreadPoolExecutor(_THREADS, "heroctl-pieces") as pool:
+            prefetcher = _Prefetcher(pool, order, self._stored, self._download)
+
+            def read(name: str) -> Piece | None:
+                try:
+                    data = prefetcher.take(name)
+                    progress(len(data))
+                    return self._open(name, data, keys)
+                except (NoKey, WrongKey, UnsupportedVersion) as error:
+                    self.key_error = self.key_error or error
+                except (ArchiveError, ObjectMissing) as error:
+                    self._warn(f"{error}: another one is looked for")
+                return None
+
+            try:
+                yield read
+            finally:
+                pool.shutdown(cancel_futures=True)
+
+    def copy(self, names: Iterable[str], folder: Path, progress: Progress = no_progress) -> None:
+        """Download segments into a directory, skipping those that are missing or damaged.
+
+        Raises FileFault if they would take more than half of the free space.
+        """
+        order = list(names)
+        size = sum(self._stored[name].size_bytes for name in order)
+        with faults(folder):
+            if size > disk_usage(folder).free // 2:
+                raise FileFault(f"{folder}: there is no ample room for {size} bytes of changes")
+            with ThreadPoolExecutor(_THREADS, "heroctl-pieces") as pool:
+                prefetcher = _Prefetcher(pool, order, self._stored, self._download)
+                for name in order:
+                    with suppress(ObjectMissing, Damaged):
+                        data = prefetcher.take(name)
+                        progress(len(data))
+                        (folder / name).write_bytes(data)
+
+    def _download(self, name: str) -> bytes:
+        """Return the stored bytes from the first destination that has them intact."""
+        stored, errors = self._stored[name], list[Damaged | StorageError]()
+        for storage in stored.storages:
+            sink = BytesIO()
+            try:
+                storage.get(name, sink)
+            except StorageError as error:
+                errors.append(error)
+                continue
+            data = sink.getvalue()
+            if sha256(data).hexdigest().startswith(stored.segment.sha256):
+                return data
+            errors.append(
+                Damaged(f"{name} at {storage.name} has other bytes than were stored there")
+            )
+        # A destination that did not answer may have an intact copy, so its error comes first.
+        raise min(errors, key=lambda error: isinstance(error, Damaged | ObjectMissing))
+
+    def _open(self, name: str, data: bytes, keys: Sequence[BackupKey]) -> Piece:
+        piece = read_piece(data, keys, name)
+        if piece_name(piece.head, self._stored[name].segment.sha256) != without_version(name):
+            raise Damaged(f"{name} holds other changes than its name says")
+        return piece
+
+
+class _Prefetcher:
+    """Download segments in order, as far ahead as the memory limit allows."""
+
+    def __init__(
+        self,
+        pool: ThreadPoolExecutor,
+        order: Sequence[str],
+        stored: Mapping[str, _Stored],
+        download: Callable[[str], bytes],
+    ) -> None:
+        self._pool = pool
+        self._remaining = deque(order)
+        self._stored = stored
+        self._download = download
+        self._pending: deque[tuple[str, Future[bytes]]] = deque()
+        self._bytes = 0
+
+    def take(self, name: str) -> bytes:
+        """Return the bytes of a segment, and discard the ones before it."""
+        while True:
+            self._fill()
+            pending, data = self._pending.popleft()
+            self._bytes -= self._stored[pending].size_bytes
+            if pending == name:
+                self._fill()
+                return data.result()
+            data.cancel()
+
+    def _fill(self) -> None:
+        while self._remaining and len(self._pending) < _PREFETCH_COUNT:
+            size = self._stored[self._remaining[0]].size_bytes
+            if self._pending and self._bytes + size > _PREFETCH_BYTES:
+                return
+            self._bytes += size
+            name = self._remaining.popleft()
+            self._pending.append((name, self._pool.submit(self._download, name)))

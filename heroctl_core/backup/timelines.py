@@ -1,0 +1,255 @@
+"""Select the timeline and the snapshot from which a restore starts. Pure.
+
+A timeline is the history of one cluster between two offline restores: a cluster id and the last
+entry of its lineage. Destinations hold several after a recovery, a rehearsal or a reinstallation.
+Each selection rule is one function, and `select_timeline` applies them in order. Upload times are
+never used, because copying a bucket changes them.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+# After a forced bootstrap, the old partition may keep writing until it notices.
+TAKEOVER_GRACE_MS: Final = 5 * 60_000
+
+Lineage = tuple[tuple[int, str], ...]
+
+
+def format_timeline_id(cluster_id: str, generation: int, restore_id: str) -> str:
+    """Return the id that `--timeline` takes and that the manifest field `replaces` uses."""
+    return f"{cluster_id[:12]}-g{generation}-{restore_id}"
+
+
+def list_ancestry(cluster_id: str, lineage: Lineage) -> tuple[str, ...]:
+    """Return the timeline ids of a lineage, oldest first. The last is the cluster's own."""
+    return tuple(format_timeline_id(cluster_id, *entry) for entry in lineage)
+
+
+@dataclass(frozen=True, slots=True)
+class Point:
+    """A stored state: a snapshot, or the end of a change segment if `snapshot` is None.
+
+    `state_ms` is the time of the audit log, which never decreases within one history. `wall_ms` is
+    the writer's clock. `replaces` maps timeline ids to the highest revision that was given up.
+    """
+
+    cluster_id: str
+    lineage: Lineage
+    revision: int
+    state_ms: int
+    wall_ms: int
+    snapshot: str | None = None
+    replaces: Mapping[str, int] = field(default_factory=dict)
+    epoch: int = 0
+
+    @property
+    def timeline_id(self) -> str:
+        return format_timeline_id(self.cluster_id, *self.lineage[-1])
+
+
+@dataclass(frozen=True, slots=True)
+class Timeline:
+    """The stored points of one timeline, in revision order."""
+
+    points: tuple[Point, ...]
+
+    @property
+    def first(self) -> Point:
+        return self.points[0]
+
+    @property
+    def last(self) -> Point:
+        return self.points[-1]
+
+    @property
+    def id(self) -> str:
+        return self.first.timeline_id
+
+    @property
+    def cluster_id(self) -> str:
+        return self.first.cluster_id[:12]
+
+    @property
+    def generation(self) -> int:
+        return self.first.lineage[-1][0]
+
+    @property
+    def snapshots(self) -> list[Point]:
+        return [point for point in self.points if point.snapshot is not None]
+
+    @property
+    def newest_record(self) -> Point | None:
+        """The newest snapshot with a `replaces` field. A 0.5.0 leader writes none."""
+        return next((point for point in reversed(self.points) if point.replaces), None)
+
+    @property
+    def replaces(self) -> Mapping[str, int]:
+        record = self.newest_record
+        return {} if record is None else record.replaces
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """The state to select. Without `at_ms` and `before` it is the latest one.
+
+    `timeline` is a timeline id, a prefix of one, or the name of a snapshot. `cluster_id` may be a
+    prefix. `ancestry` lists the timelines of the running cluster, if that cluster breaks ties.
+    """
+
+    at_ms: int | None = None
+    before: int | None = None
+    timeline: str | None = None
+    cluster_id: str = ""
+    ancestry: tuple[str, ...] = ()
+
+    @property
+    def is_latest(self) -> bool:
+        return self.at_ms is None and self.before is None
+
+    def includes(self, point: Point) -> bool:
+        """Return whether the point lies at or before the target."""
+        is_early = self.before is None or point.revision < self.before
+        return is_early and (self.at_ms is None or point.state_ms <= self.at_ms)
+
+
+class TimelineConflict(Exception):
+    """The stored objects do not determine one history.
+
+    `timelines` are the candidates. For a reverted disk there is only one, and `branches` holds a
+    point of each of its two histories.
+    """
+
+    def __init__(self, timelines: Sequence[Timeline], branches: Sequence[Point] = ()) -> None:
+        super().__init__(", ".join(timeline.id for timeline in timelines))
+        self.timelines = timelines
+        self.branches = branches
+
+
+def group_timelines(points: Sequence[Point]) -> list[Timeline]:
+    """Group points by timeline, ordered by cluster id and generation.
+
+    Of two points with the same revision and times, the one that is given first counts as newer.
+    """
+    groups: dict[str, list[Point]] = defaultdict(list)
+    for point in sorted(points[::-1], key=lambda p: (p.revision, p.state_ms, p.wall_ms)):
+        groups[point.timeline_id].append(point)
+    timelines = [Timeline(tuple(group)) for group in groups.values()]
+    return sorted(timelines, key=lambda each: (each.cluster_id, each.generation, each.id))
+
+
+def select_timeline(points: Sequence[Point], query: Query) -> Timeline | None:
+    """Return the timeline that holds the requested state, or None if no snapshot precedes it.
+
+    Raises:
+        TimelineConflict: More than one history could be meant.
+    """
+    timelines = group_timelines(filter_requested(points, query))
+    started = [timeline for timeline in timelines if has_started(timeline, query)]
+    if not started:
+        return None
+    selected = find_running(started, query)
+    if selected is None:
+        remaining = find_survivors(started)
+        if len(remaining) > 1:
+            remaining = break_tie(remaining, timelines, query)
+        selected = require_single(remaining or started)
+    refuse_reverted(selected, query)
+    return selected
+
+
+def select_snapshot(timeline: Timeline, query: Query) -> Point:
+    """Return the newest snapshot of a selected timeline that does not lie after the target."""
+    return [point for point in timeline.snapshots if query.includes(point)][-1]
+
+
+def find_survivors(timelines: Sequence[Timeline]) -> list[Timeline]:
+    """Return the timelines that no other one has replaced or superseded."""
+    remaining = [old for old in timelines if not any(is_replaced(old, new) for new in timelines)]
+    return [old for old in remaining if not any(is_superseded(old, new) for new in remaining)]
+
+
+def filter_requested(points: Sequence[Point], query: Query) -> list[Point]:
+    """Keep the points of the cluster id and the timeline that the operator named.
+
+    A snapshot name also picks one of the two histories that a reverted disk leaves in a timeline.
+    """
+    points = [point for point in points if point.cluster_id[:12].startswith(query.cluster_id[:12])]
+    if query.timeline is None:
+        return points
+    anchor = next((point for point in points if point.snapshot == query.timeline), None)
+    if anchor is None:
+        return [point for point in points if point.timeline_id.startswith(query.timeline)]
+    return [
+        point
+        for point in points
+        if point.timeline_id == anchor.timeline_id
+        and not (contradicts(point, anchor) or contradicts(anchor, point))
+    ]
+
+
+def has_started(timeline: Timeline, query: Query) -> bool:
+    """Return whether the timeline has a snapshot at or before the target."""
+    return any(map(query.includes, timeline.snapshots))
+
+
+def find_running(timelines: Sequence[Timeline], query: Query) -> Timeline | None:
+    """Return the running cluster's own timeline. While it runs, nothing has replaced it."""
+    return next((timeline for timeline in timelines if timeline.id in query.ancestry[-1:]), None)
+
+
+def is_replaced(old: Timeline, new: Timeline) -> bool:
+    """Return whether `new` recorded that it gave up `old`, and `old` has not grown since."""
+    return new.replaces.get(old.id, -1) >= old.last.revision
+
+
+def is_superseded(old: Timeline, new: Timeline) -> bool:
+    """Return whether `new` took over from `old` without recording it, judged by their times."""
+    return (
+        old.cluster_id == new.cluster_id
+        and old.id not in new.replaces
+        and (old.generation, old.first.wall_ms) < (new.generation, new.first.wall_ms)
+        and has_stopped_in_time(old, new)
+    )
+
+
+def has_stopped_in_time(old: Timeline, new: Timeline) -> bool:
+    """Return whether `old` stopped soon after `new` started, by at least one of the two clocks."""
+    overlap_ms = min(old.last.state_ms - new.first.state_ms, old.last.wall_ms - new.first.wall_ms)
+    return overlap_ms <= TAKEOVER_GRACE_MS
+
+
+def break_tie(
+    tied: Sequence[Timeline], timelines: Sequence[Timeline], query: Query
+) -> list[Timeline]:
+    """Prefer the newest ancestor of the running cluster, or else of the latest timeline."""
+    ancestry = query.ancestry
+    if not ancestry and not query.is_latest:
+        latest = find_survivors([timeline for timeline in timelines if timeline.snapshots])
+        if len(latest) == 1:
+            ancestry = list_ancestry(latest[0].cluster_id, latest[0].last.lineage)
+    ancestors = [timeline for timeline in tied if timeline.id in ancestry]
+    return ancestors[-1:] or list(tied)
+
+
+def require_single(timelines: Sequence[Timeline]) -> Timeline:
+    """Return the only timeline, or raise TimelineConflict."""
+    if len(timelines) != 1:
+        raise TimelineConflict(timelines)
+    return timelines[0]
+
+
+def refuse_reverted(timeline: Timeline, query: Query) -> None:
+    """Raise TimelineConflict if a lower revision is newer than the highest one up to the target."""
+    *earlier, highest = filter(query.includes, timeline.points)
+    newer = [point for point in earlier if contradicts(point, highest)]
+    if newer:
+        raise TimelineConflict([timeline], (highest, newer[-1]))
+
+
+def contradicts(lower: Point, higher: Point) -> bool:
+    """Return whether `lower` has a lower revision but a later state time than `higher`."""
+    return lower.revision < higher.revision and lower.state_ms > higher.state_ms

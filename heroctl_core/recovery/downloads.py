@@ -1,0 +1,154 @@
+"""Download stored snapshots to temporary files, and report what happens on the way."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory, gettempdir
+from typing import Final
+
+from ..backup.catalog import StoredSnapshot, list_former_snapshots
+from ..backup.names import parse_name, without_version
+from ..backup.storage.base import Progress, Storage, no_progress
+from ..backup.storage.sources import fetch
+from ..crypto.keys import BackupKey
+from ..errors import (
+    ArchiveError,
+    Damaged,
+    NoKey,
+    ObjectMissing,
+    StorageError,
+    UnsupportedVersion,
+    WrongKey,
+)
+from ..files import faults
+from ..snapshot.archive import called, open_archive
+
+_VERSIONS_NAMED: Final = 5
+
+
+class Reporter:
+    """Collect the warnings and notes of a recovery. A subclass can show them as they occur."""
+
+    def __init__(self) -> None:
+        self.warnings: list[str] = []
+        self.notes: list[str] = []
+
+    def warn(self, text: str) -> None:
+        """Record something that may make the result differ from what the caller expects."""
+        self.warnings.append(text)
+
+    def note(self, text: str) -> None:
+        """Record what was selected."""
+        self.notes.append(text)
+
+    def track(self, label: str, total_bytes: int | None = None) -> AbstractContextManager[Progress]:
+        """Return a context whose value is called with the size of each transferred chunk."""
+        return nullcontext(no_progress)
+
+
+@dataclass(frozen=True, slots=True)
+class Download:
+    """A downloaded snapshot. `label` is DESTINATION/NAME."""
+
+    label: str
+    path: Path
+
+
+class Downloader:
+    """Download and authenticate snapshots for one recovery. `stack` deletes the files."""
+
+    def __init__(
+        self, keys: Sequence[BackupKey], reporter: Reporter, stack: ExitStack, spool: Path | None
+    ) -> None:
+        self.errors: dict[Storage, StorageError] = {}
+        self._keys = keys
+        self._reporter = reporter
+        self._stack = stack
+        self._spool = spool
+        self._downloads: dict[str, Download] = {}
+
+    def download(self, snapshot: StoredSnapshot) -> Download | None:
+        """Return the first copy that is intact and authentic, or None if there is none."""
+        for storage in snapshot.storages:
+            if snapshot.name not in self._downloads and storage not in self.errors:
+                try:
+                    self._downloads[snapshot.name] = self._download_copy(storage, snapshot.name)
+                except (ArchiveError, StorageError) as error:
+                    self.report_failure(storage, error)
+        return self._downloads.get(snapshot.name)
+
+    def report_failure(self, storage: Storage, error: ArchiveError | StorageError) -> None:
+        """Warn about an unusable copy. A destination that refuses is reported only once."""
+        if not isinstance(error, StorageError) or isinstance(error, ObjectMissing):
+            self._reporter.warn(f"{error}: the next copy is taken")
+        elif storage not in self.errors:
+            self.errors[storage] = error
+            self._reporter.warn(f"{error}: the next destination is asked")
+
+    def _download_copy(self, storage: Storage, name: str) -> Download:
+        label = f"{storage.name}/{name}"
+        with ExitStack() as copy:  # a rejected copy is deleted immediately, as there may be many
+            path = copy.enter_context(_spool(storage, name, label, self._reporter, self._spool))
+            # A snapshot that needs another key or release may be the right one. Opening it later
+            # reports that, instead of silently falling back to an older one.
+            with suppress(NoKey, WrongKey, UnsupportedVersion):
+                open_archive(path, self._keys, allow_unencrypted=True).close()
+            self._stack.push(copy.pop_all())
+        return Download(label, path)
+
+
+@contextmanager
+def download_object(storage: Storage, name: str, label: str, reporter: Reporter) -> Iterator[Path]:
+    """Download one object that an operator named as `label`.
+
+    Raises ObjectMissing or Damaged, whose hint names a former version if the bucket has one.
+    """
+    with ExitStack() as stack:
+        try:
+            path = stack.enter_context(_spool(storage, name, label, reporter, None))
+        except (ObjectMissing, Damaged) as error:
+            wanted = parse_name(name)
+            former = [
+                without_version(label) + version.removeprefix(without_version(version))
+                for _, version in list_former_snapshots([storage], lambda each: each == wanted)
+            ]
+            raise suggest_former(error, former, reporter) from error
+        yield path
+
+
+def suggest_former(
+    error: ObjectMissing | Damaged, former: Sequence[str], reporter: Reporter, command: str = ""
+) -> ObjectMissing | Damaged:
+    """Return `error` with a hint that passes the first of the `former` versions to `command`."""
+    for name in former[1:_VERSIONS_NAMED]:
+        reporter.warn(f"a former version is there, too: {name}")
+    if not former:
+        return error
+    hint = f"a former version is there: {command}{shlex.quote(former[0])}"
+    return type(error)(error.message, hint=hint)
+
+
+@contextmanager
+def temporary_directory(spool: Path | None) -> Iterator[Path]:
+    """Create a private directory in `spool`, or else in the system's temporary directory."""
+    with faults(spool or gettempdir()):
+        directory = TemporaryDirectory(prefix="heroctl-", dir=spool)
+    with directory as path:
+        yield Path(path)
+
+
+@contextmanager
+def _spool(
+    storage: Storage, name: str, label: str, reporter: Reporter, spool: Path | None
+) -> Iterator[Path]:
+    head = storage.head(name)
+    with temporary_directory(spool) as directory:
+        path = directory / without_version(name)
+        with reporter.track(f"fetch from {storage.name}", head.size_bytes) as progress:
+            fetch(storage, name, head, path, progress)
+        with called(label, path):
+            yield path

@@ -1,0 +1,247 @@
+"""Replay change segments onto a snapshot, and write the result as an ordinary archive."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from ..backup.names import PieceName
+from ..backup.save import write_view
+from ..backup.segments import Segments, SegmentStore, filter_following
+from ..backup.storage.base import Progress, no_progress
+from ..clock import rfc3339
+from ..crypto.keys import BackupKey
+from ..crypto.sealed import Keyring
+from ..errors import RecoveryError
+from ..snapshot.archive import open_archive
+from ..snapshot.manifest import DIGESTS, MadeOf, ManifestHeader
+from ..snapshot.piece import Piece
+from ..state.machine import View
+from ..state.secrets import KEYRING_KEY
+from ..state.tables import Table
+from .chain import Followed, Moment, State, Target, follow, in_order
+
+CLOCK_OFFSET_MAX_MS: Final = 60_000  # up to this, audit log time counts as wall-clock time
+
+
+def measure_clock_offset(state_ms: int, wall_ms: int) -> int:
+    """Return how far the wall clock was ahead of audit log time, or 0 if the two agree."""
+    offset_ms = wall_ms - state_ms
+    return offset_ms if abs(offset_ms) > CLOCK_OFFSET_MAX_MS else 0
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """The segments that a replay may use.
+
+    `current` are the listed segments of the snapshot's timeline and of later timelines that lack a
+    snapshot. `is_relevant` tells when a listing of former versions has passed the target.
+    """
+
+    store: SegmentStore
+    current: Segments
+    keys: Sequence[BackupKey]
+    is_relevant: Callable[[PieceName], bool] = lambda _: True
+
+
+class Replay:
+    """A snapshot on its way to a target.
+
+    The rows are loaded only when they are needed, because many restores have nothing to replay.
+    With `by_wall_clock`, the target's time is compared with the writer's clock.
+    """
+
+    def __init__(
+        self,
+        snapshot: Path,
+        header: ManifestHeader,
+        source: Source,
+        target: Target,
+        *,
+        by_wall_clock: bool = False,
+    ) -> None:
+        self.header = header
+        self.applied = 0
+        self.applied_former = 0  # how many of those were former object versions
+        self.behind_gap = 0  # the highest revision that is stored but unreachable
+        self.is_at_target = header.revision + 1 == target.before
+        self.has_clock_offset = False
+        self._snapshot = snapshot
+        self._source = source
+        self._target = target
+        self._by_wall_clock = by_wall_clock
+        self._state: State | None = None
+
+    @property
+    def state(self) -> State:
+        """The rows so far. Raises ArchiveError for a damaged snapshot."""
+        if self._state is None:
+            self._state = load_state(self._snapshot, self._source.keys)
+        return self._state
+
+    @property
+    def revision(self) -> int:
+        return self.header.revision if self._state is None else self._state.now.revision
+
+    @property
+    def time_ms(self) -> int:
+        return self.header.time_ms if self._state is None else self._state.now.time_ms
+
+    def run(self, progress: Progress = no_progress) -> None:
+        """Apply segments until the target is reached or none continues the chain.
+
+        Raises:
+            RecoveryError: Two histories continue from one state.
+            StorageError: A destination stopped answering.
+        """
+        current = filter_following(self._source.current, self.header)
+        former: Segments | None = None
+        while not self.is_at_target:
+            current = {
+                name: each for name, each in current.items() if each.revision > self.revision
+            }
+            self.behind_gap = self._follow(current, progress).behind_hole
+            if self.is_at_target:
+                return
+            if former is None:
+                former = self._list_former()
+            if not self._bridge_gap(former, current, progress):
+                self.behind_gap = self.behind_gap or self._find_later_epoch()
+                return
+            self.behind_gap = 0
+
+    def _follow(self, segments: Segments, progress: Progress) -> Followed:
+        if not segments:
+            return Followed(0, 0, 0)
+        state, source = self.state, self._source
+        with source.store.reader(in_order(segments), source.keys, progress) as read:
+            followed = follow(state, segments, lambda name: self._retime(read(name)), self._target)
+        self.applied += followed.pieces
+        self.is_at_target = followed.is_at_target
+        return followed
+
+    def _retime(self, segment: Piece | None) -> Piece | None:
+        if segment is None:
+            return None
+        offset_ms = measure_clock_offset(segment.time_ms, segment.real_ms)
+        self.has_clock_offset |= bool(offset_ms)
+        if not (offset_ms and self._by_wall_clock):
+            return segment
+        steps = tuple(step._replace(time_ms=step.time_ms + offset_ms) for step in segment.steps)
+        return replace(segment, time_ms=segment.real_ms, steps=steps)
+
+    def _list_former(self) -> Segments:
+        source = self._source
+        listed = source.store.list_former(self.header.cluster_id, self.revision, source.is_relevant)
+        return filter_following(listed, self.header)
+
+    def _bridge_gap(self, former: Segments, current: Segments, progress: Progress) -> bool:
+        """Apply former versions up to the next current segment. Return whether any fitted.
+
+        Current segments come first, because an operator may have deleted the others on purpose.
+        """
+        start = self.revision
+        end = min((each.after for each in current.values() if each.after > start), default=None)
+        bridge = {
+            name: each
+            for name, each in former.items()
+            if each.revision > start and (end is None or each.after < end)
+        }
+        followed = self._follow(bridge, progress)
+        self.applied_former += followed.pieces
+        if not followed.pieces:
+            self.behind_gap = max(self.behind_gap, followed.behind_hole)
+        return followed.pieces > 0
+
+    def _find_later_epoch(self) -> int:
+        """Return the highest stored revision after a later restore whose snapshot is missing, if
+        the target lies after that restore. Return 0 otherwise."""
+        source, own = self._source, (self.header.lineage[-1][0], self.header.epoch)
+        later = sorted(
+            (each.generation, each.epoch, each.revision, name)
+            for name, each in source.current.items()
+            if (each.generation, each.epoch) > own
+        )
+        if not later or self._target.before is not None:
+            return 0
+        first_name = later[0][-1]
+        with source.store.reader([first_name], source.keys) as read:
+            first = read(first_name)
+        if first is None or not first.steps or self._target.has(*first.steps[0][:2]):
+            return later[-1][2]
+        return 0
+
+    def refuse_unreached(self) -> None:
+        """Raise unless the result is the requested state. The hint names the nearest one."""
+        target, nearest = self._target, f"--before {self.revision + 1:d}"
+        if self.behind_gap and (error := self._source.store.key_error) is not None:
+            error.hint = f"{error.hint}; the newest state that can be reached without it: {nearest}"
+            raise error
+        if self.behind_gap and target.is_a_moment:
+            raise RecoveryError(
+                f"changes are missing after revision {self.revision} of {rfc3339(self.time_ms)}, "
+                f"and those up to revision {self.behind_gap} need them",
+                hint=f"the newest state that can be reached: {nearest}",
+            )
+        if target.before is not None and self.revision + 1 < target.before:
+            now = self.state.now  # verifies the snapshot before the hint recommends it
+            raise RecoveryError(
+                f"revision {target.before - 1} is not stored, the newest before it is "
+                f"{now.revision} of {rfc3339(now.time_ms)}",
+                hint=f"to restore that: {nearest}",
+            )
+
+    def write(self, file: Path) -> ManifestHeader | None:
+        """Write the result to `file` and return its header, or None if it is just the snapshot."""
+        if not self.applied and not self.behind_gap:
+            return None
+        now, keys = self.state.now, self._source.keys
+        header = replace(
+            self.header,
+            revision=now.revision,
+            time_ms=now.time_ms,
+            created_ms=now.real_ms,
+            made_of=MadeOf(self.header.time_ms, self.applied, self.behind_gap),
+        )
+        for kind, table in self.state.tables.items():
+            table.version = now.versions.get(kind, 0)
+        tables = {kind: table.view() for kind, table in self.state.tables.items()}
+        view = View(now.revision, header.epoch, now.time_ms, tables)
+        row = view.get("keyring", KEYRING_KEY)
+        keyring = None if row is None else Keyring.load(row)
+        write_view(file, view, header, keys, keyring, file.parent, now.audit_head)
+        return header
+
+
+def rebuild(
+    snapshot: Path, store: SegmentStore, keys: Sequence[BackupKey], target: Target, file: Path
+) -> ManifestHeader | None:
+    """Replay every segment in `store` onto a given snapshot, up to `target`, into `file`.
+
+    Return the new archive's header, or None and no file if there is nothing to replay. Raises
+    RecoveryError if the target is unreachable, ArchiveError and StorageError.
+    """
+    with open_archive(snapshot, keys, allow_unencrypted=True) as archive:
+        header, is_encrypted = archive.manifest.header, archive.manifest.encryption is not None
+    segments = store.list_after(header.cluster_id, header.revision) if is_encrypted else {}
+    replay = Replay(snapshot, header, Source(store, segments, keys), target)
+    replay.run()
+    replay.refuse_unreached()
+    return replay.write(file)
+
+
+def load_state(snapshot: Path, keys: Sequence[BackupKey]) -> State:
+    """Load the rows of a snapshot and verify them in the same pass."""
+    tables = {}
+    with open_archive(snapshot, keys, allow_unencrypted=True) as archive:
+        for entry in archive.manifest.sections:
+            if entry.name != DIGESTS:
+                table = tables[entry.name] = Table(entry.name)
+                table.fill(archive.unproven(entry.name))
+                table.version = entry.schema_version if entry.is_extension else 0
+        archive.prove({kind: table.fingerprint for kind, table in tables.items()})
+        head, audit_head = archive.manifest.header, archive.audit_head()
+    versions = {kind: table.version for kind, table in tables.items() if table.version}
+    return State(tables, Moment(head.revision, head.time_ms, head.created_ms, versions, audit_head))

@@ -1,0 +1,325 @@
+"""The one place that turns "latest", a time or a revision into an archive that can be restored.
+
+The result is the requested state or a refusal. Where stored objects cannot prove that, as when all
+nodes are gone and the requested time lies after the last stored change, a warning says so.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+from ..backup.catalog import Catalog, Location, filter_locations, open_locations
+from ..backup.names import PieceName
+from ..backup.position import ClusterPosition
+from ..backup.segments import SegmentStore, timeline_of
+from ..backup.timelines import Point, Query, group_timelines, has_started
+from ..clock import rfc3339
+from ..config.model import Config
+from ..crypto.keys import BackupKey, load_key_file
+from ..errors import RecoveryError, UsageError
+from ..snapshot.archive import outline
+from ..words import counted
+from .chain import Target
+from .downloads import Download, Downloader, Reporter, temporary_directory
+from .replay import Replay, Source, load_state, measure_clock_offset
+from .selection import Selector
+
+# Returns the position of the running cluster, if there is one. The argument requests a flush.
+Locate = Callable[[bool], ClusterPosition | None]
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryRequest:
+    """The state to recover. Without `at_ms` and `before`, it is the latest stored one.
+
+    Attributes:
+        at_ms: Include the changes up to this audit log time, in milliseconds since 1970.
+        before: Include the changes below this revision.
+        timeline: Use only this timeline: its id, a prefix of the id, or a snapshot name.
+        cluster_id: Use only the cluster whose id starts with this.
+        destination: Read only from this destination.
+        snapshot_only: Return a snapshot as it was saved, without replaying changes.
+        prefer_running: Let a running cluster's lineage decide between timelines. Turn it off to
+            restore the latest state into that cluster, or a new, empty one would select itself.
+    """
+
+    at_ms: int | None = None
+    before: int | None = None
+    timeline: str | None = None
+    cluster_id: str = ""
+    destination: str | None = None
+    snapshot_only: bool = False
+    prefer_running: bool = True
+
+    def __post_init__(self) -> None:
+        if self.at_ms is not None and self.before is not None:
+            raise UsageError("a time and a revision exclude each other", hint="give one of them")
+        if self.timeline == "":
+            raise UsageError("the timeline is empty", hint="give its id or a snapshot name")
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveredState:
+    """An archive that holds the requested state.
+
+    Attributes:
+        path: The archive. It is deleted when the `recover` block ends.
+        name: A description for plans and reports: the snapshot and the number of segments.
+        timeline: The id of the selected timeline.
+        revision: The revision of the state.
+        time_ms: The audit log time of the state.
+        warnings: Reasons why a newer or more exact state may exist.
+    """
+
+    path: Path
+    name: str
+    timeline: str
+    revision: int
+    time_ms: int
+    warnings: tuple[str, ...]
+
+
+class BackupRepository:
+    """The backups of one cluster at all its destinations. Methods block, and are thread-safe."""
+
+    def __init__(
+        self,
+        locations: Sequence[Location],
+        cluster: str,
+        keys: Sequence[BackupKey],
+        *,
+        is_continuous: bool = False,
+        locate: Locate = lambda _: None,
+        spool_dir: Path | None = None,
+    ) -> None:
+        self._locations = locations
+        self._cluster = cluster
+        self._keys = keys
+        self._is_continuous = is_continuous
+        self._locate = locate
+        self._spool_dir = spool_dir
+
+    @classmethod
+    def open(
+        cls,
+        config: Config,
+        *,
+        keys: Sequence[BackupKey] | None = None,
+        data_dir: Path | None = None,
+        locate: Locate = lambda _: None,
+        spool_dir: Path | None = None,
+    ) -> Self:
+        """Open the destinations of a configuration. No request is sent yet.
+
+        Args:
+            config: The configuration, which names the cluster and its destinations.
+            keys: The backup keys. The default is those of the configuration.
+            data_dir: The data directory whose own backups count too, if not the configured one.
+            locate: Asks the running cluster for its position. The default assumes that none runs.
+            spool_dir: Where temporary files go. The default is the system's temporary directory.
+
+        Raises:
+            NoKey: A configured key file cannot be read.
+        """
+        if keys is None:
+            keys = [load_key_file(path) for path in config.backup.encryption_key_file]
+        return cls(
+            open_locations(config, data_dir),
+            config.cluster.name,
+            keys,
+            is_continuous=config.backup.continuous is not None,
+            locate=locate,
+            spool_dir=spool_dir,
+        )
+
+    def open_catalog(
+        self, destination: str | None = None, reporter: Reporter | None = None
+    ) -> Catalog:
+        """Return a new catalog of one destination or of all. Raises UsageError for a wrong name."""
+        locations = filter_locations(self._locations, destination)
+        return Catalog(locations, self._cluster, self._keys, (reporter or Reporter()).warn)
+
+    @contextmanager
+    def recover(
+        self, request: RecoveryRequest, reporter: Reporter | None = None
+    ) -> Iterator[RecoveredState]:
+        """Build an archive of the requested state. Nothing is restored.
+
+        A running cluster first flushes its pending changes, unless the latest state is requested:
+        that would store the very mistake that the restore is meant to undo.
+
+        Raises:
+            RecoveryError: Timelines conflict, the time is ambiguous, or the target is not stored.
+            UsageError: Two clusters have this name, or the destination is unknown.
+            ObjectMissing: No snapshot precedes the target.
+            ArchiveError: No copy is intact, or a key is missing.
+            StorageError: A destination that may have the state did not answer.
+        """
+        reporter = reporter or Reporter()
+        catalog = self.open_catalog(request.destination, reporter)
+        target = Target(request.before, request.at_ms)
+        position = self._locate(target.is_a_moment) if request.prefer_running else None
+        with ExitStack() as stack:
+            downloader = Downloader(self._keys, reporter, stack, self._spool_dir)
+            recovery = _Recovery(catalog, downloader, reporter, request, position, self._keys)
+            replay = recovery.replay(is_continuous=self._is_continuous)
+            name, path = recovery.download.label, recovery.download.path
+            if replay.applied or replay.behind_gap:
+                path = stack.enter_context(temporary_directory(self._spool_dir)) / path.name
+                replay.write(path)
+                name += f" and {counted(replay.applied, 'piece')} up to revision {replay.revision}"
+                _report_replay(replay, reporter)
+            reached, timeline = (replay.revision, replay.time_ms), recovery.timeline.id
+            del replay  # the rows would otherwise stay in memory during the whole restore
+            yield RecoveredState(path, name, timeline, *reached, tuple(reporter.warnings))
+
+
+class _Recovery:
+    """One request with its selected timeline and base snapshot."""
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        downloader: Downloader,
+        reporter: Reporter,
+        request: RecoveryRequest,
+        position: ClusterPosition | None,
+        keys: Sequence[BackupKey],
+    ) -> None:
+        self._catalog = catalog
+        self._reporter = reporter
+        self._request = request
+        self._position = position
+        self._keys = keys
+        ancestry = () if position is None else position.ancestry
+        self._query = Query(
+            request.at_ms, request.before, request.timeline, request.cluster_id, ancestry
+        )
+        self._selector = Selector(catalog, downloader, reporter, self._query)
+        self.timeline, self._base, self.download = self._selector.select()
+        reporter.note(f"the newest archive is {self.download.label}")
+
+    def replay(self, *, is_continuous: bool) -> Replay:
+        """Replay up to the target. Raises RecoveryError unless the result is the right state."""
+        replay = self._replay_from(self._base, self.download)
+        replay.refuse_unreached()
+        at_ms = self._request.at_ms
+        if at_ms is not None and not self._request.snapshot_only:
+            self._refuse_ambiguous_time(replay, at_ms)
+            if not replay.is_at_target:
+                self._check_end(replay, at_ms, is_continuous=is_continuous or replay.applied > 0)
+        return replay
+
+    def _replay_from(self, base: Point, download: Download, *, by_wall: bool = False) -> Replay:
+        manifest, request = outline(download.path).manifest, self._request
+        source = Source(SegmentStore([]), {}, self._keys)
+        if manifest.encryption is not None and not request.snapshot_only:
+            source = self._list_segments(base)
+        target = Target(request.before, request.at_ms)
+        replay = Replay(download.path, manifest.header, source, target, by_wall_clock=by_wall)
+        with self._reporter.track("add what changed since") as progress:
+            replay.run(progress)
+        return replay
+
+    def _list_segments(self, base: Point) -> Source:
+        """List the segments between a snapshot and the target."""
+        own, query, following = self.timeline.id, self._query, self._find_next_snapshot(base)
+        end = query.before or (following.revision if following else None)
+
+        def is_relevant(segment: PieceName) -> bool:
+            is_own = timeline_of(segment) == own and (end is None or segment.after < end)
+            return is_own or query.is_latest
+
+        store = self._catalog.segments
+        listed = store.list_after(base.cluster_id, base.revision, is_relevant)
+        # The selection has decided against these. Segments of any other timeline lack a snapshot,
+        # and show that the history continues beyond a gap.
+        timelines = group_timelines(self._catalog.snapshot_points)
+        rejected = {each.id for each in timelines if has_started(each, query)}
+        rejected.update(self.timeline.replaces)
+        current = {
+            name: segment
+            for name, segment in listed.items()
+            if timeline_of(segment) == own
+            or (query.timeline is None and timeline_of(segment) not in rejected)
+        }
+        return Source(store, current, self._keys, is_relevant)
+
+    def _find_next_snapshot(self, base: Point) -> Point | None:
+        later = (point for point in self.timeline.snapshots if point.revision > base.revision)
+        return next(later, None)
+
+    def _refuse_ambiguous_time(self, replay: Replay, at_ms: int) -> None:
+        """Refuse a time that selects different states by the audit log and by the wall clock."""
+        points = self.timeline.points
+        offsets = [measure_clock_offset(point.state_ms, point.wall_ms) for point in points]
+        if not (replay.has_clock_offset or any(offsets)):
+            return
+        bases = [
+            point
+            for point, offset_ms in zip(points, offsets, strict=True)
+            if point.snapshot is not None and point.state_ms + offset_ms <= at_ms
+        ]
+        for base in reversed(bases):
+            if (download := self._selector.download(base)) is None:
+                continue
+            other = self._replay_from(base, download, by_wall=True)
+            if other.state.fingerprints() == replay.state.fingerprints():
+                return
+            raise RecoveryError(
+                f"{rfc3339(at_ms)} is ambiguous: the audit log's time differed from the wall clock "
+                "by more than a minute",
+                hint=f"by the audit log: --before {replay.revision + 1:d}; by the wall clock: "
+                f"--before {other.revision + 1:d}",
+            )
+
+    def _check_end(self, replay: Replay, at_ms: int, *, is_continuous: bool) -> None:
+        """Decide what it means that the stored changes end before the requested time."""
+        end = f"revision {replay.revision} of {rfc3339(replay.time_ms)}"
+        is_complete = self._is_complete(replay, at_ms) if is_continuous else None
+        if is_complete is None:
+            self._reporter.warn(
+                f"stored changes end at {end}: anything written between then and "
+                f"{rfc3339(at_ms)} is not in this state"
+            )
+        elif not is_complete:
+            raise RecoveryError(
+                f"the changes up to {rfc3339(at_ms)} are not stored: they end at {end}",
+                hint=f"to restore that state: --before {replay.revision + 1:d}",
+            )
+
+    def _is_complete(self, replay: Replay, at_ms: int) -> bool | None:
+        """Return whether nothing changed between the result and `at_ms`, or None if unknown."""
+        epoch, position = replay.header.epoch, self._position
+        following = self._find_next_snapshot(self._base)
+        if following is not None and following.epoch == epoch:
+            download = self._selector.download(following)
+            if download is not None:
+                later = load_state(download.path, self._keys)
+                return later.fingerprints() == replay.state.fingerprints()
+        if position is None or position.revision is None:
+            return None
+        if (self.timeline.id, epoch) == (position.ancestry[-1], position.epoch):
+            return replay.revision >= position.revision
+        is_ancestor = self.timeline.id in position.ancestry and self._request.timeline is None
+        if is_ancestor and position.restored_ms is not None and position.restored_ms <= at_ms:
+            return False  # the cluster was restored before that time, and has stored nothing since
+        return None
+
+
+def _report_replay(replay: Replay, reporter: Reporter) -> None:
+    if replay.applied_former:
+        reporter.warn(
+            f"this state uses {counted(replay.applied_former, 'former version')} of change "
+            "segments that were deleted or overwritten at the destination"
+        )
+    if replay.behind_gap:
+        reporter.warn(
+            f"changes are missing after revision {replay.revision}: those up to revision "
+            f"{replay.behind_gap} are stored, and cannot be reached"
+        )
+    reporter.note(f"with what changed until {rfc3339(replay.time_ms)}, revision {replay.revision}")

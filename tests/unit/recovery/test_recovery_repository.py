@@ -1,0 +1,345 @@
+"""`BackupRepository` returns the requested state or refuses, from real archives and segments."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_core.backup.catalog import Catalog, read_header
+from heroctl_core.backup.facts import archive_of, metadata_of
+from heroctl_core.backup.names import piece_name
+from heroctl_core.backup.position import ClusterPosition
+from heroctl_core.clock import rfc3339
+from heroctl_core.crypto.keys import BackupKey
+from heroctl_core.errors import (
+    ObjectMissing,
+    RecoveryError,
+    StorageUnavailable,
+    UnsupportedVersion,
+    UsageError,
+    WrongKey,
+)
+from heroctl_core.recovery.replay import load_state
+from heroctl_core.recovery.repository import BackupRepository, RecoveryRequest
+from heroctl_core.snapshot.archive import outline
+from heroctl_core.snapshot.piece import PieceHead
+from heroctl_core.state.commands import PutNode
+from tests.harness.bucket import Bucket, restore, timeline_id
+from tests.harness.changing import KEY, ChangingCluster
+
+HOUR_MS = 3_600_000
+
+
+def put(cluster: ChangingCluster, name: str) -> int:
+    """Write a row that identifies the state, and return the time of the write."""
+    cluster.time_ms += 1000
+    assert cluster.do(PutNode(name, "10.0.0.1", {}, {}))
+    return cluster.machine.time_ms
+
+
+class Site:
+    """A cluster with one snapshot in `far`, and an empty destination `near`."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.near, self.far = Bucket(directory, "near"), Bucket(directory, "far")
+        self.cluster = ChangingCluster()
+        put(self.cluster, "base")
+        self.snapshot = self.far.save(self.cluster)
+        self.name = "shop"
+        self.position: ClusterPosition | None = None
+        self.flushes: list[bool] = []
+        self.warnings = ""
+
+    def write(self, name: str, cluster: ChangingCluster | None = None) -> str:
+        """Write a row, store it in `far`, and return the name of the segment."""
+        put(cluster or self.cluster, name)
+        return self.far.send(cluster or self.cluster)
+
+    def run(self, **changes: Any) -> None:
+        """Let the repository see a running cluster."""
+        cluster, machine = self.cluster, self.cluster.machine
+        position = ClusterPosition(cluster.cluster_id, cluster.lineage, machine.epoch)
+        self.position = replace(position, **{"revision": machine.revision, **changes})
+
+    def recover(self, **request: Any) -> set[str]:
+        """Return the names of the rows in the recovered state."""
+
+        def locate(flush: bool) -> ClusterPosition | None:
+            self.flushes.append(flush)
+            return self.position
+
+        locations = [self.near.location, self.far.location]
+        repository = BackupRepository(
+            locations, self.name, [KEY], is_continuous=True, locate=locate
+        )
+        with repository.recover(RecoveryRequest(**request)) as state:
+            self.warnings = "\n".join(state.warnings)
+            rows = load_state(state.path, [KEY]).tables["nodes"].view()
+        assert not state.path.exists()
+        return {name for name, _ in rows.items()} - {"base"}
+
+    def rehearse(self, *, records: bool = True) -> ChangingCluster:
+        """Restore the cluster elsewhere, and let that copy write to the same destination."""
+        copy = restore(self.cluster, 7, 10_000)
+        copy.replaces = (
+            {timeline_id(self.cluster): self.cluster.machine.revision} if records else {}
+        )
+        put(copy, "restored")
+        self.far.save(copy)
+        return copy
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Site:
+    return Site(tmp_path)
+
+
+def test_latest_state_is_assembled_from_all_destinations(site: Site) -> None:
+    site.write("a")
+    put(site.cluster, "b")
+    site.near.send(site.cluster)
+    assert site.recover() == {"a", "b"}
+    assert site.recover(destination="far") == {"a"}
+    assert not site.warnings
+
+
+def test_wrong_clock_does_not_make_a_snapshot_newer(site: Site) -> None:
+    site.cluster.clock_offset_ms = 900 * 24 * HOUR_MS
+    put(site.cluster, "a")
+    site.near.save(site.cluster)
+    site.cluster.clock_offset_ms = 0
+    put(site.cluster, "b")
+    site.far.save(site.cluster)
+    assert site.recover() == {"a", "b"}
+
+
+def test_rehearsal_conflicts_with_a_production_segment(site: Site) -> None:
+    rehearsal = site.rehearse()
+    assert site.recover() == {"restored"}
+    site.write("real")
+    with pytest.raises(RecoveryError, match="2 conflicting timelines") as refused:
+        site.recover()
+    assert timeline_id(site.cluster) in str(refused.value)
+    assert site.recover(timeline=timeline_id(site.cluster)) == {"real"}
+    assert site.recover(timeline=site.snapshot) == {"real"}
+    assert site.recover(timeline=timeline_id(rehearsal)) == {"restored"}
+    site.cluster.replaces = {timeline_id(rehearsal): rehearsal.machine.revision}
+    site.far.save(site.cluster)
+    assert site.recover() == {"real"}
+    assert not site.warnings
+
+
+def test_time_inside_the_last_segment_reveals_an_unrecorded_conflict(site: Site) -> None:
+    site.rehearse(records=False)
+    site.write("soon")
+    assert site.recover() == {"restored"}
+    site.cluster.time_ms += HOUR_MS
+    site.write("later")
+    with pytest.raises(RecoveryError, match="conflicting timelines"):
+        site.recover()
+
+
+def test_two_clusters_of_one_name_are_never_mixed(site: Site) -> None:
+    other = ChangingCluster(1)
+    other.cluster_id = "fe" * 16
+    put(other, "other")
+    site.far.save(other)
+    site.write("a")
+    with pytest.raises(UsageError, match="2 clusters called shop: c1c1c1c1c1c1, fefefefefefe"):
+        site.recover()
+    assert site.recover(cluster_id="fefefefe") == {"other"}
+    site.run()
+    assert site.recover() == {"a"}
+    with pytest.raises(UsageError, match="2 clusters"):
+        site.recover(prefer_running=False)
+
+
+def test_snapshot_with_a_bad_seal_neither_conflicts_nor_replaces(site: Site) -> None:
+    """Its manifest claims to replace the timeline that really is the latest."""
+    newest = site.rehearse(records=False)
+    assert site.recover() == {"restored"}
+    claimant = restore(site.cluster, 9, 5000)
+    claimant.replaces = {timeline_id(newest): 10**6, timeline_id(site.cluster): 10**6}
+    name = site.near.save(claimant)
+    data = site.near.snapshots.read_start(name, 10**6)
+    site.near.snapshots.damage(name, data[:-2000] + bytes(2000))
+    assert site.recover() == {"restored"}
+    assert f"{name} at near has other bytes" in site.warnings
+
+
+def test_damaged_snapshot_is_replaced_by_the_one_before_and_its_changes(site: Site) -> None:
+    site.write("a")
+    site.far.snapshots.damage(name := site.far.save(site.cluster), b"no archive")
+    site.write("b")
+    assert site.recover() == {"a", "b"}
+    assert name in site.warnings
+
+
+def test_snapshot_of_a_newer_release_is_not_skipped(site: Site) -> None:
+    put(site.cluster, "a")
+    data = site.far.snapshots.read_start(name := site.far.save(site.cluster), 10**6)
+    site.far.snapshots.damage(name, re.sub(rb'("format": ?)1', rb"\g<1>9", data, count=1))
+    with pytest.raises(UnsupportedVersion):
+        site.recover()
+
+
+def test_segment_under_an_unknown_key_still_shows_a_conflict(site: Site) -> None:
+    site.rehearse()
+    site.cluster.key = BackupKey(b"o" * 32)
+    site.write("real")
+    with pytest.raises(RecoveryError, match="conflicting timelines"):
+        site.recover()
+    with pytest.raises(WrongKey):
+        site.recover(timeline=site.snapshot)
+
+
+def test_missing_target_is_explained(site: Site) -> None:
+    oldest_ms = site.cluster.machine.time_ms
+    with pytest.raises(
+        ObjectMissing, match="no such archive of cluster shop at near, far"
+    ) as error:
+        site.recover(at_ms=oldest_ms - 1)
+    assert str(error.value.hint).startswith(f"the oldest is of {rfc3339(oldest_ms)}, and --at says")
+    assert site.recover(at_ms=oldest_ms) == set()
+    with pytest.raises(ObjectMissing) as error:
+        site.recover(timeline="unknown")
+    assert timeline_id(site.cluster) in str(error.value.hint)
+    with pytest.raises(ObjectMissing) as error:
+        site.recover(destination="near")
+    assert "are bucket, prefix and path of backup.storage right?" in str(error.value.hint)
+    site.name = "heroctl"
+    with pytest.raises(ObjectMissing) as error:
+        site.recover()
+    assert error.value.hint == "there are archives of shop: is cluster.name in server.yaml right?"
+
+
+def test_unreachable_destination_is_a_warning_unless_nothing_else_is_found(site: Site) -> None:
+    site.near.snapshots.failures["list"] = StorageUnavailable("near: no answer")
+    assert site.recover() == set()
+    assert site.warnings == "near: no answer: it may have a newer archive"
+    site.far.snapshots.delete(site.snapshot)
+    with pytest.raises(StorageUnavailable, match="near"):
+        site.recover()
+
+
+def test_only_a_time_or_a_revision_flushes(site: Site) -> None:
+    site.write("a")
+    site.recover()
+    site.recover(at_ms=site.cluster.time_ms)
+    site.recover(before=site.cluster.machine.revision)
+    assert site.flushes == [False, True, True]
+
+
+def test_time_after_the_stored_changes_needs_proof_or_a_warning(site: Site) -> None:
+    site.write("a")
+    stored, at_ms = site.cluster.machine.revision, put(site.cluster, "pending")
+    assert site.recover(at_ms=at_ms) == {"a"}
+    assert f"stored changes end at revision {stored}" in site.warnings
+    site.run()
+    with pytest.raises(RecoveryError, match="are not stored") as refused:
+        site.recover(at_ms=at_ms)
+    assert refused.value.hint == f"to restore that state: --before {stored + 1}"
+    site.far.send(site.cluster)
+    assert site.recover(at_ms=at_ms + HOUR_MS) == {"a", "pending"}
+    assert not site.warnings
+
+
+def test_next_snapshot_shows_that_changes_before_it_were_not_stored(site: Site) -> None:
+    site.write("a")
+    at_ms = put(site.cluster, "never sent")
+    put(site.cluster, "later")
+    site.far.save(site.cluster)
+    with pytest.raises(RecoveryError, match="are not stored"):
+        site.recover(at_ms=at_ms)
+
+
+def test_time_after_a_restore_that_has_stored_nothing_is_refused(site: Site) -> None:
+    site.write("a")
+    restored_ms = site.cluster.time_ms + HOUR_MS
+    site.run(epoch=2, restored_ms=restored_ms)
+    assert site.recover(at_ms=restored_ms - 1) == {"a"}
+    with pytest.raises(RecoveryError, match="are not stored"):
+        site.recover(at_ms=restored_ms)
+
+
+def test_time_is_refused_where_audit_log_and_wall_clock_disagree(site: Site) -> None:
+    site.write("a")
+    site.cluster.clock_offset_ms = 2 * HOUR_MS
+    site.write("b")
+    wall_ms, revision = site.cluster.time_ms + 2 * HOUR_MS, site.cluster.machine.revision
+    site.write("c")
+    with pytest.raises(RecoveryError, match="is ambiguous") as refused:
+        site.recover(at_ms=wall_ms)
+    assert refused.value.hint == (
+        f"by the audit log: --before {revision + 2}; by the wall clock: --before {revision + 1}"
+    )
+    assert site.recover(at_ms=wall_ms + HOUR_MS) == {"a", "b", "c"}
+
+
+@pytest.mark.parametrize("hidden", [(0, 1, 2, 3), (1,), (0, 2), (3,)])
+def test_former_versions_fill_the_gaps(site: Site, hidden: tuple[int, ...]) -> None:
+    names = [site.write(name) for name in "abcd"]
+    for index in hidden:
+        site.far.segments.hide(names[index])
+    assert site.recover() == set("abcd")
+    assert f"uses {len(hidden)} former version" in site.warnings
+    assert site.recover(before=site.cluster.machine.revision) == set("abc")
+
+
+def test_former_version_does_not_compete_with_a_current_segment(site: Site) -> None:
+    """An operator deleted the segment of a cloned cluster to resolve two histories."""
+    site.far.send(site.cluster)
+    clone = site.cluster.copy(3)
+    unwanted = site.write("clone", clone)
+    site.write("a")
+    with pytest.raises(RecoveryError, match="two histories"):
+        site.recover()
+    site.far.segments.hide(unwanted)
+    assert site.recover() == {"a"}
+    assert not site.warnings
+
+
+def add_segment_names(site: Site, cluster: ChangingCluster, revisions: range) -> None:
+    for revision in revisions:
+        head = PieceHead(cluster.cluster_id, cluster.lineage, 2, revision - 1, revision)
+        site.far.segments.put_bytes(piece_name(head, "0" * 16), b"x")
+
+
+def test_listing_skips_the_segments_that_snapshots_cover(site: Site) -> None:
+    """An old timeline's end has to be read, but not the new one's week of segments after it."""
+    at_ms = put(site.cluster, "a")
+    site.write("b")
+    recovered = site.rehearse()
+    add_segment_names(site, recovered, range(10_010, 16_000))
+    later = restore(recovered, 7, 16_000)
+    later.lineage, later.replaces = recovered.lineage, recovered.replaces
+    put(later, "c")
+    site.far.save(later)
+    site.write("d", later)
+    counts = site.far.segments.counts
+    assert site.recover() == {"a", "b", "restored", "c", "d"}
+    assert counts["listed"] < 600 and counts["downloaded"] <= 3
+    counts.clear()
+    assert site.recover(at_ms=at_ms) == {"a"}
+    assert counts["listed"] < 1200
+
+
+def test_catalog_reads_each_manifest_once_without_downloading(site: Site) -> None:
+    manifests: dict[str, Any] = {}
+    [point] = Catalog([site.far.location], "shop", [], manifests=manifests).points
+    site.far.snapshots.failures["get"] = StorageUnavailable("far: no answer")
+    assert Catalog([site.far.location], "shop", [], manifests=manifests).points == [point]
+    assert site.far.snapshots.counts["downloaded"] == 0
+
+
+def test_manifest_longer_than_a_gzip_block_is_read(site: Site) -> None:
+    site.cluster.replaces = {f"{number:012x}-g1-{'a' * 16}": number for number in range(3000)}
+    site.cluster.save(file := site.directory / "long")
+    found = outline(file)
+    site.near.snapshots.put(name := archive_of(found).name, file, metadata_of(found))
+    assert dict(read_header(site.near.snapshots, name).replaces) == site.cluster.replaces
