@@ -38,6 +38,10 @@ _OPTIONS: Final = (
         "--dest", metavar="NAME", help="Look for it at this destination only.",
         shell_complete=stored_names.destinations,
     ),
+    click.option(
+        "--timeline", metavar="ID",
+        help="Use this timeline if several conflict: its id, or the name of one of its snapshots.",
+    ),
 )  # fmt: skip
 
 
@@ -49,6 +53,7 @@ class Moment:
     at: str | None
     before: int | None
     dest: str | None
+    timeline: str | None = None
 
     def __str__(self) -> str:
         """As it was typed."""
@@ -72,7 +77,7 @@ class Moment:
 
 
 def options(function: F) -> F:
-    """Adds --latest, --at, --before and --dest, which the function gets as `moment`."""
+    """Adds --latest, --at, --before, --dest and --timeline, which the function gets as `moment`."""
 
     @functools.wraps(function)
     def call(
@@ -81,9 +86,10 @@ def options(function: F) -> F:
         at: str | None,
         revision: int | None,
         dest: str | None,
+        timeline: str | None,
         **more: Any,
     ) -> Any:
-        return function(*args, moment=Moment(latest, at, revision, dest), **more)
+        return function(*args, moment=Moment(latest, at, revision, dest, timeline), **more)
 
     for option in reversed(_OPTIONS):
         call = option(call)
@@ -110,6 +116,8 @@ def refuse_both(file: str | None, moment: Moment) -> None:
     if file is not None and moment.dest is not None:
         hint = f"or give {moment.dest}/OBJECT"
         raise UsageError("--dest goes with --latest, --at and --before", hint=hint)
+    if file is not None and moment.timeline is not None:
+        raise UsageError("--timeline goes with --latest, --at and --before")
 
 
 @contextmanager
@@ -141,7 +149,9 @@ def as_file(
     if here.config is None:
         raise UsageError("no server.yaml names a destination", hint="name it in HEROCTL_CONFIG")
     cluster_id = "" if confirmed in (None, here.cluster) else str(confirmed)
-    request = RecoveryRequest(until_ms, moment.before, None, cluster_id, moment.dest, pinned)
+    request = RecoveryRequest(
+        until_ms, moment.before, moment.timeline, cluster_id, moment.dest, pinned
+    )
     repository = BackupRepository.open(here.config, keys=here.keys(), data_dir=here.data_dir)
     with repository.recover(request, TerminalReporter()) as state:
         yield state.name, state.path

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Final
 
 # After a forced bootstrap, the old partition may keep writing until it notices.
@@ -135,7 +136,8 @@ def group_timelines(points: Sequence[Point]) -> list[Timeline]:
     Of two points with the same revision and times, the one that is given first counts as newer.
     """
     groups: dict[str, list[Point]] = defaultdict(list)
-    for point in sorted(points[::-1], key=lambda p: (p.revision, p.state_ms, p.wall_ms)):
+    order = attrgetter("revision", "state_ms", "wall_ms")
+    for point in reversed(sorted(points, key=order, reverse=True)):  # noqa: C413 - reverses ties
         groups[point.timeline_id].append(point)
     timelines = [Timeline(tuple(group)) for group in groups.values()]
     return sorted(timelines, key=lambda each: (each.cluster_id, each.generation, each.id))
