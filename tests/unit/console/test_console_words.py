@@ -85,8 +85,7 @@ def test_rules_in_words() -> None:
     assert access.sentence(rule) == "may read and write job pay-*"
     everything = {**rule, "actions": ["*"], "effect": "deny"}
     assert access.sentence(everything) == "must not do anything with job pay-*"
-    assert (
-        access.sentence({**everything, "resource": "*"})
-        == "must not do everything with anything named pay-*"
-    )
+    any_kind = {**everything, "resource": "*"}
+    assert access.sentence(any_kind) == "must not do anything with anything named pay-*"
+    assert access.sentence({**any_kind, "name": "*"}) == "must not do anything"
     assert access.sentence({**rule, "effect": "deny"}) == "must not read or write job pay-*"
