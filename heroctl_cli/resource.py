@@ -135,6 +135,7 @@ def _tell_pages(pages: Iterable[list[dict[str, Any]]], columns: Columns, empty: 
         return column(item) if callable(column) else reduce(dict.get, column.split("."), item)
 
     def row(item: Any) -> list[object]:
+        output.warn_of_problem(item)
         return [value(item, column) for column in columns.values()]
 
     output.emit_pages(pages, list(columns), row, none=empty)

@@ -8,6 +8,8 @@ from datetime import UTC, datetime
 from typing import Final, Protocol
 
 SLACK_MS: Final = 3_600_000  # clocks may differ by so much
+LAST_MS: Final = 253_402_300_799_999  # the end of the year 9999, where RFC 3339 ends
+_FIRST_MS: Final = -30_610_224_000_000  # the first year with four digits
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _SPAN: Final = re.compile(r"([0-9]{1,6})([smhd])")
 _SECONDS: Final = range(10**8, 10**11)  # as milliseconds these are days of 1970 to 1973
@@ -41,12 +43,16 @@ def awake_s() -> float:
 
 
 def rfc3339(time_ms: int) -> str:
-    """The text form of a time in UTC with seconds, as in 2026-04-26T03:00:00Z (RFC 3339)."""
+    """The text form of a time in UTC with seconds, as in 2026-04-26T03:00:00Z (RFC 3339).
+
+    A time outside the years 1000 to 9999 is shown as the nearest time within them."""
+    time_ms = min(max(time_ms, _FIRST_MS), LAST_MS)
     return datetime.fromtimestamp(time_ms / 1000, tz=UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def rfc3339_ms(time_ms: int) -> str:
     """The same with milliseconds, as in 2026-04-26T03:00:00.125Z."""
+    time_ms = min(max(time_ms, _FIRST_MS), LAST_MS)
     whole = datetime.fromtimestamp(time_ms // 1000, UTC).isoformat()  # quicker than strftime
     return f"{whole[:19]}.{time_ms % 1000:03d}Z"
 

@@ -29,9 +29,20 @@ class NotCanonical(ValueError):
 def canonical(value: object, *, place: str = "value", depth: int = 0, binary: bool = True) -> Any:
     """A copy of `value` with map keys in canonical order; raises NotCanonical with the place, also
     for bytes unless `binary`."""
+    # The place is only joined for an error: a long key above a long list would cost their product.
+    steps: list[str | int] = []
+    try:
+        return _canonical(value, steps, depth, binary=binary)
+    except NotCanonical as error:
+        path = "".join([f"[{step}]" if isinstance(step, int) else f".{step}" for step in steps])
+        raise NotCanonical(f"{place}{path} {error}") from None
+
+
+def _canonical(value: object, steps: list[str | int], depth: int, *, binary: bool) -> Any:
+    """Copy `value`. After an error, `steps` leads to the part that has no canonical form."""
     kind = type(value)
     if kind is str:
-        return _text(value, place)  # type: ignore[arg-type]
+        return _text(value)  # type: ignore[arg-type]
     if value is None or kind is bool:
         return value
     if kind is int:
@@ -40,26 +51,28 @@ def canonical(value: object, *, place: str = "value", depth: int = 0, binary: bo
             told = (
                 value if bits < 200 else f"a number of {bits} bits"
             )  # Python shows no longer ones
-            raise NotCanonical(f"{place} is {told}, beyond 64 bits")
+            raise NotCanonical(f"is {told}, beyond 64 bits")
         return value
     if kind is float:
         if not math.isfinite(value):  # type: ignore[arg-type]
-            raise NotCanonical(f"{place} is {value}, which JSON cannot hold: {advice(value)}")
+            raise NotCanonical(f"is {value}, which JSON cannot hold: {advice(value)}")
         return value
     if kind is bytes:
         if not binary:
-            raise NotCanonical(f"{place} is bytes, which JSON cannot hold: {advice(value)}")
+            raise NotCanonical(f"is bytes, which JSON cannot hold: {advice(value)}")
         return value
     if depth >= limits.NESTING:
-        raise NotCanonical(f"{place} is nested deeper than {limits.NESTING} levels")
+        raise NotCanonical(f"is nested deeper than {limits.NESTING} levels")
     if isinstance(value, list | tuple):
-        return [
-            canonical(item, place=f"{place}[{i}]", depth=depth + 1, binary=binary)
-            for i, item in enumerate(value)
-        ]
+        items = []
+        for index, item in enumerate(value):
+            steps.append(index)
+            items.append(_canonical(item, steps, depth + 1, binary=binary))
+            steps.pop()
+        return items
     if isinstance(value, dict | Mapping):  # most are the first, which is quicker to see
-        return _canonical_map(value, place, depth, binary=binary)
-    raise NotCanonical(f"{place} is a {kind.__name__}, which JSON cannot hold: {advice(value)}")
+        return _canonical_map(value, steps, depth, binary=binary)
+    raise NotCanonical(f"is a {kind.__name__}, which JSON cannot hold: {advice(value)}")
 
 
 def is_canonical_json(value: Any, depth: int = 0) -> bool:
@@ -100,27 +113,29 @@ def advice(value: object) -> str:
 
 
 def _canonical_map(
-    value: Mapping[Any, object], place: str, depth: int, *, binary: bool
+    value: Mapping[Any, object], steps: list[str | int], depth: int, *, binary: bool
 ) -> dict[str, Any]:
     """In code point order, which is the order of UTF-8 bytes."""
     for key in value:
         if type(key) is not str:
-            raise NotCanonical(f"{place} has the key {quote(key)}, which is no text: {advice(key)}")
+            raise NotCanonical(f"has the key {quote(key)}, which is no text: {advice(key)}")
     result: dict[str, Any] = {}
     for key in sorted(value):
         item = value[key]
         if type(item) is not str or not item.isascii():  # most are: they need no place and no call
-            item = canonical(item, place=f"{place}.{key}", depth=depth + 1, binary=binary)
-        result[key if key.isascii() else _text(key, place)] = item
+            steps.append(key)
+            item = _canonical(item, steps, depth + 1, binary=binary)
+            steps.pop()
+        result[key if key.isascii() else _text(key)] = item
     return result
 
 
-def _text(text: str, place: str) -> str:
+def _text(text: str) -> str:
     if not text.isascii():
         try:
             text.encode()
         except UnicodeEncodeError as error:
-            raise NotCanonical(f"{place} is no valid unicode text") from error
+            raise NotCanonical("is no valid unicode text") from error
     return text
 
 

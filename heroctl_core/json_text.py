@@ -7,12 +7,13 @@ message shows a value: it may be a secret.
 from __future__ import annotations
 
 import json
+import math
 import re
 from bisect import bisect
 from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import zip_longest
-from typing import Any, Final, Never
+from typing import Any, Final, NamedTuple, Never
 
 from . import limits
 from .redaction import HIDDEN as HIDDEN
@@ -69,10 +70,16 @@ class Located:
     keys: dict[Path, Place] = field(default_factory=dict)
 
 
-def locate(text: str, at: int = 0) -> Located:
+def find_line_starts(text: str) -> list[int]:
+    """Return the offset at which each line begins."""
+    return [0, *(match.end() for match in re.finditer("\n", text))]
+
+
+def locate(text: str, at: int = 0, line_starts: list[int] | None = None) -> Located:
     """The places in the JSON value that begins there; Unreadable for what is JSON, but not strict.
-    Its syntax must be right up to the first such place."""
-    walk = _Walk(text)
+    Its syntax must be right up to the first such place. Pass `line_starts` to locate many values
+    in one text without scanning it for each."""
+    walk = _Walk(text, line_starts or find_line_starts(text))
     walk.value(at, ())
     return walk.found
 
@@ -80,10 +87,10 @@ def locate(text: str, at: int = 0) -> Located:
 class _Walk:
     """Goes through a text that JSON's own reader, which forgets all places, has read before."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, line_starts: list[int]) -> None:
         self.found = Located()
         self._text = text
-        self._lines = [0, *(match.end() for match in re.finditer("\n", text))]
+        self._lines = line_starts
 
     def value(self, at: int, path: Path) -> int:
         """Takes the value that begins there; where it ends."""
@@ -180,23 +187,60 @@ _STRICT: Final = json.JSONDecoder(object_pairs_hook=_mapping, parse_constant=_co
 def differences(
     before: Mapping[str, Any], after: Mapping[str, Any], *, hidden: Container[str] = ()
 ) -> dict[str, Pair]:
-    """The path of each field that differs, as in `spec.ports[1]`, with both values. Those of the
-    fields `hidden` are not shown."""
-    return {
-        path: (HIDDEN, HIDDEN) if path in hidden else pair
-        for path, pair in _of_values(before, after, "")
-    }
+    """Return both values of each changed field by its path, such as `spec.ports[1]`.
+
+    The values of the top-level fields in `hidden` are withheld. A list or map whose changed paths
+    would exceed DIFF_PATH_BYTES counts as one change, so the result is linear in the input.
+    """
+    result: dict[str, Pair] = {}
+    for key in sorted({*before, *after}):
+        changes = _find_changes(before.get(key), after.get(key), (key,), len(key))
+        if changes and key in hidden:
+            result[key] = HIDDEN, HIDDEN
+        else:
+            result.update(("".join(change.steps), change.values) for change in changes)
+    return result
 
 
-def _of_values(old: Any, new: Any, path: str) -> Iterator[tuple[str, Pair]]:
+class _FieldChange(NamedTuple):
+    """One changed field. Its path stays in steps until it is known to be part of the result."""
+
+    steps: tuple[str, ...]
+    path_length: int
+    values: Pair
+
+
+def _find_changes(
+    old: Any, new: Any, steps: tuple[str, ...], path_length: int
+) -> list[_FieldChange]:
+    children: Iterator[tuple[str, Pair]]
     if isinstance(old, dict) and isinstance(new, dict):
-        for key in sorted({*old, *new}):
-            yield from _of_values(old.get(key), new.get(key), f"{path}.{key}".removeprefix("."))
+        children = ((f".{key}", (old.get(key), new.get(key))) for key in sorted({*old, *new}))
     elif isinstance(old, list) and isinstance(new, list):
-        for number, pair in enumerate(zip_longest(old, new)):
-            yield from _of_values(*pair, f"{path}[{number}]")
-    elif not is_same(old, new):
-        yield path, (old, new)
+        children = ((f"[{index}]", pair) for index, pair in enumerate(zip_longest(old, new)))
+    else:
+        return [] if is_same(old, new) else [_FieldChange(steps, path_length, (old, new))]
+    changes: list[_FieldChange] = []
+    total_length = 0
+    for step, pair in children:
+        found = _find_changes(*pair, (*steps, step), path_length + len(step))
+        changes += found
+        total_length += sum(change.path_length for change in found)
+        if total_length > limits.DIFF_PATH_BYTES:
+            return [_FieldChange(steps, path_length, (old, new))]
+    return changes
+
+
+def replace_non_json(value: Any, depth: int = 0) -> Any:
+    """Return a copy in which Python's notation replaces whatever JSON cannot represent."""
+    if not isinstance(value, dict | list | tuple):
+        is_finite = isinstance(value, float) and math.isfinite(value)
+        return value if is_finite or isinstance(value, str | int | None) else repr(value)
+    if depth > 2 * limits.NESTING:  # a document adds some levels around a valid value
+        return "(nested too deeply)"
+    if isinstance(value, dict):
+        return {str(key): replace_non_json(item, depth + 1) for key, item in value.items()}
+    return [replace_non_json(item, depth + 1) for item in value]
 
 
 def is_same(old: Any, new: Any) -> bool:

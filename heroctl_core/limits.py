@@ -19,6 +19,8 @@ HISTORY_VERSIONS: Final = 10  # former versions of a job, secret or setting
 HISTORY_BYTES: Final = 16 * KIB  # former versions together; the last one is kept if it is larger
 SHARDS: Final = 64  # each has about 16 000 rows when the state is full
 LOCKS: Final = 20_000  # held at a time: the leader looks at each once a second
+TASKS: Final = 10_000  # checked before a write is proposed, so a few more may get in
+CRON_BYTES: Final = KIB  # a line that lists every value of every field has less than half of it
 LOCK_WAITERS: Final = 10_000  # whose order a leader remembers
 METRIC_SERIES: Final = 1_000
 METRIC_SAMPLES: Final = 500_000  # in one answer: a node needs 400 bytes of memory for each
@@ -51,10 +53,13 @@ RESERVED_FILES: Final = 200  # descriptors kept for the log, dumps, peers and th
 
 TOKEN_RULES: Final = 1000  # in all policies that one token has
 API_BODY_BYTES: Final = MIB
+API_OPERATIONS: Final = 10_000  # in one request to /v1/read or /v1/check
 API_CONNECTIONS: Final = 12_000  # more than watchers, so that others get in beside them
 API_REQUESTS_PER_S: Final = 5_000  # with one token
 API_STRANGERS_PER_S: Final = 100  # requests of one address without a valid token
 EVENT_BYTES: Final = 2 * MIB  # one line of a stream of changes: a row as JSON, escaped
+DIFF_PATH_BYTES: Final = 256 * KIB  # all field paths of one changed object together
+SELECTOR_TERMS: Final = 100  # each row of a list is compared with each term
 NESTING: Final = 32  # lists and maps in each other
 
 ARCHIVE_JSON_BYTES: Final = MIB  # manifest.json, keys.json

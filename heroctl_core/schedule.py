@@ -23,6 +23,8 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from croniter import croniter
 from croniter.croniter import CroniterBadCronError, CroniterBadDateError
 
+from . import limits
+
 _EXAMPLES: Final = 'five fields as in "0 3 * * *" (minute, hour, day, month, weekday)'
 _FIELDS: Final = ("minute", "hour", "day", "month", "weekday")
 _WEEKDAY: Final = 4
@@ -40,6 +42,8 @@ def complaint(line: str) -> str | None:
     Strict: five fields only, and neither `R` (random) nor `H` (hashed): a backup must run at the
     same time on every node. A line that never fires, such as 30 February, is refused too.
     """
+    if len(line) > limits.CRON_BYTES:
+        return f"has {len(line)} characters, the limit is {limits.CRON_BYTES}"
     fields = line.split()
     if len(fields) != 5:
         return f"has {len(fields)} fields; allowed: {_EXAMPLES}"
@@ -167,10 +171,10 @@ class Schedule:
 def _cron(line: str, start_s: float = 0.0) -> croniter:
     """The times of a line before and after that one, as cron(8) has them."""
     _, _, day, _, weekday = fields = line.lower().split()
-    plain = [
-        ",".join(_without_range(place, part) for part in field.split(","))
-        for place, field in enumerate(fields)
-    ]
+    plain = []
+    for place, field in enumerate(fields):
+        parts = ",".join(_without_range(place, part) for part in field.split(",")).split(",")
+        plain.append(",".join(dict.fromkeys(parts)))  # croniter is quadratic in repeated parts
     return croniter(" ".join(plain), start_s, day_or=_either(day, weekday))
 
 

@@ -93,6 +93,8 @@ def _by_kind(changes: list[Change]) -> dict[str, dict[str, int]]:
 def _tell(changes: list[Change], counts: dict[str, dict[str, int]]) -> None:
     for change in changes:
         output.line(f"{change.action:<7} {change.kind} {change.name}")
+        if change.problem is not None:
+            output.line(f"        {change.problem}")
         for field in change.fields.items():
             output.line(f"        {changed(*field)}")
     for kind, numbers in counts.items():

@@ -195,9 +195,11 @@ def _seconds_of(moment: str) -> int:
 def _line(values: dict[int, float]) -> str:
     """A character for each step, the higher the fuller, and a space where nothing was told."""
     low, high = min(values.values()), max(values.values())
-    scale = (len(_BARS) - 1) / (high - low) if high > low else 0
+    span = high / 2 - low / 2  # halved, because the difference of two floats can overflow
+    top = len(_BARS) - 1
+    levels = {i: round((v / 2 - low / 2) / span * top) if span else 0 for i, v in values.items()}
     steps = range(max(values) + 1)
-    return "".join(_BARS[round((values[i] - low) * scale)] if i in values else " " for i in steps)
+    return "".join(_BARS[levels[i]] if i in values else " " for i in steps)
 
 
 @click.command(

@@ -40,6 +40,7 @@ def _list(addr: str | None) -> None:
     columns = ["NAME", "CRON", "ZONE", "NEXT", "LAST", "PROCESS"]
 
     def row(task: dict[str, Any]) -> list[object]:
+        output.warn_of_problem(task)
         return [
             task["name"],
             task["cron"],

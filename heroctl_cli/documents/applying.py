@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from heroctl_core import limits
 from heroctl_core.client.http_client import Client, path_of
-from heroctl_core.errors import CommandRejected, HeroctlError
+from heroctl_core.errors import ArchiveError, CommandRejected, HeroctlError
 
 from ..cluster.rows import Row, Rows, Told, read_rows, silent
 from . import checks, owned, reading
@@ -66,6 +66,8 @@ def _step(rows: Rows, document: Document) -> Step:
         return Step("create", *place, document=document, why="samples are added")
     try:
         return step_for(document, rows.get(place))
+    except ArchiveError:
+        return Step("change", *place, document=document, why="its stored value cannot be decrypted")
     except CommandRejected as error:
         if error.reason != "denied":
             raise

@@ -68,7 +68,7 @@ def step_for(document: Document, found: Mapping[str, Any] | None) -> Step:
         return Step("create", *place, 0, document)
     before, after = meaning(found), meaning(document.body)
     revision = found["meta"]["revision"]
-    if is_same(before, after):
+    if is_same(before, after) and "problem" not in found["meta"]:
         return Step("unchanged", *place, revision, document)
     fields = differences(before, after, hidden=("value",) if document.kind == "secret" else ())
     return Step("change", *place, revision, document, fields)

@@ -11,7 +11,7 @@ import os
 import re
 import sys
 import unicodedata
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any, Final, TypeVar
@@ -192,6 +192,12 @@ def in_one_line(text: str) -> str:
 def say(message: str) -> None:
     """Progress or a remark, on stderr."""
     line(message, err=True)
+
+
+def warn_of_problem(document: Mapping[str, Any]) -> None:
+    """Print a warning if the node could not show the document completely."""
+    if problem := document.get("meta", {}).get("problem"):
+        warn(f"{document['kind']} {document['name']}: {problem}")
 
 
 def warn(message: str) -> None:

@@ -149,6 +149,14 @@ def retention_blocked(facts: Facts) -> Found:
     return {name: Fault(f"old snapshots at {name} are kept", why) for name, why in kept.items()}
 
 
+def find_unreadable_records(facts: Facts) -> Found:
+    """Find the backup records that this node cannot decode."""
+    return {
+        name: Fault(f"{facts.node} cannot decode backup record {name}", "lists leave it out")
+        for name in facts.unreadable_records
+    }
+
+
 def key_missing(facts: Facts) -> Found:
     """Nothing is made without one."""
     if facts.backups is None or facts.backups.has_key:

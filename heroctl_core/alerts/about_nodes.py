@@ -116,6 +116,14 @@ def disk_nearly_full(facts: Facts) -> Found:
     return {facts.node: Fault(f"{where} has {size(free)} left of {size(whole)}")}
 
 
+def find_evaluation_failures(facts: Facts) -> Found:
+    """Find the facts and rules that could not be evaluated."""
+    return {
+        part: Fault(f"{facts.node} cannot evaluate {part}", cause)
+        for part, cause in facts.failures.items()
+    }
+
+
 def channel_failing(facts: Facts) -> Found:
     """Who would not hear of any of this."""
     told = f"takes no alerts of {facts.node}"

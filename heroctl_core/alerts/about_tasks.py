@@ -46,9 +46,19 @@ def overdue(facts: Facts) -> Found:
             since_ms=task.next_ms,
         )
         for task in facts.tasks
-        if facts.now_ms - task.next_ms >= LATE_MS
+        if task.next_ms is not None
+        and facts.now_ms - task.next_ms >= LATE_MS
         and task.paused_by is None
         and task.name not in facts.unheld
+    }
+
+
+def find_unreadable(facts: Facts) -> Found:
+    """Find the tasks whose record or schedule this node cannot interpret."""
+    return {
+        task.name: Fault(f"{facts.node} cannot schedule task {task.name}", task.problem)
+        for task in facts.tasks
+        if task.problem is not None
     }
 
 

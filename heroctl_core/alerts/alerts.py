@@ -133,7 +133,7 @@ class Alerts:
         facts = self._facts(self._failing())
         if facts is None:
             return
-        found = holding(facts)
+        found = holding(facts, self._newest.alerts)
         if self._replicator.machine.is_paused:  # after a restore, which nobody may have meant
             found = tuple(alert for alert in found if alert.is_local)
         own, others = status.member_id, (m.member_id for m in status.members if m.connected)

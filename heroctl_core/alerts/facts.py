@@ -60,3 +60,5 @@ class Facts:
     tests: RestoreTests | None = None
     tasks: tuple[Task, ...] = ()
     unheld: Mapping[str, float] = field(default_factory=dict)  # task: seconds without a process
+    unreadable_records: tuple[str, ...] = ()  # names of backup records
+    failures: Mapping[str, str] = field(default_factory=dict)  # fact or rule: why it failed

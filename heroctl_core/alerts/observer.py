@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ..catalogue.backup_records import places_in_use, within_reach
 from ..catalogue.backups import TROUBLE
@@ -16,6 +16,7 @@ from ..catalogue.tasks import Tasks
 from ..clock import is_misdated
 from ..config.model import Backup
 from ..files import faults, is_unit
+from ..isolation import Isolation
 from ..raft.port import Mode, Replicator
 from ..state.rows import LOCKS
 from ..state.tasks import LOCK
@@ -23,6 +24,8 @@ from .facts import DAY_MS, HOUR_MS, Backups, Facts, RestoreTests
 
 if TYPE_CHECKING:
     from ..schedule import Schedule
+
+T = TypeVar("T")
 
 INTERVALS_MAX: Final = 2  # without a success, where no age is configured
 
@@ -43,6 +46,7 @@ class Observer:
     exposed: Callable[[], Mapping[str, float]]  # destination: age of the oldest change it lacks
     scheduled: Tasks
     _free_s: dict[str, float] = field(default_factory=dict, init=False)  # task: since when
+    _last: dict[str, Any] = field(default_factory=dict, init=False)  # fact: its last known value
 
     def facts(self, failing: Mapping[str, str]) -> Facts | None:
         """None while this node belongs to no cluster. `failing`: channels that take nothing."""
@@ -52,8 +56,14 @@ class Observer:
         status, now_ms = self.replicator.status(), self.replicator.clock_ms()
         if is_misdated(since_ms, now_ms):
             since_ms = now_ms - int(self.uptime_s() * 1000)
-        with faults(self.data_dir):
-            disk = os.statvfs(self.data_dir)
+        isolation = Isolation()
+
+        def gather(name: str, read: Callable[[], T], default: T) -> T:
+            """Keep the last value of a fact that fails, so that its alerts do not seem to end."""
+            value: T = isolation.run(f"fact {name}", read, self._last.get(name, default))
+            self._last[name] = value
+            return value
+
         serves = status.mode in (Mode.NORMAL, Mode.DEGRADED)
         return Facts(
             now_ms=now_ms,
@@ -65,16 +75,23 @@ class Observer:
             state_ahead_s=status.state_ahead_s,
             clocks={m.name: m.clock_ahead_s for m in status.members if m.clock_ahead_s is not None},
             silent=status.silent_s(now_ms),
-            certificates=self.certificates(),
-            disk=(disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize),
+            certificates=gather("certificates", self.certificates, {}),
+            disk=gather("disk", self._measure_disk, (1, 1)),
             data_dir=str(self.data_dir),
             has_unit=is_unit(),
             failing=failing,
-            backups=self._backups(),
-            tests=self._tests(),
-            tasks=self.scheduled.here(),
-            unheld=self._unheld(),
+            backups=gather("backups", self._backups, None),
+            tests=gather("restore tests", self._tests, None),
+            tasks=gather("tasks", self.scheduled.here, ()),
+            unheld=gather("task holders", self._unheld, {}),
+            unreadable_records=self.records.unreadable(),
+            failures=isolation.failures,
         )
+
+    def _measure_disk(self) -> tuple[int, int]:
+        with faults(self.data_dir):
+            disk = os.statvfs(self.data_dir)
+        return disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
 
     def _unheld(self) -> Mapping[str, float]:
         """The tasks that no process has, and for how many seconds as far as this node saw it."""

@@ -10,10 +10,12 @@ system.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
+from ..isolation import Isolation
 from ..words import as_last_argument
 from . import about_backups as backups
 from . import about_nodes as nodes
@@ -51,13 +53,23 @@ class Rule:
         )
 
 
-def holding(facts: Facts) -> tuple[Alert, ...]:
-    """All alerts that hold now, in the order of RULES."""
-    return tuple(
-        rule.alert(subject, fault, has_unit=facts.has_unit)
-        for rule in RULES
-        for subject, fault in rule.find(facts).items()
-    )
+def holding(facts: Facts, previous: Collection[Alert] = ()) -> tuple[Alert, ...]:
+    """Return all alerts that hold now, in the order of RULES.
+
+    A rule that fails is reported by `evaluation_failed`. It keeps its `previous` alerts, because
+    nothing shows that they have ended.
+    """
+    isolation, alerts = Isolation(), list[Alert]()
+    for rule in RULES:
+        kept = [alert for alert in previous if alert.name == rule.name]
+        known = replace(facts, failures={**facts.failures, **isolation.failures})
+        alerts += isolation.run(f"rule {rule.name}", partial(_evaluate, rule, known), kept)
+    return tuple(alerts)
+
+
+def _evaluate(rule: Rule, facts: Facts) -> list[Alert]:
+    found = rule.find(facts).items()
+    return [rule.alert(subject, fault, has_unit=facts.has_unit) for subject, fault in found]
 
 
 _CRITICAL, _WARNING = Severity.CRITICAL, Severity.WARNING
@@ -124,6 +136,13 @@ RULES: Final = (
         (_DOCTOR,),
     ),
     Rule(
+        "backup_record_unreadable",
+        _WARNING,
+        backups.find_unreadable_records,
+        "a newer release may have written it; upgrade this node",
+        is_local=True,
+    ),
+    Rule(
         "key_missing",
         _CRITICAL,
         backups.key_missing,
@@ -171,6 +190,14 @@ RULES: Final = (
         tasks.unheld,
         "start a process that has it; when it is not wanted any more, delete it",
         ("heroctl task delete {}",),
+    ),
+    Rule(
+        "task_unreadable",
+        _WARNING,
+        tasks.find_unreadable,
+        "upgrade tzdata or HeroCtl on this node and restart it, change the schedule, or delete it",
+        ("heroctl task delete {}",),
+        is_local=True,
     ),
     Rule(
         "read_only",
@@ -248,6 +275,14 @@ RULES: Final = (
         nodes.channel_failing,
         "mend it in server.yaml, then try it",
         ("heroctl alert test",),
+        is_local=True,
+    ),
+    # This rule must be the last, because it reports the failures of the others.
+    Rule(
+        "evaluation_failed",
+        _WARNING,
+        nodes.find_evaluation_failures,
+        "fix the cause; until then the alerts that depend on this part are out of date",
         is_local=True,
     ),
 )

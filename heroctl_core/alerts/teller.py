@@ -88,7 +88,8 @@ class Teller:
         episodes = observed(self._episodes, found.alerts, found.now_ms)
         notices = due(episodes, found.now_ms)
         mine = tuple(n for n in notices if _is_mine(n, episodes[n.alert.key].teller, found))
-        others = [n for n in notices if n not in mine and _was_told(n, found.now_ms)]
+        own_keys = {n.alert.key for n in mine}
+        others = [n for n in notices if n.alert.key not in own_keys and _was_told(n, found.now_ms)]
         episodes = told(episodes, others, found.now_ms, found.speaker or "")
         is_sent = bool(mine) and self._is_time(found.now_ms) and self.send(mine, found.now_ms)
         self._episodes = told(episodes, mine if is_sent else (), found.now_ms, found.own)

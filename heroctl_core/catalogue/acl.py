@@ -7,6 +7,7 @@ import hmac
 import re
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import replace
 from hashlib import sha256
 from typing import Final
@@ -169,11 +170,12 @@ class Acl:
         check_actor(actor)
         if not actor.operator and not actor.may_some("read", "acl"):
             raise actor.denied("read acl")
-        found = {
-            held.name: self._decided(held, action, resource, name)
-            for held in self.list_tokens(consistency=consistency, actor=actor)
-            if actor.may("read", "acl", held.name)
-        }
+        found = {}
+        for held in self.list_tokens(consistency=consistency, actor=actor):
+            if actor.may("read", "acl", held.name):
+                # A token with too many rules, or one that was just deleted, may do nothing.
+                with suppress(CommandRejected):
+                    found[held.name] = self._decided(held, action, resource, name)
         if (anybody := self.anonymous()) is not None and actor.may("read", "acl", ANONYMOUS):
             found[ANONYMOUS] = anybody.decide(action, resource, name)
         return {token: decision for token, decision in found.items() if decision.allowed}

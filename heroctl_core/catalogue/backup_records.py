@@ -11,11 +11,10 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, is_dataclass, replace
 from enum import StrEnum
-from typing import Any, TypeVar
+from typing import Any
 
 from ..config.retention_policy import Policy
-
-T = TypeVar("T")
+from ..values.value import record_of
 
 LOCAL = "local@"  # before the name of the node that keeps the archive in its data folder
 
@@ -238,47 +237,41 @@ def to_json(value: object) -> Any:
 
 def run_of(kept: Mapping[str, Any]) -> Run:
     """The run that `to_json` was given; KeyError, TypeError or ValueError for anything else."""
-    return _known(Run, {**kept, "state": RunState(kept["state"])})
+    return record_of(Run, {**kept, "state": RunState(kept["state"])})
 
 
 def archive_of(kept: Mapping[str, Any]) -> Archive:
     """The archive that `to_json` was given; errors as of `run_of`."""
     copies = {
-        destination: _known(Copy, {**copy, "state": CopyState(copy["state"])})
+        destination: record_of(Copy, {**copy, "state": CopyState(copy["state"])})
         for destination, copy in kept["copies"].items()
     }
-    return _known(Archive, {**kept, "copies": copies})
+    return record_of(Archive, {**kept, "copies": copies})
 
 
 def pruned_of(kept: Mapping[str, Any]) -> Pruned:
     """What retention did, of `to_json`; errors as of `run_of`."""
-    return _known(Pruned, kept)
+    return record_of(Pruned, kept)
 
 
 def parse_hold(record: Mapping[str, Any]) -> RetentionHold:
     """Read a hold from the form that `to_json` gives it."""
     policy = None if record["policy"] is None else Policy.parse(record["policy"])
     ended_at = tuple(record["ended_at"])
-    return _known(RetentionHold, {**record, "policy": policy, "ended_at": ended_at})
+    return record_of(RetentionHold, {**record, "policy": policy, "ended_at": ended_at})
 
 
 def sent_of(kept: Mapping[str, Any]) -> Sent:
     """The changes that a destination has, of `to_json`; errors as of `run_of`."""
-    return _known(Sent, kept)
+    return record_of(Sent, kept)
 
 
 def acknowledgement_of(kept: Mapping[str, Any]) -> Acknowledgement:
     """Who is on an alert, of `to_json`; errors as of `run_of`."""
-    return _known(Acknowledgement, kept)
+    return record_of(Acknowledgement, kept)
 
 
 def restore_test_of(kept: Mapping[str, Any]) -> RestoreTest:
     """The restore test that `to_json` was given; errors as of `run_of`."""
-    checks = tuple(_known(Check, check) for check in kept.get("checks", ()))
-    return _known(RestoreTest, {**kept, "verdict": Verdict(kept["verdict"]), "checks": checks})
-
-
-def _known(kind: type[T], kept: Mapping[str, Any]) -> T:
-    """The value, without what a newer release keeps beside it."""
-    names = {each.name for each in fields(kind)}  # type: ignore[arg-type]
-    return kind(**{name: value for name, value in kept.items() if name in names})
+    checks = tuple(record_of(Check, check) for check in kept.get("checks", ()))
+    return record_of(RestoreTest, {**kept, "verdict": Verdict(kept["verdict"]), "checks": checks})

@@ -60,6 +60,7 @@ class Backups:
         # By sort: fingerprint and values. Alerts and metrics ask every few seconds, also while the
         # engine hangs, so records are read again only when one has changed.
         self._read: dict[str, tuple[int, dict[str, Any]]] = {}
+        self._unreadable: dict[str, tuple[str, ...]] = {}  # names of records, by sort
 
     def runs(self) -> list[Run]:
         """The runs by schedule and by hand, the newest first, whatever the clocks said."""
@@ -141,16 +142,29 @@ class Backups:
     def records(self, sort: str) -> dict[str, dict[str, Any]]:
         """What is kept under the names that begin so, by name, as JSON has it; what was written
         first comes first."""
+        return {name: unpack(record) for name, record in self._stored(sort)}
+
+    def unreadable(self) -> tuple[str, ...]:
+        """Return the names of the records that the lists left out when they were last read."""
+        return tuple(name for names in tuple(self._unreadable.values()) for name in names)
+
+    def _stored(self, sort: str) -> list[tuple[str, bytes]]:
         found = self._reader.view("stale").by_name(BACKUPS, sort)
         rows = sorted(((name, unpack(row)) for name, row in found), key=_created)
-        return {name: unpack(row["record"]) for name, row in rows}
+        return [(name, row["record"]) for name, row in rows]
 
     def _values(self, sort: str, value_of: Callable[[Mapping[str, Any]], T]) -> dict[str, T]:
         """By the names of their records."""
         fingerprint = self._reader.fingerprint(BACKUPS)
         read = self._read.get(sort)
         if read is None or read[0] != fingerprint:
-            values = {name: value_of(kept) for name, kept in self.records(sort).items()}
+            values, unreadable = {}, []
+            for name, record in self._stored(sort):
+                try:
+                    values[name] = value_of(unpack(record))
+                except (AttributeError, KeyError, TypeError, ValueError):
+                    unreadable.append(name)
+            self._unreadable[sort] = tuple(unreadable)
             self._read[sort] = read = fingerprint, values
         return read[1]
 

@@ -14,6 +14,7 @@ from ..raft.port import WRITE_TIMEOUT_S, Replicator
 from ..state.command_kinds import operation
 from ..state.commands import AppendMetrics, Command, Transaction
 from ..state.extensions import Extension
+from ..state.lock_commands import TakeLock
 from ..state.outcome import Outcome
 from ..values.rows import Written
 from .access import OPERATOR, Actor, check_actor
@@ -25,6 +26,7 @@ from .following import Followed, Followers
 from .grants import ABOUT_RIGHTS
 from .ingress import Ingress
 from .jobs import Jobs
+from .lock_shares import LockShares
 from .locks import Leases, Locks
 from .members import Members
 from .metrics import Metrics, SeriesShares
@@ -75,6 +77,7 @@ class Catalogue:
         self.nodes = Nodes(self.writer, self.reader, replicator)
         self.locks = Locks(self.writer, self.reader, replicator)
         self.leases = Leases(self.writer, self.reader, replicator)
+        self._lock_shares = LockShares(replicator)
         self._shares = SeriesShares(replicator)
         self.metrics = Metrics(self.writer, self.reader, self._shares)
         self.tasks = Tasks(self.writer, self.reader, replicator)
@@ -131,10 +134,14 @@ class Catalogue:
         check_actor(actor)
         if not actor.operator and isinstance(command, ABOUT_RIGHTS):
             self.reader.barrier("linearizable")  # they are judged by this node's rows
-        if not isinstance(command, AppendMetrics):
+        if isinstance(command, AppendMetrics):
+            share = self._shares.counted(command, actor)
+        elif isinstance(command, TakeLock):
+            share = self._lock_shares.counted(command, actor)
+        else:
             return self.writer.submit(command, actor, request_id)
         with ExitStack() as until_outcome:
-            until_outcome.enter_context(self._shares.counted(command, actor))
+            until_outcome.enter_context(share)
             future = self.writer.submit(command, actor, request_id)
             ended = until_outcome.pop_all()
         future.add_done_callback(lambda _: ended.close())

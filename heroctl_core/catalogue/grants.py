@@ -158,13 +158,19 @@ def _new_rules(command: PutPolicy) -> tuple[Rule, ...]:
 
 def _opened(policies: Iterable[str], roles: Iterable[str], find: Find) -> list[Rule]:
     """All rules of a token, those of its roles included."""
-    by_role = [_row(ROLE_PREFIX, role, find)["policies"] for role in roles]
+    by_role = [_row(ROLE_PREFIX, role, find)["policies"] for role in _unique(roles)]
     return _held([*policies, *chain.from_iterable(by_role)], find)
 
 
 def _held(policies: Iterable[str], find: Find) -> list[Rule]:
     """All rules of these policies."""
-    return [r for name in policies for r in rules_of(_row(POLICY_PREFIX, name, find)["rules"])]
+    rows = (_row(POLICY_PREFIX, name, find) for name in _unique(policies))
+    return [*dict.fromkeys(rule for row in rows for rule in rules_of(row["rules"]))]
+
+
+def _unique(names: Iterable[str]) -> Iterable[str]:
+    """Drop repeated names: each would load all the rules behind it again."""
+    return dict.fromkeys(map(str, names))
 
 
 def _row(prefix: str, name: str, find: Find) -> dict[str, Any]:

@@ -5,14 +5,20 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ..codec import unpack
 from ..state.commands import Command, DeleteJob, PutJob, PutJobStatus, RevertJob
 from ..values.rows import Job as Job
 from ..values.rows import Written
 from ..values.value import value_of
 from .access import OPERATOR, Actor, check_right
 from .reads import Fields
-from .values import check_expect, check_name, check_new_name, json_map_bytes, labels_of
+from .values import (
+    check_expect,
+    check_name,
+    check_new_name,
+    decode_stored,
+    json_map_bytes,
+    labels_of,
+)
 from .versions import Versioned
 from .writes import writing
 
@@ -22,10 +28,10 @@ def lacks_copies(fields: Fields) -> bool:
     `replicas`."""
     if "status" not in fields:
         return False
-    running, wanted = (
-        unpack(fields["status"]).get("running"),
-        unpack(fields["spec"]).get("replicas"),
-    )
+    decoded = dict(fields)
+    for name in ("spec", "status"):
+        decode_stored(decoded, name, is_map=True)
+    running, wanted = decoded["status"].get("running"), decoded["spec"].get("replicas")
     return type(running) is int and type(wanted) is int and running < wanted
 
 
@@ -88,7 +94,8 @@ class Jobs(Versioned[Job]):
         return self._write(self.status_command(name, status), actor, request_id)
 
     def of_row(self, name: str, fields: Fields) -> Job:
-        fields["name"], fields["spec"] = name, unpack(fields["spec"])
+        fields["name"] = name
+        decode_stored(fields, "spec", is_map=True)
         if "status" in fields:
-            fields["status"] = unpack(fields["status"])
+            decode_stored(fields, "status", is_map=True)
         return value_of(Job, fields)

@@ -6,8 +6,10 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
 
+from .. import limits
 from ..errors import UsageError
 from ..text import typed_fault
 from ..values.rights import matcher
@@ -44,7 +46,12 @@ def terms_of(labels: Mapping[str, str] | str | None) -> tuple[Term, ...]:
     """What must all fit: a selector, or the labels that a row must have. UsageError for a selector
     that is none, with the part that is wrong."""
     if isinstance(labels, str):
-        terms = tuple(_terms(labels))
+        terms = tuple(islice(_terms(labels), limits.SELECTOR_TERMS + 1))
+        if len(terms) > limits.SELECTOR_TERMS:
+            raise UsageError(
+                f"the selector has more than {limits.SELECTOR_TERMS} terms",
+                hint="combine the values of one label, as in: team notin (shop, web)",
+            )
         _check_together(terms)
         return terms
     wanted = text_map("labels", labels)
@@ -60,13 +67,15 @@ def _terms(selector: str) -> Iterator[Term]:
             part, at = found[0], found.end()
             term = Term(key, values, is_negated=operator == "notin")
         else:
-            part = selector[at:].partition(",")[0]
+            comma = selector.find(",", at)
+            part = selector[at : None if comma < 0 else comma]
             at += len(part) + 1
             if not part.strip():
                 continue  # a comma at the end
             term = _term(part.strip())
+        part = part.strip()
         for text in (term.key, *(term.values or ())):
-            _check(part.strip(), text)
+            _check(part, text)
         yield term
 
 

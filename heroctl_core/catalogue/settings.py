@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from ..codec import unpack
 from ..state.commands import Command, DeleteSetting, PutSetting, RevertSetting
 from ..state.extensions import SETTINGS
 from ..values.rows import Setting as Setting
@@ -12,7 +11,7 @@ from ..values.rows import Written
 from ..values.value import value_of
 from .access import OPERATOR, Actor, check_right
 from .reads import Fields
-from .values import check_expect, check_new_name, json_bytes
+from .values import check_expect, check_new_name, decode_stored, json_bytes
 from .versions import Versioned
 from .writes import writing
 
@@ -47,4 +46,6 @@ class Settings(Versioned[Setting]):
         return self._write(self.put_command(name, value, expect=expect), actor, request_id)
 
     def of_row(self, name: str, fields: Fields) -> Setting:
-        return value_of(Setting, {**fields, "name": name, "value": unpack(fields["value"])})
+        fields = {**fields, "name": name}
+        decode_stored(fields, "value", is_map=False)
+        return value_of(Setting, fields)

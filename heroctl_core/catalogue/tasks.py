@@ -12,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from .. import limits
 from ..codec import unpack
 from ..errors import CommandRejected, OutcomeUnknown, RecoveryError
 from ..raft.port import Replicator
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from ..tasks.agenda import Holder, Plan
 
 ERROR_CHARACTERS: Final = 500
+_UNREADABLE: Final[str | None] = "its record cannot be decoded by this release"
 _TRIES_MAX: Final = 5  # others may write the same record
 
 
@@ -48,16 +50,18 @@ class Tasks(Resource[Task]):
     def __init__(self, writer: Writer, reader: Reader, replicator: Replicator) -> None:
         super().__init__(writer, reader)
         self._replicator = replicator
-        self._here: tuple[int, tuple[Task, ...]] = (0, ())
+        # The table's fingerprint, and the task that each (name, row) was decoded to.
+        self._here: tuple[int, dict[tuple[str, bytes], Task]] = (0, {})
 
     def here(self) -> tuple[Task, ...]:
         """All tasks as this node has them, without their processes. For its alerts and metrics:
-        they ask every few seconds, so rows are read again only when one has changed."""
-        fingerprint = self._reader.fingerprint(self.table)
-        if fingerprint != self._here[0]:
+        they ask every few seconds, so only rows that have changed are decoded again."""
+        fingerprint, (known_fingerprint, tasks) = self._reader.fingerprint(self.table), self._here
+        if fingerprint != known_fingerprint:
             rows = self._reader.view("stale").by_name(self.table)
-            self._here = fingerprint, tuple(self.of_bytes(name, row) for name, row in rows)
-        return self._here[1]
+            tasks = {row: tasks.get(row) or self.of_bytes(*row) for row in rows}
+            self._here = fingerprint, tasks
+        return tuple(tasks.values())
 
     @writing
     def run(
@@ -138,11 +142,12 @@ class Tasks(Resource[Task]):
         if status.fencing != "serving" or machine.is_paused:
             return None
         row = self._reader.find(self.table, name, "stale")
-        before = None if row is None else Record.of_bytes(row["record"])
+        before = None if row is None else _record_of(name, row)
         record = decided(before, plan, holder, self._reader.clock_ms(), machine.epoch)
         if record != before:
             if row is None:
                 check_new_name(self.noun, name)
+                _check_room(machine.count(self.table))
             expect = 0 if row is None else row["revision"]
             note = NoteTask(name, record.to_bytes(), expect, holder.fence)
             try:
@@ -158,7 +163,7 @@ class Tasks(Resource[Task]):
             row = self._reader.find(self.table, name, "linearizable")
             if row is None:
                 return None
-            record = Record.of_bytes(row["record"])
+            record = _record_of(name, row)
         return record.begun_by(holder.fence)
 
     def note_end(
@@ -192,7 +197,7 @@ class Tasks(Resource[Task]):
             row = self._reader.find(self.table, name, "linearizable")
             if row is None:
                 raise CommandRejected("not_found", f"task {name} does not exist")
-            before = Record.of_bytes(row["record"])
+            before = _record_of(name, row)
             if (record := change(before)) == before:
                 break
             try:
@@ -213,13 +218,37 @@ class Tasks(Resource[Task]):
 
     def of_row(self, name: str, fields: Fields) -> Task:
         """The value of a decoded row."""
-        from ..tasks.agenda import next_ms  # croniter, only where there are tasks
+        from ..tasks.agenda import find_problem, next_ms  # croniter, only where there are tasks
 
-        record = Record.of_bytes(fields["record"])
+        try:
+            record = _record_of(name, fields)
+        except CommandRejected:
+            record, problem = Record("", "", 0, 0), _UNREADABLE
+        else:
+            problem = find_problem(record)
         kept = {
             field: getattr(record, field)
             for field in ("cron", "zone", "paused_by", "done_ms", "runs")
         }
-        return value_of(
-            Task, {**fields, **kept, "name": name, "next_ms": next_ms(record), "process": None}
+        due = {"next_ms": None if problem else next_ms(record), "problem": problem}
+        return value_of(Task, {**fields, **kept, **due, "name": name, "process": None})
+
+
+def _record_of(name: str, row: Fields) -> Record:
+    try:
+        return Record.of_bytes(row["record"])
+    except (AttributeError, KeyError, TypeError, ValueError) as error:
+        raise CommandRejected(
+            "invalid",
+            f"task {name}: {_UNREADABLE}",
+            hint=f"upgrade this node, or: heroctl task delete {as_last_argument(name)}",
+        ) from error
+
+
+def _check_room(count: int) -> None:
+    if count >= limits.TASKS:
+        raise CommandRejected(
+            "too_large",
+            f"the cluster has {count} tasks, the limit is {limits.TASKS}",
+            hint="delete tasks that are no longer needed: heroctl task list",
         )

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from types import NoneType
-from typing import Final
+from typing import Any, Final
 
 from .. import limits
-from ..codec import NotCanonical, advice, canonical, pack
+from ..codec import NotCanonical, advice, canonical, pack, unpack
 from ..errors import CommandRejected
 from ..state.names import name_fault
 from ..text import typed_fault
@@ -68,6 +68,21 @@ def json_bytes(place: str, value: object) -> bytes:
             "too_large", f"{place} has {len(data)} bytes, the limit is {limits.ROW_BYTES}"
         )
     return data
+
+
+def decode_stored(fields: dict[str, Any], name: str, *, is_map: bool) -> None:
+    """Decode `fields[name]` in place, or leave it empty and set `fields["problem"]`.
+
+    The state stores these bytes without looking at them, so a submitted command can hold any.
+    """
+    try:
+        value = unpack(fields[name])
+    except ValueError:
+        value, fields["problem"] = None, f"its {name} cannot be decoded and is left out"
+    if is_map and type(value) is not dict:
+        fields.setdefault("problem", f"its {name} is {type_of(value)}, not a map, and is left out")
+        value = {}
+    fields[name] = value
 
 
 def text_map(place: str, value: Mapping[str, str] | None) -> dict[str, str]:

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from hashlib import sha256
 from itertools import groupby
 from operator import itemgetter
-from typing import Final
+from typing import Final, TypeVar
 
 from .. import limits
 from ..codec import pack
@@ -38,6 +38,8 @@ from .access import OPERATOR, Actor
 from .reads import between_entries
 from .watch import NOWHERE, Watch, parse_cursor, parse_marked
 from .watched import Collections, Place, Watched
+
+K = TypeVar("K")
 
 _EVENTS_AT_ONCE: Final = 1000
 
@@ -65,7 +67,8 @@ class Watches:
         # Ends a watch whose node was closed in good order.
         self.closed: HeroctlError = NodeFault("this node is closed", hint="watch another node")
         self._watches: dict[Place, set[Watch]] = {}
-        self._lengths: dict[str, list[int]] = {}  # by table, the lengths of the watched prefixes
+        # For each table, how many watches have a prefix of each length.
+        self._lengths: defaultdict[str, Counter[int]] = defaultdict(Counter)
         self._count = 0
         self._held: Counter[str] = Counter()  # watches by the name of the actor
         self._to_tell: deque[Watch] = deque()
@@ -178,7 +181,8 @@ class Watches:
             self._watches.setdefault(watch.place, set()).add(watch)
             self._count += 1
             self._held[actor.name] += 1
-            self._measure()
+            table, prefix = watch.place
+            self._lengths[table][len(prefix)] += 1
         return watch
 
     def forget(self, watch: Watch) -> None:
@@ -314,11 +318,18 @@ class Watches:
     def _watching(self, event: Event) -> Iterator[Watch]:
         _, table, key, *_ = event
         for place_table in (table, ""):
-            for length in self._lengths.get(place_table, ()):
+            for length in self._lengths_up_to(place_table, len(key)):
                 yield from filter(
                     lambda watch: watch.wants(event),
                     self._watches.get((place_table, key[:length]), ()),
                 )
+
+    def _lengths_up_to(self, table: str, longest: int) -> list[int]:
+        """Return the watched prefix lengths that a key of length `longest` can match."""
+        lengths = self._lengths[table]
+        if len(lengths) > longest:
+            return [length for length in range(longest + 1) if length in lengths]
+        return [length for length in lengths if length <= longest]
 
     def _cut(self, watch: Watch) -> None:
         self._drop(watch)
@@ -338,12 +349,11 @@ class Watches:
         if watch in watches:
             watches.remove(watch)
             self._count -= 1
-            self._held[watch.actor.name] -= 1
-            if not self._held[watch.actor.name]:
-                del self._held[watch.actor.name]
+            table, prefix = watch.place
+            _decrement(self._held, watch.actor.name)
+            _decrement(self._lengths[table], len(prefix))
             if not watches:
                 del self._watches[watch.place]
-                self._measure()
 
     def _check_share(self, actor: Actor) -> None:
         """Overloaded for one whose watchers would be more than those that others may still open."""
@@ -353,12 +363,6 @@ class Watches:
                 f"{actor.name} has {own} of {limits.WATCHERS} watchers, and {free} are free: the "
                 "rest is for others"
             )
-
-    def _measure(self) -> None:
-        lengths: dict[str, set[int]] = {}
-        for table, prefix in self._watches:
-            lengths.setdefault(table, set()).add(len(prefix))
-        self._lengths = {table: sorted(found) for table, found in lengths.items()}
 
     def _checked(self, epoch: int, revision: int) -> int:
         """The revision of a cursor."""
@@ -371,6 +375,12 @@ class Watches:
             f"the changes after revision {revision} are not known here any more: the oldest is "
             f"{self._replicator.machine.history.floor + 1}"
         )
+
+
+def _decrement(counts: Counter[K], key: K) -> None:
+    counts[key] -= 1
+    if not counts[key]:
+        del counts[key]
 
 
 def _epoch_changed(old: int, new: int) -> EpochChanged:

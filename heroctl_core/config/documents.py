@@ -141,12 +141,13 @@ def _read(text: str, name: str, *, with_places: bool, has_secrets: bool = False)
 
 def _documents(text: str, *, with_places: bool, has_secrets: bool) -> Iterator[Document]:
     end = 0
+    line_starts = json_text.find_line_starts(text) if with_places else None
     while end < len(text):
         begin = _BETWEEN.match(text, end).end()  # type: ignore[union-attr]
         if json_text.is_meant(text, begin):
             value, end = json_text.load_next(text, begin)
             if with_places or _depth_of(value) > limits.NESTING:
-                found = json_text.locate(text, begin)
+                found = json_text.locate(text, begin, line_starts)
                 yield Document(value, found.places, found.keys)
             else:
                 yield Document(value)

@@ -16,7 +16,7 @@ from ..codec import pack, pack_canonical, unpack
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, Damaged, StateDefect
-from ..json_text import differences
+from ..json_text import is_same, replace_non_json
 from ..snapshot.archive import Archive
 from ..snapshot.diff import Side, written
 from ..snapshot.manifest import DIGESTS
@@ -275,7 +275,7 @@ def _is_changed(
         before, after = (written(side.keyring, kind, key, row) for side, row in (old, new))
     except ArchiveError:
         return True
-    return before != after or bool(differences(before, after))  # quick first
+    return not is_same(replace_non_json(before), replace_non_json(after))
 
 
 def _write_of(kind: str, row: bytes) -> bytes:

@@ -12,13 +12,14 @@ from typing import Any, Final, Protocol
 
 from ..clock import rfc3339_ms, span_s, time_as_given, unix_ms
 from ..errors import CommandRejected
+from ..json_text import replace_non_json
 from ..redaction import HIDDEN, is_plain_word
 from ..text import from_base64
 from ..words import did_you_mean, type_of
-from .wire import Call
+from .wire import Call, encode, encode_if_valid
 
 # What the cluster knows of a resource: values, and times that end with _ms.
-_META: Final = ("version", "revision", "status", "state", "ttl_s")
+_META: Final = ("version", "revision", "status", "state", "ttl_s", "problem")
 _META_TIMES: Final = tuple(
     (f"{what}_ms", f"{what}_at") for what in ("created", "modified", "status", "state", "seen")
 )
@@ -45,6 +46,21 @@ def document(resource: Shown) -> dict[str, Any]:
         if (time_ms := shown.pop(key, None)) is not None:
             meta[told] = rfc3339_ms(time_ms)
     return {**shown, "meta": meta} if meta else shown
+
+
+def encode_document(shown: dict[str, Any]) -> bytes:
+    """Return a document as JSON, even if a stored value in it is not valid in JSON."""
+    return encode_if_valid(shown) or encode(make_encodable(shown))
+
+
+def make_encodable(shown: dict[str, Any]) -> dict[str, Any]:
+    """Return the document with text in place of non-JSON values, noting that in `meta.problem`."""
+    if encode_if_valid(shown) is not None:
+        return shown
+    result: dict[str, Any] = replace_non_json(shown)
+    problem = "it contains values that JSON cannot represent, which are shown as text"
+    result.setdefault("meta", {})["problem"] = problem
+    return result
 
 
 _time_of: Final = lru_cache(maxsize=4096)(time_as_given)  # a thousand series have the same times

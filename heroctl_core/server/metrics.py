@@ -9,7 +9,7 @@ import os
 import resource
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 from pathlib import Path
@@ -19,6 +19,7 @@ from ..catalogue.access import OPERATOR, Actor
 from ..catalogue.backup_records import Archive, CopyState, RestoreTest, Verdict
 from ..catalogue.reads import may_see_table
 from ..clock import is_misdated
+from ..isolation import Isolation
 from ..raft.port import COMMIT_BOUNDS_S, CommitTimes, RaftStatus
 from ..values.tasks import Task
 from .status import Status
@@ -77,7 +78,7 @@ def task_samples(tasks: Iterable[Task]) -> Mapping[str, Samples]:
             (task.name,): task.done_ms / 1000 for task in tasks
         },
         "heroctl_task_next_run_timestamp_seconds": {
-            (task.name,): task.next_ms / 1000 for task in tasks
+            (task.name,): task.next_ms / 1000 for task in tasks if task.next_ms is not None
         },
     }
 
@@ -176,12 +177,26 @@ FAMILIES: Final[dict[str, Family]] = {
     "heroctl_log_dropped_lines_total": Family(
         "counter", "Log lines dropped because the log output was blocked or failed."
     ),
+    "heroctl_metrics_collector_failed": Family(
+        "gauge", "1 if the metrics of this collector are missing from this scrape.", ("collector",)
+    ),
     "process_start_time_seconds": Family("gauge", "When this process was started."),
     "process_cpu_seconds_total": Family("counter", "CPU time of this process."),
     "process_resident_memory_bytes": Family("gauge", "Memory that this process has."),
     "process_open_fds": Family("gauge", "Open files and connections."),
     "process_max_fds": Family("gauge", "How many may be open."),
 }
+
+
+def collect(collectors: Mapping[str, Callable[[], Mapping[str, Value]]]) -> dict[str, Value]:
+    """Merge the metrics of all collectors. One that fails is reported and does not stop others."""
+    isolation, values, failed = Isolation(), dict[str, Value](), dict[tuple[str, ...], float]()
+    nothing: Mapping[str, Value] = {}
+    for name, collector in collectors.items():
+        part = f"metrics collector {name}"
+        values.update(isolation.run(part, collector, nothing))
+        failed[name,] = int(part in isolation.failures)
+    return {**values, "heroctl_metrics_collector_failed": failed}
 
 
 def exposition(status: Status, others: Mapping[str, Value], actor: Actor = OPERATOR) -> str:
@@ -280,7 +295,7 @@ def _family(name: str, value: Value) -> Iterator[str]:
 
 
 def _escaped(text: str) -> str:
-    return text.replace('"', '\\"')  # no name has a backslash or a line feed
+    return text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
 
 
 _PROCESS = Path("/proc/self")

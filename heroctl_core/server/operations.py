@@ -13,13 +13,14 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar, cast
 
+from .. import limits
 from ..catalogue.access import Actor
 from ..catalogue.catalogue import Catalogue
 from ..catalogue.parts import CatalogueParts
 from ..catalogue.resource import Resource
 from ..catalogue.writes import written
 from ..crypto.sealed import Keyring
-from ..errors import CommandRejected, HeroctlError, NodeFault
+from ..errors import ArchiveError, CommandRejected, HeroctlError, NodeFault
 from ..raft.port import Heard, Member, Order, RaftStatus, Renewal, Waiter
 from ..redaction import is_plain_word
 from ..state.command_kinds import operation
@@ -51,12 +52,16 @@ class Operation:
         return self.call.names["name"]
 
 
-def read(call: Call, what: str, *, actions: str, kinds: str) -> Iterator[Operation]:
-    """The operations of a body, each with one of these actions and kinds."""
+def read(call: Call, what: str, *, actions: str, kinds: str, limit: int) -> Iterator[Operation]:
+    """Yield the operations of a body: at most `limit`, each with one of these actions and kinds."""
     body = documents.fields(call, what, "operations")
     given = documents.required(body, what, "operations")
     if not isinstance(given, list):
         raise documents.invalid(f"operations is {type_of(given)}, not a list")
+    if len(given) > limit:
+        raise CommandRejected(
+            "too_large", f"the {what} has {len(given)} operations, the limit is {limit}"
+        )
     for number, each in enumerate(given, 1):
         place = f"operation {number}"
         if not isinstance(each, dict):
@@ -96,7 +101,8 @@ _KINDS: Final[dict[str, tuple[Callable[[Node], Resource[Any]], Function]]] = {
 
 def transact(node: Node, actor: Actor, call: Call) -> Command:
     """Writes all operations of the body, with one revision, or none of them."""
-    given = read(call, "transaction", actions="put delete expect", kinds=" ".join(_TRANSACTED))
+    kinds, limit = " ".join(_TRANSACTED), limits.TRANSACTION_OPERATIONS
+    given = read(call, "transaction", actions="put delete expect", kinds=kinds, limit=limit)
     return Transaction([operation(_numbered(node, actor, each)) for each in given])
 
 
@@ -133,7 +139,9 @@ def get(node: Node, actor: Actor, call: Call) -> Reply:
     shown: list[bytes] = []
     refused: list[dict[str, Any]] = []
     consistency, room, following = call.consistency, resources.PAGE_BYTES, None
-    for each in read(call, "read", actions="get", kinds=" ".join(_KINDS)):
+    for each in read(
+        call, "read", actions="get", kinds=" ".join(_KINDS), limit=limits.API_OPERATIONS
+    ):
         documents.fields(each.call, each.kind, "")
         if room <= 0:
             following = each.number
@@ -141,12 +149,12 @@ def get(node: Node, actor: Actor, call: Call) -> Reply:
         try:
             place = _KINDS[each.kind][0](node)
             found = place.get(each.name, consistency=consistency, actor=actor)
-        except CommandRejected as error:
+        except (CommandRejected, ArchiveError) as error:  # the latter: a secret does not open
             if error.reason != "not_found":
                 refused.append({"operation": each.number, **_refusal(error, call)})
                 continue
         else:
-            shown.append(wire.encode(documents.document(found)))
+            shown.append(documents.encode_document(documents.document(found)))
             room -= len(shown[-1])
         consistency = "stale"  # one quorum has confirmed what this node shows
     told = b",".join(shown), wire.encode(refused), wire.encode(following)
@@ -163,7 +171,8 @@ def _refusal(error: HeroctlError, call: Call) -> dict[str, Any]:
 def check(node: Node, actor: Actor, call: Call) -> Reply:
     """Tells what would be refused of these operations, and writes nothing. Each may need what those
     before it put."""
-    given = list(read(call, "check", actions="put delete", kinds=" ".join([*_KINDS, "metrics"])))
+    kinds, limit = " ".join([*_KINDS, "metrics"]), limits.API_OPERATIONS
+    given = list(read(call, "check", actions="put delete", kinds=kinds, limit=limit))
     view = node.view()
     allowed = [each for each in given if _may(actor, each)]  # the others need no rows to be refused
     copy = trial(view, _rows(view, allowed), node.acl.time_ms())

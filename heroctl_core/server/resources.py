@@ -87,7 +87,7 @@ def page(kind: str, items: Sequence[Any], limit: int, total: int | None = None) 
     shown: list[bytes] = []
     size = 0
     for item in items:
-        shown.append(encode(documents.document(item)))
+        shown.append(documents.encode_document(documents.document(item)))
         size += len(shown[-1])
         if size >= PAGE_BYTES:
             break
@@ -125,9 +125,9 @@ def _shown(found: documents.Shown, call: Call) -> Reply:
     """The document, with its revision as tag – but not with the status of a job or the state of a
     node, which change without it: who has the tag would hear that nothing is new."""
     shown = documents.document(found)
-    meta = shown["meta"]
+    meta, body = shown["meta"], documents.encode_document(shown)
     is_whole = meta.keys().isdisjoint(("state", "status"))
-    return Reply(shown, stale=call.is_stale, revision=meta["revision"] if is_whole else None)
+    return Reply(body, stale=call.is_stale, revision=meta["revision"] if is_whole else None)
 
 
 def reverts(of: Callable[[Node], Versioned[Any]]) -> Function:

@@ -44,6 +44,7 @@ class Route:
     function: Function | Stream
     is_open: bool = False
     is_quick: bool = False
+    is_scrape: bool = False  # runs on a thread of its own, so that it delays no other request
     is_conditional: bool = False
     is_once: bool = False
     query: str = ""

@@ -88,19 +88,22 @@ def require_token_for_metrics(route: Route) -> Route:
     """Return the route as it is served with `api.metrics_require_token`."""
     if route.function is not prometheus:
         return route
-    return replace(route, function=_prometheus_with_token, is_open=False, is_quick=True)
+    return replace(route, function=_prometheus_with_token, is_open=False)
 
 
 def _render_metrics(node: Node, actor: Actor) -> Reply:
     look, now_ms = node.status(), SystemClock().time_ms()
     places = places_in_use(look.destinations, (member.name for member in look.raft.members))
-    archives = within_reach(node.backups.archives(), places)
-    others: dict[str, metrics.Value] = {
-        **process_facts(),
-        **backup_samples(archives, look.destinations, now_ms),
-        **restore_test_samples(node.backups.restore_tests(), now_ms),
-        **task_samples(node.tasks.here()),
-    }
+    others = metrics.collect(
+        {
+            "process": process_facts,
+            "backups": lambda: backup_samples(
+                within_reach(node.backups.archives(), places), look.destinations, now_ms
+            ),
+            "restore_tests": lambda: restore_test_samples(node.backups.restore_tests(), now_ms),
+            "tasks": lambda: task_samples(node.tasks.here()),
+        }
+    )
     text = metrics.exposition(look, others, actor)
     return Reply(text.encode(), content_type=metrics.CONTENT_TYPE)
 
@@ -421,5 +424,5 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/v1/openapi.json", description, is_open=True, answer=shapes.MAP),
     Route("GET", "/livez", livez, is_open=True, answer=_HEALTH),
     Route("GET", "/readyz", readyz, is_open=True, answer=_HEALTH),
-    Route("GET", "/metrics", prometheus, is_open=True),
+    Route("GET", "/metrics", prometheus, is_open=True, is_scrape=True),
 )

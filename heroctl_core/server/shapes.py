@@ -187,6 +187,7 @@ META: Final = _with(
     status=MAP,
     state=TEXT,
     ttl_s=COUNT,
+    problem=TEXT,
     by=TEXT,
     changes=MAP,
     **{f"{what}_at": TIME for what in ("created", "modified", "status", "state", "seen")},

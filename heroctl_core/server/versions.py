@@ -26,7 +26,7 @@ def history(kind: str, of: Callable[[Node], Versioned[Any]]) -> Function:
         differ from the version before, with both values; `meta.by` who wrote it, as far as the
         audit log reaches and the caller may read it."""
         found = of(node).history(call.names["name"], consistency=call.consistency, actor=actor)
-        shown = [documents.document(each) for each in found]
+        shown = [documents.make_encodable(documents.document(each)) for each in found]
         authors = node.audit.authors([each.revision for each in found], actor=actor)
         for item, before in zip_longest(shown, shown[1:]):
             meta = item["meta"]

@@ -113,6 +113,7 @@ def decode_body(data: bytes) -> Any:
 
 
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
+_STRICT: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
 
 def request_id(header: str | None) -> bytes | None:
@@ -167,6 +168,14 @@ def summary(saved: Snapshot) -> dict[str, Any]:
         "counts": dict(saved.counts),
         "warning": saved.warning,
     }
+
+
+def encode_if_valid(value: Any) -> bytes | None:
+    """Return the value as JSON, or None if it contains something that JSON cannot represent."""
+    try:
+        return _STRICT.encode(value).encode(errors="backslashreplace")
+    except (TypeError, ValueError, RecursionError):
+        return None
 
 
 def encode(value: Any) -> bytes:

@@ -14,7 +14,7 @@ from typing import Any, Final, Literal
 from ..codec import shard_of, unpack
 from ..crypto.sealed import Keyring
 from ..errors import Damaged
-from ..json_text import Pair, differences
+from ..json_text import Pair, differences, replace_non_json
 from ..state.extensions import SETTINGS, TASKS, is_opaque
 from ..state.rows import label
 from .manifest import DIGESTS
@@ -25,9 +25,10 @@ Action = Literal["added", "removed", "changed"]
 _LEFT_OUT: Final = ("keyring", DIGESTS)
 _ONLY_COUNTED: Final = "metrics"  # thousands of blocks, whose keys say nothing to people
 _NOT_WRITTEN: Final = (
-    *("created_ms", "created_revision", "modified_ms", "revision", "version", "history"),
+    *("created_ms", "created_revision", "modified_ms", "version", "history"),
     *("status", "status_ms", "state", "state_ms", "ttl_s"),
 )
+_ENCODED_FIELDS: Final = {"jobs": "spec", SETTINGS: "value", TASKS: "record"}
 _SECRET: Final = ("value", "secret_hash")
 # Word of the command line → table, and what its keys begin with.
 PLACES: Final = {
@@ -39,6 +40,10 @@ PLACES: Final = {
     "secret": ("secrets", ""),
     "setting": (SETTINGS, ""),
 }
+
+
+class _UndecodableValue(Damaged):
+    """A valid row holds a value that cannot be decoded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,11 +64,13 @@ class Change:
     kind: str  # job, secret, setting, policy, role, token, ingress, node, metrics or ext-NAME
     name: str
     fields: Mapping[str, Pair] = field(default_factory=dict)
+    problem: str | None = None  # why the fields could not be compared
 
     def to_json(self) -> dict[str, Any]:
         """As the command line shows it."""
         changed = {path: list(pair) for path, pair in self.fields.items()}
-        return {"action": self.action, "kind": self.kind, "name": self.name, "fields": changed}
+        shown = {"action": self.action, "kind": self.kind, "name": self.name, "fields": changed}
+        return shown if self.problem is None else {**shown, "problem": self.problem}
 
 
 def diff(before: Side, after: Side) -> Iterator[Change]:
@@ -113,8 +120,11 @@ def _change(
         yield Change("changed", noun, name)
     else:
         try:
-            before = written(old[0].keyring, kind, key, old_row)
-            after = written(new[0].keyring, kind, key, new_row)
+            before = replace_non_json(written(old[0].keyring, kind, key, old_row))
+            after = replace_non_json(written(new[0].keyring, kind, key, new_row))
+        except _UndecodableValue as error:
+            yield Change("changed", noun, name, problem=error.message)
+            return
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             what = f"{label(kind, key)}: its row cannot be read: {error!r:.200}"
             raise Damaged(what) from error
@@ -125,14 +135,14 @@ def _change(
 def written(keyring: Keyring | None, kind: str, key: str, row: bytes) -> dict[str, Any]:
     """What people wrote, as values of JSON; `keyring` opens a secret."""
     fields: dict[str, Any] = unpack(row)
-    for name in _NOT_WRITTEN:
-        fields.pop(name, None)
-    if kind == "jobs":
-        fields["spec"] = unpack(fields["spec"])
-    elif kind == SETTINGS:
-        fields["value"] = unpack(fields["value"])
-    elif kind == TASKS:
-        fields["record"] = unpack(fields["record"])
+    del fields["revision"]  # a row without it was not written by a state machine
+    for stamp in _NOT_WRITTEN:
+        fields.pop(stamp, None)
+    if (name := _ENCODED_FIELDS.get(kind)) is not None:
+        try:
+            fields[name] = unpack(fields[name])
+        except ValueError as error:
+            raise _UndecodableValue(f"{label(kind, key)}: its {name} cannot be decoded") from error
     elif kind == "secrets":
         if keyring is None:
             raise Damaged(f"secret {key}: there is no keyring that opens it")

@@ -42,8 +42,8 @@ def put_ingress(rows: Rows, body: list[Any]) -> None:
             rows.at_end.append(partial(_check_free, rows, name, _place(spec), own=1))
     rows.put("ingress", name, rows.stamped(old, spec))
     if old is not None:
-        _drop_references(rows, old)
-    _add_references(rows, spec)
+        _drop_references(rows, name, old)
+    _add_references(rows, name, spec)
 
 
 def delete_ingress(rows: Rows, body: list[Any]) -> None:
@@ -52,24 +52,24 @@ def delete_ingress(rows: Rows, body: list[Any]) -> None:
     check_name("ingress", name)
     old = rows.existing("ingress", name, expect)
     rows.delete("ingress", name)
-    _drop_references(rows, old)
+    _drop_references(rows, name, old)
 
 
 def rebuild_references(rows: Rows) -> None:
     """Counts the uses of jobs and places anew, after rows came from an archive or a dump."""
     for part in rows.tables["ingress"].parts:
         for key, row in part.items():
-            _add_references(rows, decode_row("ingress", key, row))
+            _add_references(rows, key, decode_row("ingress", key, row))
 
 
-def _add_references(rows: Rows, route: dict[str, Any]) -> None:
-    rows.job_references.add(route["job"])
-    rows.place_references.add(_place(route))
+def _add_references(rows: Rows, name: str, route: dict[str, Any]) -> None:
+    rows.job_references.link(route["job"], name)
+    rows.place_references.link(_place(route), name)
 
 
-def _drop_references(rows: Rows, route: dict[str, Any]) -> None:
-    rows.job_references.drop(route["job"])
-    rows.place_references.drop(_place(route))
+def _drop_references(rows: Rows, name: str, route: dict[str, Any]) -> None:
+    rows.job_references.unlink(route["job"], name)
+    rows.place_references.unlink(_place(route), name)
 
 
 def _place(route: dict[str, Any]) -> str:
@@ -81,12 +81,7 @@ def _check_free(rows: Rows, name: str, place: str, *, own: int) -> None:
     """Refuses a place that another route has; `own` is 1 once this one is written. Old rows may
     share one."""
     if rows.place_references.counts.get(place, 0) > own:
-        holder = min(  # a scan, for the message only
-            key
-            for part in rows.tables["ingress"].parts
-            for key, row in part.items()
-            if key != name and _place(decode_row("ingress", key, row)) == place
-        )
+        holder = min(key for key in rows.place_references.keys[place] if key != name)
         raise Refused("conflict", f"ingress {name}: {place} is taken by ingress {holder}")
 
 

@@ -77,6 +77,38 @@ class References:
             del self.counts[name]
 
 
+class Referrers(References):
+    """Reference counts that also know the referring keys, so that a refusal needs no table scan."""
+
+    __slots__ = ("keys",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.keys: dict[str, dict[str, None]] = {}  # unlike sets, the collector skips these dicts
+
+    def link(self, name: str, key: str) -> None:
+        """Record that the row `key` points at `name`."""
+        self.add(name)
+        self._remember(name, key)
+        if self.undo is not None:
+            self.undo.append(partial(self._forget, name, key))
+
+    def unlink(self, name: str, key: str) -> None:
+        """Record that the row `key` no longer points at `name`."""
+        self.drop(name)
+        self._forget(name, key)
+        if self.undo is not None:
+            self.undo.append(partial(self._remember, name, key))
+
+    def _remember(self, name: str, key: str) -> None:
+        self.keys.setdefault(name, {})[key] = None
+
+    def _forget(self, name: str, key: str) -> None:
+        del self.keys[name][key]
+        if not self.keys[name]:
+            del self.keys[name]
+
+
 class Rows:
     """Every table, the counters of the state, and the references that the rules need."""
 
@@ -115,8 +147,8 @@ class Rows:
         self.undo: list[Callable[[], object]] | None = None
         self.at_end: list[Callable[[], None]] | None = None  # of a transaction: see rules.transact
         self.extensions: dict[str, Extension] = {}
-        self.job_references = References()  # ingress rows by job
-        self.place_references = References()  # ingress rows by host and path
+        self.job_references = Referrers()  # ingress rows by job
+        self.place_references = Referrers()  # ingress rows by host and path
         self.acl_references = References()  # roles and tokens by the keys of what they name
         self.leases: dict[bytes, Lease] = {}  # of the locks that are held
         self.lock_changes = 0  # how many were taken or let go; on this node, since it began

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from .. import limits
-from ..codec import pack, unpack
+from ..codec import pack
 from ..errors import REJECT_REASONS, StateDefect
 from . import acl, backups, ingress, locks, metrics, secrets, staging, tasks, versions
 from . import acl_commands as grants
@@ -137,18 +137,9 @@ def delete_job(rows: Rows, body: list[Any]) -> None:
     check_name("job", name)
     rows.existing("jobs", name, expect)
     if name in rows.job_references:
-        raise Refused("conflict", f"job {name} is used by {label('ingress', _user(rows, name))}")
+        route = min(rows.job_references.keys[name])
+        raise Refused("conflict", f"job {name} is used by {label('ingress', route)}")
     rows.delete("jobs", name)
-
-
-def _user(rows: Rows, job: str) -> str:
-    """The first ingress by name that points at the job; a scan, for the message only."""
-    return min(
-        key
-        for part in rows.tables["ingress"].parts
-        for key, row in part.items()
-        if unpack(row)["job"] == job
-    )
 
 
 def call_extension(rows: Rows, body: list[Any]) -> None:

@@ -20,7 +20,7 @@ from .rows import (
     BACKUPS,
     KINDS,
     NOT_ARCHIVED,
-    References,
+    Referrers,
     Refused,
     Rows,
     check_size,
@@ -97,7 +97,7 @@ def commit_restore(rows: Rows, body: list[Any]) -> None:
             table.kind, table.version = kind, versions.get(kind, 0)
             rows.tables[kind] = table
     rows.count_anew()
-    rows.job_references, rows.place_references = References(), References()
+    rows.job_references, rows.place_references = Referrers(), Referrers()
     ingress.rebuild_references(rows)
     acl.rebuild_references(rows)
     metrics.rebuild_series_blocks(rows)

@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from itertools import takewhile
 from typing import Final
 
+from .. import limits
 from ..clock import is_misdated
 from ..errors import CommandRejected
 from ..schedule import Schedule, complaint, zone_complaint
@@ -24,7 +24,6 @@ from .records import RUNS, Record
 
 IN_TIME_MS: Final = 60_000  # another process takes a task over in less
 STARTS_MAX: Final = 3  # the run itself may be what ends its processes, one after the other
-_HOUR_MS: Final = 3_600_000
 _CLOCK: Final = "a clock that was ahead"
 
 
@@ -42,9 +41,9 @@ def plan_of(cron: object, zone: object, late_s: object, on_lost: object) -> Plan
     """The plan of these words; CommandRejected invalid for what is none."""
     if not isinstance(cron, str) or (wrong := complaint(cron)):
         wrong = wrong if isinstance(cron, str) else "is no text"
-        raise CommandRejected("invalid", f"cron is {cron!r}: it {wrong}")
+        raise CommandRejected("invalid", f"cron is {cron!r:.100}: it {wrong}")
     if not isinstance(zone, str) or (wrong := zone_complaint(zone)):
-        raise CommandRejected("invalid", f"zone {zone!r} {wrong or 'is no text'}")
+        raise CommandRejected("invalid", f"zone {zone!r:.100} {wrong or 'is no text'}")
     if late_s is not None and (type(late_s) is not int or late_s < 0):
         raise CommandRejected("invalid", f"late_s is {late_s!r}, not a number of seconds or None")
     if on_lost not in ("leave", "again"):
@@ -69,6 +68,11 @@ def decided(record: Record | None, plan: Plan, holder: Holder, now_ms: int, epoc
         return Record(line, zone, now_ms, now_ms, epoch)
     if is_misdated(record.noted_ms, now_ms):
         record = _put_right(record, now_ms)
+    if (record.cron, record.zone) != (line, zone) and (problem := find_problem(record)):
+        # The due times of the old schedule cannot be computed, which must not block the new one.
+        run = TaskRun(now_ms, now_ms, now_ms, TaskRunState.UNKNOWN, error=problem)
+        record = _with(record, run, noted_ms=now_ms)
+        record = replace(record, cron=line, zone=zone, settled_ms=max(record.settled_ms, now_ms))
     if record.epoch != epoch:
         record = replace(_restored(record, now_ms), epoch=epoch)
     if (record.cron, record.zone) != (line, zone):
@@ -117,7 +121,20 @@ def next_ms(record: Record) -> int:
     return _next_ms(record.cron, record.zone, record.settled_ms)
 
 
-@lru_cache(maxsize=1024)
+def find_problem(record: Record) -> str | None:
+    """Return why this process cannot compute the record's due times, or None if it can."""
+    if len(record.cron) > limits.CRON_BYTES:
+        return f"its cron line {complaint(record.cron)}"
+    try:
+        next_ms(record)
+    except (LookupError, ValueError, OverflowError, OSError):  # zoneinfo, croniter, datetime
+        if zone_complaint(record.zone):
+            return f"its time zone {record.zone!r:.100} is not known on this node"
+        return f"its cron line {complaint(record.cron) or 'has no next due time'}"
+    return None
+
+
+@lru_cache(maxsize=2 * limits.TASKS)  # with fewer entries than tasks, every lookup would miss
 def _next_ms(line: str, zone: str, time_ms: int) -> int:
     """Asked every second by each holder, and the answer changes once in a run."""
     return next(Schedule(line, zone).elapsed(time_ms))
@@ -194,12 +211,15 @@ def _due(record: Record, now_ms: int) -> tuple[int, int] | None:
     first_ms, schedule = next_ms(record), Schedule(record.cron, record.zone)
     if first_ms > now_ms:
         return None
-    back_ms = _HOUR_MS
-    while True:  # from now on backwards: a minute's task may have been missed for a year
-        start_ms = max(now_ms - back_ms, record.settled_ms)
-        if times := [*takewhile(lambda time: time <= now_ms, schedule.elapsed(start_ms))]:
-            return first_ms, times[-1]
-        back_ms *= 2
+    # Bisect, because a task may have missed a year of minutes. None is due in (end_ms, now_ms].
+    newest_ms, end_ms = first_ms, now_ms
+    while (following_ms := next(schedule.elapsed(newest_ms))) <= now_ms:
+        middle_ms = (following_ms + end_ms) // 2
+        if (later_ms := next(schedule.elapsed(middle_ms))) <= now_ms:
+            newest_ms = later_ms
+        else:
+            newest_ms, end_ms = following_ms, middle_ms
+    return first_ms, newest_ms
 
 
 def _with(record: Record, run: TaskRun, *, noted_ms: int) -> Record:

@@ -7,14 +7,13 @@ here what it decided before anything runs.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, fields
-from typing import Any, Final, TypeVar
+from dataclasses import asdict, dataclass
+from typing import Any, Final
 
 from ..codec import pack_canonical, unpack
 from ..values.tasks import TaskRun as TaskRun
 from ..values.tasks import TaskRunState as TaskRunState
-
-T = TypeVar("T")
+from ..values.value import record_of
 
 RUNS: Final = 10  # are remembered of each task
 
@@ -61,7 +60,7 @@ class Record:
         """The record of `to_bytes`; what a newer release keeps beside it is left out."""
         kept = unpack(data)
         asked = tuple(map(tuple, kept.get("asked", ())))  # none of an older release
-        return _known(cls, {**kept, "runs": tuple(map(run_of, kept["runs"])), "asked": asked})
+        return record_of(cls, {**kept, "runs": tuple(map(run_of, kept["runs"])), "asked": asked})
 
 
 def kept(run: TaskRun) -> dict[str, Any]:
@@ -71,9 +70,4 @@ def kept(run: TaskRun) -> dict[str, Any]:
 
 def run_of(kept: Mapping[str, Any]) -> TaskRun:
     """The run that `kept` gave; KeyError, TypeError or ValueError for anything else."""
-    return _known(TaskRun, {**kept, "state": TaskRunState(kept["state"])})
-
-
-def _known(kind: type[T], kept: Mapping[str, Any]) -> T:
-    names = {each.name for each in fields(kind)}  # type: ignore[arg-type]
-    return kind(**{name: value for name, value in kept.items() if name in names})
+    return record_of(TaskRun, {**kept, "state": TaskRunState(kept["state"])})

@@ -9,7 +9,7 @@ from fnmatch import translate
 from functools import lru_cache
 from typing import Any
 
-from ..clock import time_as_given
+from ..clock import LAST_MS, time_as_given
 from .value import shown
 
 
@@ -127,6 +127,8 @@ class Token:
         document = shown("token", self)
         expires_ms = document.pop("expires_ms")
         document["expires"] = None if expires_ms is None else time_as_given(expires_ms)
+        if expires_ms is not None and expires_ms > LAST_MS:
+            document["problem"] = f"it expires after the year 9999, at {expires_ms} ms since 1970"
         return {**document, "policies": list(self.policies), "roles": list(self.roles)}
 
 

@@ -56,6 +56,7 @@ class Job:
     modified_ms: int
     status: dict[str, Any] | None = None  # what was observed, by whoever runs the job
     status_ms: int | None = None
+    problem: str | None = None  # why this node cannot show the row completely
 
     def to_json(self) -> dict[str, Any]:
         """The job as JSON has it; the API puts what the cluster knows into `meta`."""
@@ -96,6 +97,7 @@ class Setting:
     revision: int
     created_ms: int
     modified_ms: int
+    problem: str | None = None  # why this node cannot show the row completely
 
     def to_json(self) -> dict[str, Any]:
         """The setting as JSON has it; the API puts what the cluster knows into `meta`."""

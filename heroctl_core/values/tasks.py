@@ -69,7 +69,8 @@ class Task:
     name: str
     cron: str
     zone: str
-    next_ms: int  # when it is due; past: it is missed, or waits until a run is over
+    # When it is due; past: it is missed, or waits until a run is over; None: see `problem`.
+    next_ms: int | None
     process: str | None  # that has it now, None: none does, so it does not run
     paused_by: str | None  # None: it is not paused
     done_ms: int  # when a run that was done ended last; 0: there was none
@@ -77,11 +78,12 @@ class Task:
     revision: int
     created_ms: int
     modified_ms: int
+    problem: str | None = None  # why this node cannot show the row completely
 
     def to_json(self) -> dict[str, Any]:
         """The task as JSON has it; the API puts what the cluster knows into `meta`."""
         told = shown("task", self)
         next_ms, done_ms = told.pop("next_ms"), told.pop("done_ms")
-        told["next_at"] = time_as_given(next_ms)
+        told["next_at"] = None if next_ms is None else time_as_given(next_ms)
         told["done_at"] = rfc3339_ms(done_ms) if done_ms else None
         return {**told, "runs": [run.to_json() for run in self.runs]}

@@ -18,6 +18,7 @@ class Value(Protocol):
     def to_json(self) -> dict[str, Any]: ...
 
 
+T = TypeVar("T")
 V = TypeVar("V", bound=Value)
 
 
@@ -46,7 +47,33 @@ def _slots(kind: type[Any]) -> tuple[list[tuple[Any, ...]], list[tuple[Any, ...]
 
 def shown(kind: str, value: Value) -> dict[str, Any]:
     """The fields of a value as JSON has them, with its kind."""
-    return {"kind": kind, **{name: getattr(value, name) for name in _names(type(value))}}
+    document = {"kind": kind, **{name: getattr(value, name) for name in _names(type(value))}}
+    if document.get("problem", "") is None:
+        del document["problem"]
+    return document
+
+
+def record_of(kind: type[T], stored: Mapping[str, Any]) -> T:
+    """Build a dataclass from stored fields, ignoring the fields that a newer release added.
+
+    Raises:
+        TypeError: A field is missing, or a text or number field has another type.
+    """
+    types = _field_types(kind)  # type: ignore[arg-type]
+    known = {name: value for name, value in stored.items() if name in types}
+    for name, value in known.items():
+        if not isinstance(value, types[name]):
+            raise TypeError(f"{name} has the type {type(value).__name__}")
+    return kind(**known)
+
+
+@cache
+def _field_types(kind: type[Any]) -> dict[str, tuple[type, ...]]:
+    scalars = {"int": int, "str": str, "None": type(None)}
+    return {
+        field.name: tuple(scalars.get(name, object) for name in str(field.type).split(" | "))
+        for field in fields(kind)
+    }
 
 
 @cache

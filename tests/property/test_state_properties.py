@@ -99,6 +99,8 @@ def test_a_refused_transaction_leaves_nothing(
         assert machine.size_bytes == loaded.size_bytes
         assert machine._rows.job_references.counts == loaded._rows.job_references.counts
         assert machine._rows.place_references.counts == loaded._rows.place_references.counts
+        assert machine._rows.job_references.keys == loaded._rows.job_references.keys
+        assert machine._rows.place_references.keys == loaded._rows.place_references.keys
         assert machine._rows.acl_references.counts == loaded._rows.acl_references.counts
         assert machine._rows.holdings.counts == loaded._rows.holdings.counts
         assert machine.administrators == loaded.administrators

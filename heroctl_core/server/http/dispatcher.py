@@ -86,6 +86,7 @@ class Dispatcher:
         self._strangers = strangers
         self._position = Position(node)
         self._pool = Pool("api", limit.api_threads)
+        self._scrapes = Pool("metrics", 1)
         self._transfers = Transfers(node, self._callers)
         self._watching = Watching(node, self._pool, self._callers, self._inbox)
         self.end_watches = self._watching.end
@@ -112,6 +113,7 @@ class Dispatcher:
     def close(self) -> None:
         """Returns when no thread works for it any more."""
         self._pool.close()
+        self._scrapes.close()
         self._transfers.close()
 
     def _go_on(self, exchange: Exchange, step: Callable[[], Next]) -> None:
@@ -212,6 +214,9 @@ class Dispatcher:
             with awaited(exchange.request.connection.check_open):
                 return function(self._node, exchange.actor, call)
 
+        if route.is_scrape:
+            self._later(exchange, self._scrapes.run(run))
+            return None
         # Health must be told also when every thread is busy.
         if route.is_open or (route.is_quick and len(data or b"") <= _BYTES_ON_LOOP):
             return run()

@@ -48,7 +48,7 @@ def marked(cursor: str, mark: str) -> str:
 
 def of_change(change: Change, cursor: str) -> bytes:
     """`put` or `delete`; the value is the document that a read would give."""
-    shown = {
+    shown: dict[str, Any] = {
         "cursor": cursor,
         "revision": change.revision,
         "action": change.action,
@@ -56,7 +56,10 @@ def of_change(change: Change, cursor: str) -> bytes:
         "name": change.name,
         "value": documents.document(change.value),
     }
-    return _event(change.action, shown, cursor)
+    data = wire.encode_if_valid(shown)
+    if data is None:
+        data = wire.encode({**shown, "value": documents.make_encodable(shown["value"])})
+    return _frame(change.action, data, cursor)
 
 
 def rows(revision: int) -> bytes:
@@ -78,5 +81,9 @@ def end(error: HeroctlError) -> bytes:
 
 
 def _event(name: str, body: dict[str, Any], cursor: str | None) -> bytes:
+    return _frame(name, wire.encode(body), cursor)
+
+
+def _frame(name: str, data: bytes, cursor: str | None) -> bytes:
     head = f"event: {name}\n" + ("" if cursor is None else f"id: {cursor}\n")
-    return head.encode() + b"data: " + wire.encode(body) + b"\n\n"
+    return head.encode() + b"data: " + data + b"\n\n"

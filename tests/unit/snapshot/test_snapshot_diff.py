@@ -21,10 +21,12 @@ from heroctl_core.state.commands import (
     PutJob,
     PutJobStatus,
     PutSecret,
+    PutTask,
 )
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Stamp
+from heroctl_core.tasks.records import Record
 
 KEYRING = Keyring.create()
 T0 = 1_780_000_000_000
@@ -145,3 +147,18 @@ def test_a_row_that_makes_no_sense_is_named(row: bytes) -> None:
     strange = Side(["jobs"], lambda _: [("web", row)], None)
     with pytest.raises(Damaged, match="job web: its row cannot be read"):
         list(diff(good, strange))
+
+
+def test_values_that_are_not_json_do_not_end_the_comparison() -> None:
+    """Every task that was run manually has bytes in its record."""
+    requested = Record("0 3 * * *", "UTC", 0, 0, asked=((b"\xff", 1),))
+    before = state(PutTask("t", replace(requested, asked=()).to_bytes(), None), job("a"), job("b"))
+    after = state(
+        PutTask("t", requested.to_bytes(), None),
+        PutJob("a", b"\xc1", {}),
+        PutJob("b", pack({"n": float("nan")}), {}),
+    )
+    changes = {change.name: change.to_json() for change in diff(before, after)}
+    assert changes["a"]["problem"] == "job a: its spec cannot be decoded"
+    assert changes["b"]["fields"] == {"spec.n": [None, "nan"]}
+    assert list(changes["t"]["fields"]) == ["record.asked[0]"]

@@ -55,6 +55,8 @@ class Machine:
             rows.events,
             dict(rows.job_references.counts),
             dict(rows.place_references.counts),
+            {job: set(routes) for job, routes in rows.job_references.keys.items()},
+            {place: set(routes) for place, routes in rows.place_references.keys.items()},
             dict(rows.acl_references.counts),
             len(self.state.history),
         )

@@ -1,0 +1,81 @@
+"""Keep one token from taking all the locks that the cluster can hold.
+
+A lock's row does not name the token that acquired it, so each node counts the locks that were
+acquired through it since it started. The check happens before a command is proposed and is not part
+of the replicated state.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from .. import limits
+from ..errors import CommandRejected
+from ..raft.port import Replicator
+from ..state.lock_commands import TakeLock
+from .access import Actor
+from .command_rights import check_command
+
+
+class LockShares:
+    """Count the locks of each token. Thread-safe."""
+
+    def __init__(self, replicator: Replicator) -> None:
+        self._replicator = replicator
+        self._mutex = threading.Lock()
+        self._owners: dict[bytes, str] = {}  # the token, by lease; includes released leases
+        self._counts: Counter[str] = Counter()  # the entries of `_owners`, by token
+        self._pending: set[bytes] = set()  # leases that were proposed and have no outcome yet
+        self._pruned_at: tuple[int, int] | None = None
+
+    @contextmanager
+    def counted(self, command: TakeLock, actor: Actor) -> Iterator[None]:
+        """Count the lock for the actor. The block must last until the command has an outcome.
+
+        Raises:
+            CommandRejected: The actor would hold more locks than remain free (`too_large`).
+        """
+        lease = command.lease
+        if actor.operator or type(lease) is not bytes or lease in self._replicator.machine.leases:
+            yield  # the operator has no share, and neither a retry nor a bad lease adds a lock
+            return
+        check_command(actor, command)
+        with self._mutex:
+            if lease not in self._owners:
+                self._check(actor)
+                self._owners[lease] = actor.name
+                self._counts[actor.name] += 1
+            self._pending.add(lease)
+        try:
+            yield
+        finally:
+            self._pending.discard(lease)  # the engine's thread runs this, and must not wait
+
+    def _check(self, actor: Actor) -> None:
+        free = limits.LOCKS - len(self._pending) - len(self._replicator.machine.leases)
+        if self._counts[actor.name] + 1 > free - 1 or len(self._owners) >= 2 * limits.LOCKS:
+            self._forget_released()
+        own = self._counts[actor.name]
+        if own + 1 > free - 1:
+            raise CommandRejected(
+                "too_large",
+                f"{actor.name} holds {own} of {limits.LOCKS} locks, and {free} are free: the rest "
+                "is reserved for other tokens",
+                hint="release locks that are no longer needed: heroctl lock list",
+            )
+
+    def _forget_released(self) -> None:
+        pending = self._pending.copy()  # first, so that a lease applied meanwhile is not missed
+        machine = self._replicator.machine
+        version = machine.lock_changes, len(self._owners) - len(pending)
+        if version == self._pruned_at:
+            return
+        held = machine.leases
+        self._owners = {
+            lease: name for lease, name in self._owners.items() if lease in pending or lease in held
+        }
+        self._counts = Counter(self._owners.values())
+        self._pruned_at = version[0], len(self._owners) - len(pending)

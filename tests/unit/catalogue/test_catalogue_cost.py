@@ -1,0 +1,173 @@
+"""The work of an operation grows no faster than its input, and counts have limits."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from functools import partial
+
+import pytest
+from watching import actor, settled
+
+from heroctl_core import limits
+from heroctl_core.catalogue.access import OPERATOR, Actor, Rule
+from heroctl_core.catalogue.catalogue import Catalogue
+from heroctl_core.catalogue.writes import written
+from heroctl_core.errors import CommandRejected, UsageError
+from heroctl_core.schedule import Schedule, complaint
+from heroctl_core.state.commands import PutTask
+from heroctl_core.state.lock_commands import TakeLock
+from heroctl_core.tasks.agenda import Holder, Plan, decided, plan_of
+from heroctl_core.tasks.records import Record
+from tests.harness.work import count_calls
+
+HOURLY = Plan(Schedule("0 * * * *"))
+
+
+def take(catalogue: Catalogue, name: str, who: Actor = OPERATOR) -> int:
+    command = TakeLock(name, os.urandom(16), "holder", 15_000)
+    return written(catalogue.submit(command, who).result()).revision
+
+
+def test_opening_and_closing_a_watch_does_not_visit_the_others(catalogue: Catalogue) -> None:
+    def open_and_close() -> None:
+        catalogue.watches.open("jobs/own").close()
+
+    open_and_close()
+    alone = count_calls(open_and_close)
+    for number in range(500):
+        catalogue.watches.open(f"jobs/web-{number}")
+    assert count_calls(open_and_close) < 2 * alone
+    catalogue.watches.close()
+
+
+def test_longer_prefixes_of_other_watches_do_not_repeat_a_change(catalogue: Catalogue) -> None:
+    watch = catalogue.watches.open("jobs/web")
+    catalogue.watches.open("jobs/web-1")
+    catalogue.watches.open("jobs/api").close()  # the same length must stay watched
+    catalogue.jobs.put("web", {})
+    settled(catalogue)
+    assert [change.name for change in watch.take()] == ["web"]
+    catalogue.watches.close()
+
+
+def test_only_changed_tasks_are_decoded_again(catalogue: Catalogue) -> None:
+    def put(number: int, settled_ms: int = 0) -> None:
+        record = Record("0 3 * * *", "UTC", settled_ms + number, 0)
+        written(catalogue.submit(PutTask(f"t{number}", record.to_bytes(), None)).result())
+
+    for number in range(3):
+        put(number)
+    before = catalogue.tasks.here()
+    put(0, 86_400_000)
+    catalogue.tasks.delete("t1")
+    changed, unchanged = catalogue.tasks.here()
+    assert changed.next_ms == 27 * 3_600_000
+    assert unchanged is before[2]
+
+
+def test_listing_tasks_has_no_cliff_above_1024_schedules(catalogue: Catalogue) -> None:
+    for number in range(1100):
+        record = Record("* * * * *", "UTC", number, 0)
+        catalogue.submit(PutTask(f"t{number}", record.to_bytes(), None)).result()
+    catalogue.tasks.list()
+    assert count_calls(partial(catalogue.tasks.list, limit=100)) < 100 * 300
+
+
+def test_catching_up_does_not_visit_every_missed_time() -> None:
+    """The task was due every minute of January, and is claimed in April."""
+    plan, day_ms = Plan(Schedule("* * * 1 *")), 86_400_000
+    claim = partial(decided, Record("* * * 1 *", "UTC", 0, 0), plan, Holder("a", 1), 90 * day_ms, 0)
+    assert count_calls(claim) < 200_000
+    assert [(run.first_ms, run.due_ms) for run in claim().runs] == [(60_000, 31 * day_ms - 60_000)]
+
+
+def test_a_cron_line_has_a_maximum_length() -> None:
+    fields = ((0, 60), (0, 24), (1, 32), (1, 13), (0, 7))
+    assert complaint(" ".join(",".join(map(str, range(*field))) for field in fields)) is None
+    with pytest.raises(CommandRejected, match="2009 characters, the limit is 1024") as refusal:
+        plan_of("0," * 1000 + "0 * * * *", "UTC", None, "leave")
+    assert len(refusal.value.message) < 200
+
+
+def test_repeated_ranges_in_a_cron_line_are_expanded_once() -> None:
+    once = count_calls(partial(complaint, "0-59 * * * *"))
+    assert count_calls(partial(complaint, "0-59," * 99 + "0-59 * * * *")) < 5 * once
+
+
+def test_the_task_limit_refuses_only_new_tasks(
+    catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    holders = {name: Holder("runner", take(catalogue, f"task/{name}")) for name in "abcd"}
+    for name in "abc":
+        catalogue.tasks.claim(name, HOURLY, holders[name])
+    monkeypatch.setattr(limits, "TASKS", 2, raising=False)
+    with pytest.raises(CommandRejected, match="has 3 tasks, the limit is 2") as refusal:
+        catalogue.tasks.claim("d", HOURLY, holders["d"])
+    assert refusal.value.reason == "too_large"
+    catalogue.tasks.run("c")
+    assert catalogue.tasks.claim("c", HOURLY, holders["c"]) is not None
+    for name in "ab":
+        catalogue.locks.drop(f"task/{name}", now=True)
+        catalogue.tasks.delete(name)
+    catalogue.tasks.claim("d", HOURLY, holders["d"])
+    assert [task.name for task in catalogue.tasks.list()] == ["c", "d"]
+
+
+def test_one_token_leaves_half_of_the_locks_to_others(
+    catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "LOCKS", 8)
+    greedy = actor(Rule("lock", "*", ("write",)))
+    take(catalogue, "a0", greedy)
+    for _ in range(20):  # refused attempts do not count
+        with pytest.raises(CommandRejected, match="is held by"):
+            take(catalogue, "a0", greedy)
+    for number in range(1, 4):
+        take(catalogue, f"a{number}", greedy)
+    with pytest.raises(CommandRejected, match="holds 4 of 8 locks, and 4 are free") as refusal:
+        take(catalogue, "a4", greedy)
+    assert refusal.value.reason == "too_large"
+    catalogue.locks.drop("a0", now=True)
+    last, request_id = (
+        TakeLock("a4", b"l" * 16, "holder", 15_000),
+        catalogue.writer.new_request_id(),
+    )
+    first, retry = (catalogue.submit(last, greedy, request_id).result() for _ in range(2))
+    assert written(first) == written(retry)
+    take(catalogue, "b", replace(greedy, name="other"))
+    for number in range(3):
+        take(catalogue, f"operator-{number}")
+
+
+def test_a_selector_has_a_maximum_number_of_terms(catalogue: Catalogue) -> None:
+    catalogue.jobs.put("web", {})
+    assert len(catalogue.jobs.list(labels="!old," * 100)) == 1
+    with pytest.raises(UsageError, match="more than 100 terms"):
+        catalogue.jobs.list(labels="!old," * 101)
+
+
+def test_a_policy_that_is_named_repeatedly_is_loaded_once(catalogue: Catalogue) -> None:
+    catalogue.acl.put_policy("p", [Rule("job", f"j{number}", ("read",)) for number in range(100)])
+    admin = actor(Rule("*", "*", ("*",)))
+    once = count_calls(partial(catalogue.acl.roles.put, "a", ["p"], actor=admin))
+    assert count_calls(partial(catalogue.acl.roles.put, "b", ["p"] * 50, actor=admin)) < 2 * once
+
+
+def test_a_conflict_with_a_route_does_not_scan_all_routes(catalogue: Catalogue) -> None:
+    """One request to /v1/check can have thousands of such conflicts."""
+
+    def conflict() -> None:
+        with pytest.raises(CommandRejected, match="used by ingress first"):
+            catalogue.jobs.delete("web")
+        with pytest.raises(CommandRejected, match="taken by ingress first"):
+            catalogue.ingress.put("second", host="example.org", job="web", port=80)
+
+    for job in ("web", "other"):
+        catalogue.jobs.put(job, {})
+    catalogue.ingress.put("first", host="example.org", job="web", port=80)
+    conflict()
+    alone = count_calls(conflict)
+    for number in range(300):
+        catalogue.ingress.put(f"r{number}", host=f"h{number}.example.org", job="other", port=80)
+    assert count_calls(conflict) < 2 * alone

@@ -1,0 +1,57 @@
+"""Pure functions need time and memory in proportion to their input."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+
+import pytest
+
+from heroctl_core.alerts.alert import Alert, Severity
+from heroctl_core.alerts.alerts import Log
+from heroctl_core.alerts.teller import Evaluation, Teller
+from heroctl_core.codec import NotCanonical, canonical
+from heroctl_core.config.documents import read_documents
+from heroctl_core.json_text import HIDDEN, differences
+from tests.harness.work import count_calls, measure_peak_bytes
+
+
+def test_a_long_key_is_not_repeated_for_every_changed_item() -> None:
+    key = "k" * 2000
+    before, after = ({"value": {key: [number] * 2000, "n": number}} for number in (0, 1))
+    found = differences(before, after)
+    assert len(json.dumps(found)) < 2 * len(json.dumps([before, after]))
+    assert found == {f"value.{key}": ([0] * 2000, [1] * 2000), "value.n": (0, 1)}
+
+
+def test_many_changes_with_short_paths_are_listed_individually() -> None:
+    found = differences({"ports": [0] * 2000}, {"ports": [1] * 2000})
+    assert (len(found), found["ports[1999]"]) == (2000, (0, 1))
+
+
+def test_nothing_inside_a_hidden_field_is_shown() -> None:
+    before, after = ({"value": {"base64": text}} for text in ("ff00", "ff01"))
+    assert differences(before, after, hidden=("value",)) == {"value": (HIDDEN, HIDDEN)}
+
+
+def test_checking_a_value_does_not_copy_its_keys_for_every_item() -> None:
+    key = "k" * 1_000_000
+    assert measure_peak_bytes(partial(canonical, {key: [0, 0]})) < len(key) / 2
+    with pytest.raises(NotCanonical, match=r"^spec\.b\[1\]\.c is nan"):
+        canonical({"a": [[1]], "b": [0, {"c": float("nan")}]}, place="spec")
+
+
+def test_each_json_document_of_a_file_does_not_scan_the_whole_file() -> None:
+    few, many = (
+        count_calls(partial(read_documents, '{"a": 1}\n' * count, name="f")) for count in (50, 500)
+    )
+    assert many < 12 * few
+
+
+def test_notifying_of_many_alerts_does_not_compare_each_with_all() -> None:
+    def notify(count: int) -> int:
+        alerts = tuple(Alert("a", str(n), Severity.WARNING, "", "") for n in range(count))
+        notifier = Teller(Log(), "cluster", "node")
+        return count_calls(partial(notifier.tell, Evaluation(1, alerts, "own", "own")))
+
+    assert notify(500) < 12 * notify(50)
