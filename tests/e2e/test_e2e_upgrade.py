@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 import tarfile
@@ -26,6 +25,7 @@ from heroctl_core.errors import HeroctlError, NotApplied
 from heroctl_core.raft.members.membership import Configuration, MemberSpec, decode
 from heroctl_core.snapshot.archive import Outline, outline
 from heroctl_core.snapshot.piece import PieceHead
+from tests.harness.checkouts import install_pure
 from tests.harness.s3_server import s3_server
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -49,12 +49,7 @@ def installed(archive: Path, folder: Path) -> Path:
     with tarfile.open(archive) as sources:
         sources.extraction_filter = lambda member, _: member  # since 3.11.4 only
         sources.extractall(folder / "source")
-    pip = (sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check")
-    # Compiling takes a minute, and test_property_compiled.py shows that both builds behave alike.
-    pure = {**os.environ, "HEROCTL_PURE": "1"}
-    run(*pip, "wheel", "--no-deps", "--wheel-dir", folder, folder / "source", env=pure)
-    (wheel,) = folder.glob("*.whl")
-    run(*pip, "install", "--no-deps", "--target", folder / "installed", wheel)
+    install_pure(folder / "source", folder / "installed")
     where = "import heroctl_core; print(heroctl_core.__file__)"
     found = run(sys.executable, "-P", "-c", where, env={"PYTHONPATH": str(folder / "installed")})
     assert found.startswith(str(folder))
@@ -249,7 +244,8 @@ def test_the_release_before_leaves_changes_alone(previous: Path, tmp_path: Path)
             }
             return run(sys.executable, "-P", "-m", "heroctl_cli", *words, env={**old, **reached})
 
-        heroctl("backup", "run")
+        # The schedule starts a backup at once, and a second one would be refused while it runs.
+        cluster.wait(lambda: is_backed_up(cluster, node.name), "the first backup is made")
         status = cluster.status(node.name)
         saved = tmp_path / "saved.tar.gz"
         heroctl("snapshot", "save", str(saved))

@@ -9,7 +9,7 @@ import pytest
 from packaging.version import Version
 
 from heroctl_core.version import RELEASE
-from tests.harness.checkouts import commit, make_checkout, run
+from tests.harness.checkouts import commit, install_pure, make_checkout, run
 
 
 @pytest.fixture
@@ -20,8 +20,7 @@ def checkout(tmp_path: Path) -> Path:
 
 def installed(checkout: Path, target: Path) -> str:
     """The version that `heroctl version` prints after an install of this checkout."""
-    pip = (sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check")
-    run(*pip, "install", "--no-deps", "--target", target, checkout, cwd=checkout)
+    install_pure(checkout, target)
     where = f"import sys; sys.path.insert(0, {str(target)!r})"
     show = f"{where}; from heroctl_cli.main import main; main(['version'])"
     return run(sys.executable, "-P", "-c", show, cwd=target).splitlines()[0].split()[1]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -35,3 +36,13 @@ def commit(folder: Path, subject: str) -> str:
     run("git", "add", "--all", cwd=folder)
     run("git", *who, "commit", "--quiet", "--allow-empty", "--message", subject, cwd=folder)
     return run("git", "rev-parse", "--short=7", "HEAD", cwd=folder)
+
+
+def install_pure(source: Path, target: Path) -> None:
+    """Build the pure-Python wheel of a source tree and install it into `target`.
+
+    Compiling would take a minute; test_property_compiled.py shows that both builds behave alike.
+    """
+    uv = Path(sys.executable).with_name("uv")
+    options = ("--quiet", "--no-deps", "--python", sys.executable, "--target", target)
+    run("env", "HEROCTL_PURE=1", uv, "pip", "install", *options, source, cwd=source)
