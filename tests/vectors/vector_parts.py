@@ -9,6 +9,7 @@ import struct
 import tarfile
 import tempfile
 from collections.abc import Callable, Mapping
+from functools import cache
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -184,19 +185,28 @@ def with_section(
     rows: Mapping[str, list[Record]] = SAVED,
 ) -> bytes:
     """A good archive in which one section's compressed bytes are others, and all is resealed."""
-    data = archive(KEY if encrypted else None, rows=rows)
-    members = members_of(data)
+    frozen_rows = tuple((table, tuple(records)) for table, records in rows.items())
+    members, frames = _members_and_frames(frozen_rows, encrypted)
     tree = json.loads(members["manifest.json"])
     for entry in tree["sections"]:
         if entry["name"] == name and records is not None:
             entry["records"] = records
     manifest = json.dumps(tree, indent=2).encode() + b"\n"
-    frames = {path: frame_of(data, path) for path in members if path.startswith("sections/")}
     changed = {**members, "manifest.json": manifest}
     for path, old in frames.items():
         new = frame if path.endswith(f"-{name}") else old
         changed[path] = sealed(new, path, manifest) if encrypted else new
     return signed(changed)
+
+
+@cache
+def _members_and_frames(
+    rows: tuple[tuple[str, tuple[Record, ...]], ...], encrypted: bool
+) -> tuple[Members, Members]:
+    """Build an archive once; tests replace one of its sections thousands of times."""
+    data = archive(KEY if encrypted else None, rows={table: list(each) for table, each in rows})
+    members = members_of(data)
+    return members, {path: frame_of(data, path) for path in members if path.startswith("sections/")}
 
 
 def frame_of(data: bytes, path: str) -> bytes:
