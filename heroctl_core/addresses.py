@@ -3,12 +3,23 @@
 from __future__ import annotations
 
 import ipaddress
-from typing import Final
+import re
+from typing import Final, NamedTuple
 
 from .redaction import redact
 
 API_PORT: Final = 7100
 ADDRESS_RULE: Final = "HOST:PORT, as in 127.0.0.1:7101 or [::1]:7101"
+_SCHEME_PORTS: Final = {"https://": 443, "http://": 80}
+_URL_PATH: Final = re.compile(r"(/[\w.~!$&'()*+;=:%-]+)*", re.ASCII)
+
+
+class ApiUrl(NamedTuple):
+    """The location of a node's API, which may be behind a reverse proxy."""
+
+    authority: str  # as written, for the Host header
+    address: str  # HOST:PORT
+    base_path: str  # "" or "/sub/path"
 
 
 def split_address(address: str) -> tuple[str, int]:
@@ -23,6 +34,26 @@ def split_address(address: str) -> tuple[str, int]:
     if not (colon and host and port.isascii() and port.isdigit() and 0 < int(port) < 65536):
         raise ValueError(f"{redact(address)!r} is no address; allowed: {ADDRESS_RULE}")
     return host, int(port)
+
+
+def parse_api_url(text: str) -> ApiUrl:
+    """Parse `HOST:PORT[/PATH]` or `http[s]://HOST[:PORT][/PATH]`.
+
+    Raises:
+        ValueError: The text has another form. The message never contains a password or a query.
+    """
+    if "?" in text or "#" in text:
+        raise ValueError("has a query or a fragment; allowed: HOST:PORT")
+    scheme = next((scheme for scheme in _SCHEME_PORTS if text.startswith(scheme)), "")
+    authority, slash, path = text.removeprefix(scheme).rstrip("/").partition("/")
+    if "@" in text:
+        raise ValueError("has a user name, but nodes take only tokens; allowed: HOST:PORT")
+    if not authority.isprintable() or " " in authority or not _URL_PATH.fullmatch(slash + path):
+        raise ValueError(f"{text!r} is no address; allowed: {ADDRESS_RULE}")
+    has_port = ":" in authority.rpartition("]")[2]
+    address = f"{authority}:{_SCHEME_PORTS[scheme]}" if scheme and not has_port else authority
+    split_address(address)
+    return ApiUrl(authority, address, slash + path)
 
 
 def check_loopback(address: str) -> str:

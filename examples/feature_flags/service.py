@@ -69,7 +69,8 @@ async def list_all(request: web.Request) -> web.Response:
 @routes.get("/changes")
 async def changes(request: web.Request) -> web.StreamResponse:
     """Each change as it is applied on this node, until the client goes or the service ends."""
-    response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+    headers = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}  # for nginx
+    response = web.StreamResponse(headers=headers)
     loop, filled = asyncio.get_running_loop(), asyncio.Event()
 
     def notify() -> None:

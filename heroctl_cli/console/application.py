@@ -106,7 +106,7 @@ class Application:
         if url.path == "/":
             return Response(303, headers={"Location": _FIRST})
         if url.path == "/changes":
-            events = {"Content-Type": "text/event-stream"}
+            events = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}
             return Response(200, self._changes(query.get("prefix", "")), events)
         form = dict(parse_qsl(body.decode(errors="replace"))) if method == "POST" else {}
         request = Request(url.path, "/".join(names[1:]), query, form, SystemClock().time_ms())

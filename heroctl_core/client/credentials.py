@@ -33,7 +33,7 @@ class Credentials:
             if node.is_local:
                 lines = f"Host: localhost\r\n{LOGIN_HEADER}: {login_name()}\r\n"
             else:
-                lines = f"Host: {node.address}\r\n"
+                lines = f"Host: {node.url.authority}\r\n"
                 lines += f"Authorization: Bearer {self.token}\r\n" if self.token else ""
             known[node] = lines = f"{lines}Accept: application/json\r\n"
         return lines

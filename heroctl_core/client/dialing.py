@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import os
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from ..addresses import check_loopback, split_address
+from ..addresses import API_PORT, ApiUrl, check_loopback, parse_api_url, split_address
 from ..clock import EXPIRED, NOT_YET_VALID, clock_first, plain_refusal
 from ..crypto import pem
 from ..errors import CommandRejected, ConfigError, HeroctlError, Unreachable, UsageError
@@ -69,15 +69,18 @@ class ClientTls:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Where a node is: `HOST:PORT` or `http://HOST:PORT` on this machine, `https://HOST:PORT` or
-    `unix:PATH`. UsageError for anything else, and for what only TLS could make safe."""
+    """Where a node is: `https://HOST[:PORT][/PATH]`, `unix:PATH`, or on this machine also
+    `HOST:PORT[/PATH]` and `http://HOST[:PORT][/PATH]`. UsageError for anything else, and for what
+    only TLS could make safe."""
 
     text: str
+    url: ApiUrl = field(default=ApiUrl("localhost", "", ""), init=False, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         if self.is_local:
             return
         try:
+            object.__setattr__(self, "url", parse_api_url(self.text))
             split_address(self.address)[0].encode("idna")  # as the system does for each connection
         except UnicodeError as error:
             told = f"address {self.address!r}: a host has 1 to 63 characters between two dots"
@@ -88,7 +91,7 @@ class Target:
             if not self.has_tls:
                 check_loopback(self.address)
         except ValueError as error:
-            hint = f"{_TLS}{self.address}, with the cluster's ca.crt in HEROCTL_CACERT"
+            hint = f"{self.with_scheme(_TLS)}, with the cluster's ca.crt in HEROCTL_CACERT"
             raise UsageError(f"address {error}", hint=hint) from error
 
     @property
@@ -104,7 +107,11 @@ class Target:
     @property
     def address(self) -> str:
         """HOST:PORT."""
-        return self.text.removeprefix(_TLS).removeprefix("http://").rstrip("/")
+        return self.url.address
+
+    def with_scheme(self, scheme: str) -> str:
+        """Return the same location under another scheme, such as `https://`."""
+        return f"{scheme}{self.url.authority}{self.url.base_path}"
 
     @property
     def socket_path(self) -> str:
@@ -141,9 +148,11 @@ def fault_of(error: OSError, target: Target, tls: ClientTls) -> HeroctlError:
             hint=clock_first(error.verify_message, what.format(tls.named_in)),
         )
     if isinstance(error, ssl.SSLError):
-        hint = f"without TLS: http://{target.address}" if error.reason in _NO_TLS else None
+        hint = f"without TLS: {target.with_scheme('http://')}" if error.reason in _NO_TLS else None
         return Unreachable(f"{target.text} speaks no TLS with us: {error.reason}", hint=hint)
     hint = _without_socket(Path(target.socket_path)) if target.is_local else None
+    if not target.is_local and target.address != target.url.authority:
+        hint = f"without a port this is {target.address}; a node itself listens on {API_PORT}"
     return Unreachable(f"no node answers at {target.text}: {words(error)}", hint=hint)
 
 

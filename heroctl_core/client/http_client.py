@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from time import monotonic
+from time import monotonic, sleep
 from typing import Any, Final, Protocol, Self
 
 from .. import limits
@@ -21,9 +21,11 @@ from .blocking.calls import Calls, Connection
 from .credentials import Credentials
 from .dialing import ClientTls, Target
 from .finding import Found
+from .intermediaries import media_type
+from .reading import Head
 from .wire import Answer as Answer
+from .wire import Call, ForeignResponse, Lost, answer_of, call_of, problem_of, repr_digest
 from .wire import Event as Event
-from .wire import Lost, answer_of, call_of, problem_of, repr_digest
 from .wire import path_of as path_of
 from .wire import with_query as with_query
 
@@ -31,6 +33,7 @@ TIMEOUT_S: Final = 30.0
 DESTINATIONS_TIMEOUT_S: Final = 25.0  # a node gives up its destinations sooner
 CONTINUE_TIMEOUT_S: Final = 5.0  # then the body is sent without a word of the node
 TRANSFER_TIMEOUT_S: Final = 600.0  # a node is silent while it makes or restores a snapshot
+OVERLOAD_RETRIES: Final = 5  # of the command line, after a 429
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +67,8 @@ class Client:
     this machine. UsageError for a target that is none, or that only TLS could make safe.
 
     `timeout_s`: how long a call may take. It goes to the first node, and on to the next one when
-    that hangs, is gone or has no quorum.
+    that hangs, is gone or has no quorum. `overload_retries`: how often a call is repeated within
+    that time after a 429, each time after the pause that Retry-After asks for.
     """
 
     def __init__(
@@ -73,10 +77,13 @@ class Client:
         token: str | None = None,
         tls: ClientTls | None = None,
         timeout_s: float = TIMEOUT_S,
+        overload_retries: int = 0,
     ) -> None:
         found = Found(targets, token, None, tls or ClientTls())
         nodes = [Target(each) for each in targets]
-        self.calls = Calls(nodes, Credentials(found), is_patient=False)
+        self.calls = Calls(
+            nodes, Credentials(found), is_patient=False, overload_retries=overload_retries
+        )
         self._timeout_s = timeout_s
         self._connection: Connection | None = None  # of a transfer or a stream
 
@@ -129,16 +136,20 @@ class Client:
         digest, count, size = hashlib.sha256(), 0, ""
         connection = self._begin_transfer()
         try:
-            connection.send(call_of("GET", path, query=query), TRANSFER_TIMEOUT_S, b"")
-            head = connection.head(monotonic() + TRANSFER_TIMEOUT_S)
+            connection, head = self._request_transfer(connection, call_of("GET", path, query=query))
+            assert head is not None
             if head.status >= 300:
                 raise problem_of(head, connection.rest(monotonic() + self._timeout_s))
+            if media_type(head).startswith(("text/", "application/json")):
+                raise ForeignResponse(head)
             size = head.headers.get("content-length", "")
             expect(int(size or 0))
             while chunk := connection.more(TRANSFER_TIMEOUT_S):
                 digest.update(chunk)
                 count += len(chunk)
                 sink.write(chunk)
+        except ForeignResponse as error:
+            raise error.to_error(connection.node.text) from error
         except Lost as error:
             if size:
                 raise Damaged(f"the download broke off after {count} of {size} bytes") from error
@@ -165,14 +176,17 @@ class Client:
         call = call_of("POST", path, query=query, headers={**told, **(headers or {})})
         connection = self._begin_transfer()
         try:
-            connection.send(call, TRANSFER_TIMEOUT_S, b"", size_bytes)
-            if connection.is_invited(CONTINUE_TIMEOUT_S):
+            connection, early_response = self._request_transfer(connection, call, size_bytes)
+            if early_response is None:
                 while chunk := _read(source):
                     connection.push(chunk, TRANSFER_TIMEOUT_S)
             until_s = monotonic() + TRANSFER_TIMEOUT_S
             return answer_of(connection.head(until_s), connection.rest(until_s))
         except Lost as error:
-            raise OutcomeUnknown(f"{connection.node.text} broke off: {error}") from error
+            if isinstance(error, ForeignResponse) and not error.may_have_reached_node:
+                raise error.to_error(connection.node.text) from error
+            message = f"{connection.node.text} broke off: {error}"
+            raise OutcomeUnknown(message, hint=error.hint) from error
         finally:
             self._end_transfer()
 
@@ -224,6 +238,27 @@ class Client:
         self._connection = self.calls.connection(self._timeout_s)
         return self._connection
 
+    def _request_transfer(
+        self, connection: Connection, call: Call, upload_bytes: int | None = None
+    ) -> tuple[Connection, Head | None]:
+        """Send the head of a transfer, and repeat it on a new connection after a 429.
+
+        Returns:
+            The connection, and the response head, or None if the upload's body may follow.
+        """
+        tries = self.calls.begin_tries(call, self._timeout_s)
+        while True:
+            connection.send(call, TRANSFER_TIMEOUT_S, b"", upload_bytes)
+            if upload_bytes is not None and connection.is_invited(CONTINUE_TIMEOUT_S):
+                return connection, None
+            head = connection.head(monotonic() + TRANSFER_TIMEOUT_S)
+            if head.status != 429:
+                return connection, head
+            error = problem_of(head, connection.rest(monotonic() + self._timeout_s))
+            self._end_transfer()
+            sleep(tries.refused(connection.node, error, monotonic()))
+            connection = self._connection = self.calls.connection(self._timeout_s)
+
     def _end_transfer(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
@@ -243,7 +278,9 @@ def first_reachable(
     if not targets:
         raise Unreachable("no address of a node is known", hint=hint)
     try:
-        return Client(*targets, token=token, tls=tls, timeout_s=timeout_s).open()
+        return Client(
+            *targets, token=token, tls=tls, timeout_s=timeout_s, overload_retries=OVERLOAD_RETRIES
+        ).open()
     except Unreachable as error:
         error.hint = error.hint or hint
         raise

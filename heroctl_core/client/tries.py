@@ -15,7 +15,7 @@ from ..addresses import API_PORT
 from ..errors import HeroctlError, NodeFault, NotApplied, OutcomeUnknown, Overloaded, Unreachable
 from .dialing import Target
 from .reading import BadAnswer
-from .wire import Call, Lost, Undialled
+from .wire import Call, ForeignResponse, Lost, Undialled
 
 CALL_S: Final = 15.0
 FIRST_BYTE_S: Final = 1.0
@@ -71,8 +71,16 @@ class Tries:
     A person at a terminal is not patient: each node is asked once, and then hears why not."""
 
     def __init__(
-        self, call: Call, nodes: Nodes, until_s: float, *, is_patient: bool = True
+        self,
+        call: Call,
+        nodes: Nodes,
+        until_s: float,
+        *,
+        is_patient: bool = True,
+        overload_retries: int = 0,
     ) -> None:
+        """`overload_retries` is how often a caller that is not patient retries after a 429."""
+        self._overload_retries = overload_retries
         self._call, self._nodes, self.until_s = call, nodes, until_s
         self._is_patient = is_patient
         self._silence_s = FIRST_BYTE_S
@@ -122,7 +130,12 @@ class Tries:
 
     def lost(self, node: Target, error: Lost, now_s: float) -> float:
         """The answer did not come, or broke off."""
-        hint = port_hint(node, error.__cause__)
+        is_lasting = False
+        if isinstance(error, ForeignResponse):
+            if not error.may_have_reached_node:
+                return self._not_forwarded(node, error, now_s)
+            is_lasting = error.is_lasting
+        hint = error.hint or port_hint(node, error.__cause__)
         told = Unreachable(f"{node.text} did not answer: {error}", hint=hint)
         is_first = node not in self._silent and isinstance(error.__cause__, _HUNG_UP)
         asks_again = is_first and not self._is_patient  # it is asked once more
@@ -134,11 +147,18 @@ class Tries:
             return 0.0
         if not asks_again:
             self._nodes.leave(node, now_s)
-            self._over |= set() if self._is_patient else {node}
+            self._over |= set() if self._is_patient and not is_lasting else {node}
             if self._call.is_bound:
                 self._give_up()
         self._wait_longer(error)
         return self._again(now_s)
+
+    def _not_forwarded(self, node: Target, response: ForeignResponse, now_s: float) -> float:
+        """Handle a request that a proxy refused: like a failed connection, it had no effect."""
+        error = response.to_error(node.text)
+        if not isinstance(error, Unreachable):
+            raise self._unknown(error) if self.may_be_done else error
+        return self.undialled(node, Undialled(error, is_lasting=response.is_lasting), now_s)
 
     def refused(self, node: Target, error: HeroctlError, now_s: float) -> float:
         """The answer is an error."""
@@ -153,12 +173,16 @@ class Tries:
         if not is_passing or (self._call.is_bound and not has_quorum):
             raise self._unknown(error) if is_unknown else error
         self._said = node, error
+        pause_s = max(getattr(error, "retry_after_s", 0), self._pause())
         if has_quorum and not self._is_patient:
-            raise error
+            self._overload_retries -= 1
+            if self._overload_retries < 0 or pause_s >= self.left_s(now_s):
+                raise self._unknown(error) if self.may_be_done else error
+            return pause_s
         if not has_quorum:
             self._nodes.leave(node, now_s)
             self._over |= set() if self._is_patient else {node}
-        return self._again(now_s, max(getattr(error, "retry_after_s", 0), self._pause()))
+        return self._again(now_s, pause_s)
 
     def _wait_longer(self, error: Lost | Undialled) -> None:
         """The next time, when it was time that lacked: who hangs up says nothing of others."""
@@ -214,4 +238,5 @@ def port_hint(node: Target, lost: BaseException | None) -> str | None:
     if hasattr(lost, "library"):  # OpenSSL's: it asks for a certificate
         return is_this
     hung_up = isinstance(lost, _HUNG_UP) and not node.has_tls
-    return f"{is_this}; a node with tls speaks HTTPS: https://{node.address}" if hung_up else None
+    with_tls = node.with_scheme("https://")
+    return f"{is_this}; a node with tls speaks HTTPS: {with_tls}" if hung_up else None

@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, unquote, urlencode
 
 from .. import limits
 from ..errors import (
@@ -20,10 +20,12 @@ from ..errors import (
     CommandRejected,
     HeroctlError,
     NotApplied,
+    Overloaded,
     Unreachable,
     UsageError,
 )
 from ..request_ids import normalize_request_id
+from .intermediaries import describe_response, is_from_node, parse_retry_after
 from .reading import BadAnswer, Head
 
 # Writes that a node does once, however often it gets them under one id; and what changes nothing
@@ -47,6 +49,9 @@ _USUAL: Final = ("consistency", "linearizable")
 _METHODS: Final = ("GET", "PUT", "POST", "DELETE")
 _PATH: Final = re.compile(r"/[\x21-\x7e]*")
 _HEADER: Final = re.compile(r"[\x20-\x7e]*")
+_CHECK_ADDRESS: Final = "check the address and its path, and that no proxy asks for a sign-in there"
+_CHECK_UPSTREAM: Final = "check that the node behind the proxy is running, and the proxy's log"
+_RAISE_BODY_LIMIT: Final = "raise the proxy's limit (nginx: client_max_body_size), or bypass it"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +75,28 @@ class Lost(Exception):
     def __init__(self, what: str, *, is_old: bool = False, hint: str | None = None) -> None:
         super().__init__(what)
         self.is_old, self.hint = is_old, hint
+
+
+class ForeignResponse(Lost):
+    """A proxy or another web server responded in place of a node."""
+
+    def __init__(self, head: Head, message: str | None = None) -> None:
+        self.status = status = head.status
+        # Only a client error proves that no node executed the request. A proxy can also replace
+        # a failed response with a redirect or with a maintenance page that has status 200.
+        self.may_have_reached_node = not 400 <= status < 500
+        self.is_lasting = status < 500 and status != 408
+        super().__init__(
+            message or f"the response {describe_response(head)} is not from a HeroCtl node",
+            hint=_CHECK_ADDRESS if self.is_lasting else _CHECK_UPSTREAM,
+        )
+
+    def to_error(self, address: str) -> HeroctlError:
+        """Return the error for a request to `address` that is known to have had no effect."""
+        if self.status == 413:
+            message = f"a proxy at {address} refused the request body as too large"
+            return CommandRejected("too_large", message, hint=_RAISE_BODY_LIMIT)
+        return Unreachable(f"no node answers at {address}: {self}", hint=self.hint)
 
 
 class Undialled(Exception):
@@ -181,18 +208,24 @@ def with_query(path: str, query: Mapping[str, object] | None) -> str:
 
 
 def answer_of(head: Head, body: bytes) -> Answer:
-    """What an answer says; raises the error that it describes."""
+    """What an answer says; raises the error that it describes, or ForeignResponse."""
     read = head.headers.get
     if head.status >= 300:
         raise problem_of(head, body)
-    is_json, text = "json" in read("content-type", ""), body.decode()
-    return Answer(
-        json.loads(text) if is_json and text else text,
-        _number(read("x-heroctl-revision"), int),
-        _number(read("x-heroctl-generation"), int),
-        read("x-heroctl-leader") or None,
-        _number(read("x-heroctl-age"), float),
-    )
+    try:
+        is_json, text = "json" in read("content-type", ""), body.decode()
+        answer = Answer(
+            json.loads(text) if is_json and text else text,
+            _number(read("x-heroctl-revision"), int),
+            _number(read("x-heroctl-generation"), int),
+            read("x-heroctl-leader") or None,
+            _number(read("x-heroctl-age"), float),
+        )
+    except (ValueError, RecursionError) as error:
+        raise ForeignResponse(head) from error
+    if not is_from_node(head, answer.body):
+        raise ForeignResponse(head)
+    return answer
 
 
 def _number(text: str | None, kind: Callable[[str], Any]) -> Any:
@@ -200,21 +233,33 @@ def _number(text: str | None, kind: Callable[[str], Any]) -> Any:
 
 
 def problem_of(head: Head, body: bytes) -> HeroctlError:
-    """The error that a problem document describes. Lost: a proxy says that its node is gone."""
-    try:
-        found = error_of(json.loads(body))
-    except (ValueError, KeyError, TypeError) as error:
-        from http import HTTPStatus  # takes longer than the rest of this module
+    """Return the error that a problem document, or a proxy's 429, describes.
 
-        phrases = {status.value: status.phrase for status in HTTPStatus}
-        told = f"the node answered {head.status} {phrases.get(head.status, '')}".rstrip()
-        if head.status in (502, 503, 504):
-            raise Lost(told) from error
-        return HeroctlError(told)
-    found.http_status = head.status
-    if isinstance(found, NotApplied) and (wait := head.headers.get("retry-after", "")).isdigit():
-        found.retry_after_s = int(wait)
-    return found
+    Raises:
+        ForeignResponse: The response is neither.
+    """
+    try:
+        problem = error_of(json.loads(body))
+    except (ValueError, KeyError, TypeError, RecursionError) as error:
+        if head.status != 429:
+            raise ForeignResponse(head) from error
+        problem = Overloaded(f"a proxy responded with {describe_response(head)}")
+    problem.http_status = head.status
+    if isinstance(problem, NotApplied):
+        problem.retry_after_s = parse_retry_after(head)
+    return problem
+
+
+def check_base_path(call: Call, base_path: str, head: Head, body: bytes) -> None:
+    """Raise ForeignResponse if the node received the address's path as part of the route.
+
+    Otherwise the node's 404 for the route would claim that the requested resource does not exist.
+    """
+    if not base_path or head.status != 404:
+        return
+    route = unquote(base_path + call.target.partition("?")[0])
+    if problem_of(head, body).message == f"no route {call.method} {route}":
+        raise ForeignResponse(head, f"no proxy removed the path {base_path} from the request")
 
 
 def error_of(told: Any) -> HeroctlError:

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 
 from .. import limits, schedule
+from ..addresses import parse_api_url
 from ..crypto import recipients
 from ..json_text import HIDDEN
 from ..text import check_name
@@ -34,12 +35,13 @@ def _address(text: str) -> str:
 
 def _api_address(text: str) -> str:
     """As a client takes it, but for unix sockets: no token goes over them."""
-    address = text.removeprefix("https://")
-    model.split_address(address)
+    url = parse_api_url(text)
     try:
-        return text if text != address else model.check_loopback(address)
+        if not text.startswith("https://"):
+            model.check_loopback(url.address)
     except ValueError as error:
-        raise ValueError(f"{error}, or https://{address}") from error
+        raise ValueError(f"{error}, or https://{url.authority}{url.base_path}") from error
+    return text
 
 
 def _cron(line: str) -> str:

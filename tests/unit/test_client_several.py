@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from heroctl_core.client.http_client import first_reachable
+from heroctl_core.client.http_client import OVERLOAD_RETRIES, first_reachable
 from heroctl_core.errors import (
     CommandRejected,
     HeroctlError,
@@ -103,7 +103,7 @@ def test_an_answer_is_an_answer(
     answer: bytes, error: type[HeroctlError], node: Callable[..., ScriptedNode]
 ) -> None:
     """A refusal is the cluster's, and who asks too often is not to ask the others."""
-    first, second = node(answer), node(OK)
+    first, second = node(*[answer] * (OVERLOAD_RETRIES + 1)), node(OK)
     with first_reachable([first.address, second.address]) as client, pytest.raises(error):
         client.get("/v1/jobs/web")
     assert second.requests == []

@@ -13,9 +13,22 @@ from typing import Final, TypeVar
 from ...errors import HeroctlError, RightsChanged, Unreachable
 from ..credentials import Credentials
 from ..dialing import Target, is_lasting, words
+from ..intermediaries import media_type
 from ..reading import BadAnswer, Head, Reader
 from ..tries import Nodes, Tries
-from ..wire import Answer, Call, Event, Events, Lost, Undialled, answer_of, error_of, problem_of
+from ..wire import (
+    Answer,
+    Call,
+    Event,
+    Events,
+    ForeignResponse,
+    Lost,
+    Undialled,
+    answer_of,
+    check_base_path,
+    error_of,
+    problem_of,
+)
 from .ground import Slots, Stream, dial, home, sleep
 
 T = TypeVar("T")
@@ -23,7 +36,7 @@ T = TypeVar("T")
 _NOTHING: Final = Call("GET", "")  # only a connection is wanted
 
 CONNECTIONS: Final = 16  # to one node, for calls; each stream has one of its own
-SILENCE_S: Final = 30.0  # in a stream of events: a node says something every ten seconds
+SILENCE_S: Final = 30.0  # in a stream of events: a node says something every two seconds
 
 
 class Connection:
@@ -53,7 +66,7 @@ class Connection:
         length = len(body) if size is None else size
         sized = f"Content-Length: {length}\r\n" if call.request_id else ""
         lines = f"{self._credentials.lines(self.node)}{call.headers}{sized}"
-        text = f"{call.method} {call.target} HTTP/1.1\r\n{lines}\r\n"
+        text = f"{call.method} {self.node.url.base_path}{call.target} HTTP/1.1\r\n{lines}\r\n"
         await self.push(text.encode() + body, silence_s)
 
     async def push(self, data: bytes, silence_s: float) -> None:
@@ -123,7 +136,12 @@ class EventStream:
         all comes for so long; or the error with which the node ended it."""
         events, self._end = self._end, []
         while not events:
-            events = self._events.feed(await self._more(silence_s))
+            data = await self._more(silence_s)
+            try:
+                events = self._events.feed(data)
+            except (BadAnswer, ValueError, KeyError) as cause:
+                message = f"{self.node.text} sent an event that is not from a HeroCtl node"
+                raise Unreachable(message) from cause
         if events[0].name == "end":
             error = error_of(events[0].body)
             if error.reason == "denied":  # a new stream shows the token that the file has by now
@@ -151,11 +169,16 @@ class Calls:
     """All calls of one client. Any thread, also after a fork."""
 
     def __init__(
-        self, targets: Sequence[Target], credentials: Credentials, *, is_patient: bool = True
+        self,
+        targets: Sequence[Target],
+        credentials: Credentials,
+        *,
+        is_patient: bool = True,
+        overload_retries: int = 0,
     ) -> None:
-        """`is_patient`: see Tries."""
+        """`is_patient` and `overload_retries`: see Tries."""
         self.nodes = Nodes(targets, is_shuffled=is_patient)
-        self._is_patient = is_patient
+        self._is_patient, self._overload_retries = is_patient, overload_retries
         self._credentials = credentials
         self._home: object = None
         self._places: dict[Target, Place] = {}
@@ -184,13 +207,23 @@ class Calls:
                 while True:
                     place.kept.pop().close()
 
+    def begin_tries(self, call: Call, within_s: float) -> Tries:
+        """Return the retry policy for one call that starts now."""
+        return Tries(
+            call,
+            self.nodes,
+            monotonic() + within_s,
+            is_patient=self._is_patient,
+            overload_retries=self._overload_retries,
+        )
+
     async def _tried(
         self,
         call: Call,
         within_s: float,
         attempt: Callable[[Call, Target, Tries], Awaitable[T]],
     ) -> T:
-        tries = Tries(call, self.nodes, monotonic() + within_s, is_patient=self._is_patient)
+        tries = self.begin_tries(call, within_s)
         while True:
             node, token = tries.next_node(monotonic()), self._credentials.token
             try:
@@ -235,6 +268,7 @@ class Calls:
             if connection is not None:
                 connection.close()
             place.slots.give()
+        check_base_path(call, node.url.base_path, head, body)
         return answer_of(head, body)
 
     async def _begin_events(self, call: Call, node: Target, tries: Tries) -> EventStream:
@@ -243,9 +277,13 @@ class Calls:
             silence_s = tries.silence_s(monotonic())
             await connection.send(call, silence_s, b"")
             head = await connection.head(monotonic() + silence_s)
-            if head.status == 200:
+            if head.status == 200 and media_type(head) == "text/event-stream":
                 return EventStream(connection)
-            raise problem_of(head, await connection.rest(tries.until_s))
+            if head.status < 300:
+                raise ForeignResponse(head)
+            body = await connection.rest(tries.until_s)
+            check_base_path(call, node.url.base_path, head, body)
+            raise problem_of(head, body)
         except BaseException:
             connection.close()
             raise

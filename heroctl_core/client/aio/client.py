@@ -32,7 +32,8 @@ class AsyncClient(ClientCoordination):
     """A cluster, through whichever of its nodes answers. Use it as a context manager.
 
     `addresses` are those of some nodes, with commas or as a list: `https://HOST:PORT`, `unix:PATH`,
-    or `HOST:PORT` on this machine. Without any it finds the cluster as the command line does: by
+    or `HOST:PORT` on this machine; behind a reverse proxy also `https://HOST` and
+    `https://HOST/PATH`. Without any it finds the cluster as the command line does: by
     HEROCTL_ADDR, HEROCTL_CONTEXT, or the node on this machine. With addresses here nothing is taken
     from the environment: `token` or `token_file` say who calls, `ca_file` who may have signed the
     certificates of the nodes.

@@ -26,6 +26,8 @@ _EVENTS_AT_ONCE: Final = events.EVENTS_AT_ONCE
 _EVENT_BYTES_AT_ONCE: Final = 256 * limits.KIB  # their JSON may be six times as long
 _BOOKMARK_EVERY_S: Final = 2.0  # so soon a reader knows that this node is behind
 _READ_TIMEOUT_S: Final = 30.0
+# Without the second header, nginx holds events back until its buffer is full.
+_STREAM_HEADERS: Final = {"Content-Type": wire.EVENTS_TYPE, "X-Accel-Buffering": "no"}
 
 
 class Watching:
@@ -77,7 +79,7 @@ class Watching:
         mark = watch.mark
         try:
             self._check_rights(exchange)
-            await request.begin({**exchange.headers(), "Content-Type": wire.EVENTS_TYPE})
+            await request.begin({**exchange.headers(), **_STREAM_HEADERS})
             try:
                 if watch.needs_rows:
                     since = await self._read_out(request, watch, prefix, exchange.actor)

@@ -37,11 +37,12 @@ def test_loopback_listeners_are_allowed(tmp_path: Path, address: str) -> None:
         ("https://10.1.0.1:7100", None),
         ("https://staging.example.org:7100", None),
         ("127.0.0.1:7100", None),
+        ("https://proxy.example.org/staging", None),
         (
             "10.1.0.1:7100",
             "needs TLS; allowed: a loopback address, as in 127.0.0.1:7101, or https:",
         ),
-        ("https://10.1.0.1", "is no address; allowed: HOST:PORT"),
+        ("10.1.0.1", "is no address; allowed: HOST:PORT"),
         ("unix:/run/heroctl.sock", "is no address; allowed: HOST:PORT"),
     ],
 )

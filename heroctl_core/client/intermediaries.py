@@ -1,0 +1,54 @@
+"""Recognize responses that come from a proxy or another web server instead of a node. Pure."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from .reading import Head
+
+_NODE_HEADER: Final = "x-heroctl-revision"
+# Keys of write results, pages and resources. They identify a node behind a gateway that drops the
+# response headers that it does not know.
+_NODE_KEYS: Final = frozenset({"revision", "items", "meta"})
+_MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,30}/[\w.+-]{1,60}", re.ASCII)
+_SECONDS: Final = re.compile(r"[0-9]{1,9}")
+
+
+def is_from_node(head: Head, document: object) -> bool:
+    """Return whether a successful response with this decoded body was produced by a node."""
+    if _NODE_HEADER in head.headers:
+        return True
+    return isinstance(document, dict) and not _NODE_KEYS.isdisjoint(document)
+
+
+def media_type(head: Head) -> str:
+    """Return the content type without parameters, or "" if it is missing or malformed."""
+    match = _MEDIA_TYPE.match(head.headers.get("content-type", ""))
+    return match[0].lower() if match else ""
+
+
+def describe_response(head: Head) -> str:
+    """Return the status and content type, but no text that the other server chose freely."""
+    from http import HTTPStatus  # Importing it takes longer than the rest of the client.
+
+    phrases = {status.value: status.phrase for status in HTTPStatus}
+    status = f"{head.status} {phrases.get(head.status, '')}".rstrip()
+    return f"{status} ({kind})" if (kind := media_type(head)) else status
+
+
+def parse_retry_after(head: Head) -> int:
+    """Return the seconds that Retry-After asks for, or 0 if it is missing or malformed.
+
+    A date is compared with the response's own Date header, so the local clock does not matter.
+    """
+    value = head.headers.get("retry-after", "").strip()
+    if not value or _SECONDS.fullmatch(value):
+        return int(value or 0)
+    from email.utils import parsedate_to_datetime  # Slow to import, and rarely needed.
+
+    try:
+        delay = parsedate_to_datetime(value) - parsedate_to_datetime(head.headers.get("date", ""))
+    except (ValueError, TypeError, OverflowError):
+        return 0
+    return max(0, int(delay.total_seconds()))
