@@ -21,7 +21,7 @@ from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from croniter import croniter
-from croniter.croniter import CroniterBadCronError, CroniterBadDateError
+from croniter.croniter import CroniterBadDateError
 
 from . import limits
 
@@ -52,7 +52,7 @@ def complaint(line: str) -> str | None:
     for place, field in enumerate(fields):
         try:
             _cron(" ".join(field if other == place else "*" for other in range(5)))
-        except CroniterBadCronError:
+        except ValueError:  # CroniterBadCronError, or a number with too many digits for int()
             return f'is no cron line: "{field}" is no {_FIELDS[place]}; allowed: {_EXAMPLES}'
     try:
         _cron(line).get_next(float)
@@ -65,7 +65,7 @@ def zone_complaint(name: str) -> str | None:
     """What is wrong with the name of a time zone, together with what is allowed; None: nothing."""
     try:
         ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except (ZoneInfoNotFoundError, ValueError, OSError, RecursionError):  # it imports each part
         return "is no time zone; allowed: as in UTC or Europe/Lisbon"
     return None
 

@@ -34,7 +34,7 @@ def run(node: Node, actor: Actor, call: Call) -> Reply:
 def ask(node: Node, actor: Actor, call: Call) -> Reply:
     """Asks the leader for a backup now."""
     body = documents.fields(call, "backup run", "accept_older")
-    accept_older = body.get("accept_older") is True
+    accept_older = bool(body.get("accept_older"))
     asked = node.planned.ask(accept_older=accept_older, request_id=call.request_id, actor=actor)
     return Reply(asked.to_json())
 
@@ -75,14 +75,10 @@ def prune(node: Node, actor: Actor, call: Call) -> Reply:
     former ones, as many as some seconds allow."""
     body = documents.fields(call, "prune", "delete changes versions")
     names, base = documents.required(body, "prune", "delete"), body.get("changes")
-    if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
-        raise documents.invalid("prune: delete is no list of names")
-    if not isinstance(base, str | None):
-        raise documents.invalid("prune: changes is no name")
     if base is None:
         done = node.stored.prune(call.names["dest"], names, actor=actor)
     else:
-        versions = body.get("versions") is True
+        versions = bool(body.get("versions"))
         done = node.stored.prune_pieces(call.names["dest"], base, versions=versions, actor=actor)
     return Reply(done.to_json())
 
@@ -130,7 +126,7 @@ def examine(node: Node, actor: Actor, _: Call) -> Reply:
 def confirm(node: Node, actor: Actor, call: Call) -> Reply:
     """Notes that somebody has a copy of the key that new backups need."""
     body = documents.fields(call, "key copy", "key_id")
-    key_id = str(documents.required(body, "key copy", "key_id"))
+    key_id = documents.required(body, "key copy", "key_id")
     node.doctor.confirm(key_id, actor=actor)
     return Reply({"key_id": key_id})
 

@@ -49,8 +49,6 @@ def remove(node: Node, actor: Actor, call: Call) -> Reply:
 def transfer_leader(node: Node, actor: Actor, call: Call) -> Reply:
     """Lets another voter lead: the one in `to`, or the most caught-up one."""
     to = documents.fields(call, "transfer-leader", "to").get("to")
-    if to is not None and not isinstance(to, str):
-        raise documents.invalid("transfer-leader: to is no text")
     [leader] = shown([node.members.transfer_leader(to or "", actor=actor)], actor)
     return Reply(leader)
 
@@ -64,7 +62,7 @@ def join(node: Node, actor: Actor, call: Call) -> Reply:
     """Names a member of the cluster that this node, with an empty folder, shall join."""
     actor.check_operator("a node joins a cluster")
     body = documents.fields(call, "join", "address")
-    address = str(documents.required(body, "join", "address"))
+    address = documents.required(body, "join", "address")
     node.lifecycle.join(address)
     return Reply({"joining": address})
 
@@ -104,8 +102,6 @@ def acknowledge(node: Node, actor: Actor, call: Call) -> Reply:
     the alert is over."""
     body = documents.fields(call, "acknowledgement", "name subject")
     name, subject = documents.required(body, "acknowledgement", "name"), body.get("subject") or ""
-    if not isinstance(name, str) or not isinstance(subject, str):
-        raise documents.invalid("acknowledgement: name and subject are texts")
     return Reply(told_of(node.alerts.acknowledge(name, subject, actor=actor)))
 
 
@@ -113,7 +109,7 @@ def resume(node: Node, actor: Actor, call: Call) -> Reply:
     """Ends a contest or a pause, or declares the other nodes destroyed."""
     actor.check_operator("a running node changes its generation")
     body = documents.fields(call, "resume", "others_destroyed")
-    node.lifecycle.resume(others_destroyed=body.get("others_destroyed") is True, actor=actor)
+    node.lifecycle.resume(others_destroyed=bool(body.get("others_destroyed")), actor=actor)
     return Reply(node.status().to_json())
 
 
@@ -121,7 +117,7 @@ def yield_to(node: Node, actor: Actor, call: Call) -> Reply:
     """Gives the generation of this node up."""
     actor.check_operator("a running node changes its generation")
     body = documents.fields(call, "yield", "to confirm_cluster")
-    to, cluster = (str(documents.required(body, "yield", f)) for f in ("to", "confirm_cluster"))
+    to, cluster = (documents.required(body, "yield", f) for f in ("to", "confirm_cluster"))
     return Reply({"done": node.lifecycle.yield_to(to, confirm_cluster=cluster)})
 
 

@@ -5,7 +5,7 @@ Pure. A document that was read may be written again as it is: its `meta` is not 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, Final, Protocol
@@ -119,13 +119,10 @@ def _quote(value: object, kind: str) -> str:
 def node_spec(call: Call) -> dict[str, Any]:
     """The fields of a node document."""
     body = fields(call, "node", "address labels resources")
-    resources = body.get("resources")
-    if resources is not None and not isinstance(resources, dict):
-        raise invalid(f"resources is {type_of(resources)}, not a map")
     return {
         "address": required(body, "node", "address"),
         "labels": body.get("labels"),
-        "resources": resources or {},
+        "resources": body.get("resources") or {},
     }
 
 
@@ -142,9 +139,7 @@ def secret_value(name: str, body: Mapping[str, Any]) -> bytes:
     if (text is None) == (encoded is None):
         raise invalid(f"secret {name}: one of value and value_base64 is needed")
     if text is not None:
-        if not isinstance(text, str):
-            raise invalid(f"secret {name}: value is {type_of(text)}, not text: quote this")
-        return text.encode()
+        return str(text).encode()
     try:
         return from_base64(encoded)  # type: ignore[arg-type]
     except (AttributeError, ValueError) as error:
@@ -185,30 +180,21 @@ def samples(body: Mapping[str, Any]) -> list[tuple[int, Any]]:
     """The samples of a metrics document: `samples`, or `start`, `step_s` and `values`."""
     given = body.get("samples")
     if given is not None:
-        if not isinstance(given, list):
-            raise invalid("metrics: samples must be a list of [time, value]")
-        return list(_numbers(_pairs(given)))
+        return list(_pairs(given))
     start_ms = time_ms("metrics: start", required(body, "metrics", "start"))
     step_s = required(body, "metrics", "step_s")
     values = required(body, "metrics", "values")
-    if isinstance(step_s, bool) or not isinstance(step_s, int | float) or not step_s > 0:
-        raise invalid(f"metrics: step_s is {step_s!r}; allowed: a number above 0")
-    if not isinstance(values, list):
-        raise invalid("metrics: values must be a list")
-    times = (start_ms + round(i * step_s * 1000) for i in range(len(values)))
-    return list(_numbers(zip(times, values, strict=True)))
+    if not step_s > 0:
+        raise invalid(f"metrics: step_s is {step_s!r:.40}; allowed: a number above 0")
+    if not (len(values) - 1) * step_s * 1000 < 2**63:  # also true for NaN, which 0 * infinity is
+        raise invalid("metrics: step_s is too large: the last sample would have no valid time")
+    return [(start_ms + round(i * step_s * 1000), value) for i, value in enumerate(values)]
 
 
-def _numbers(given: Iterable[tuple[int, Any]]) -> Iterator[tuple[int, Any]]:
-    """The same samples, when each value is a number."""
-    for number, (time_ms, value) in enumerate(given, 1):
-        if type(value) not in (int, float):
-            raise invalid(f"metrics: value {number} is {value!r}; allowed: a number")
-        yield time_ms, value
-
-
-def _pairs(given: list[Any]) -> Iterator[tuple[int, Any]]:
+def _pairs(given: list[list[Any]]) -> Iterator[tuple[int, Any]]:
     for number, pair in enumerate(given, 1):
-        if not isinstance(pair, list) or len(pair) != 2:
+        if len(pair) != 2:
             raise invalid(f"metrics: sample {number} must be [time, value]")
+        if isinstance(pair[1], str):
+            raise invalid(f"metrics: value {number} is text, not a number")
         yield time_ms(f"metrics: sample {number}", pair[0]), pair[1]

@@ -39,8 +39,6 @@ def renew(node: Node, actor: Actor, call: Call) -> Reply:
     counted from when this was sent, and whose turn it is to take."""
     body = documents.fields(call, "renewal", "leases waiting")
     leases = body.get("leases") or {}
-    if not isinstance(leases, dict) or not all(isinstance(name, str) for name in leases.values()):
-        raise documents.invalid("renewal: leases must be a map of lease to the name of its lock")
     held = {_id("leases", lease): name for lease, name in leases.items()}
     asked = node.leases.renew(held, list(_waiters(body.get("waiting") or [])), actor=actor)
     try:
@@ -51,9 +49,7 @@ def renew(node: Node, actor: Actor, call: Call) -> Reply:
     return Reply({field: sorted(map(bytes.hex, found)) for field, found in told.items()})
 
 
-def _waiters(given: object) -> Iterator[Waiter]:
-    if not isinstance(given, list):
-        raise documents.invalid("renewal: waiting must be a list")
+def _waiters(given: list[Any]) -> Iterator[Waiter]:
     for each in given:
         match each:
             # The engine sends this to the leader as it is: what cannot be sent would end it.
@@ -62,7 +58,7 @@ def _waiters(given: object) -> Iterator[Waiter]:
                 "lock": str(lock),
                 "holder": str(holder),
                 "waited_ms": int(ms),
-            } if type(ms) is int and 0 <= ms <= _WAITED_MS_MAX:
+            } if 0 <= ms <= _WAITED_MS_MAX:
                 if has_hidden(holder) or len(holder.encode()) > limits.NAME_BYTES:
                     raise documents.invalid("renewal: holder is too long, or has hidden characters")
                 yield Waiter(_id("waiter", waiter), check_name("lock", lock), holder, ms)

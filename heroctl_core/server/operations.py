@@ -29,12 +29,19 @@ from ..state.extensions import SETTINGS
 from ..state.machine import Row, StateMachine, View
 from ..state.outcome import Outcome, Stamp
 from ..words import type_of
-from . import documents, resources, wire
+from . import documents, resources, shapes, wire
 from .node_interface import Node
 from .route import Function
+from .validation import compile_schema
 from .wire import Call, Reply
 
 T = TypeVar("T")
+
+_VALIDATORS: Final = {
+    validator.kind: validator
+    for schema in (*shapes.OPERATION["anyOf"], *shapes.CHECKED["anyOf"])
+    if (validator := compile_schema(schema)) is not None
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,21 +58,21 @@ class Operation:
         """Of the row that it is about."""
         return self.call.names["name"]
 
+    def check_types(self) -> None:
+        """Raise CommandRejected if a field has another type than the schema of its kind says."""
+        _VALIDATORS[self.kind].check({**self.call.body, "expect": self.call.expect}, self.name)
+
 
 def read(call: Call, what: str, *, actions: str, kinds: str, limit: int) -> Iterator[Operation]:
     """Yield the operations of a body: at most `limit`, each with one of these actions and kinds."""
     body = documents.fields(call, what, "operations")
     given = documents.required(body, what, "operations")
-    if not isinstance(given, list):
-        raise documents.invalid(f"operations is {type_of(given)}, not a list")
     if len(given) > limit:
         raise CommandRejected(
             "too_large", f"the {what} has {len(given)} operations, the limit is {limit}"
         )
     for number, each in enumerate(given, 1):
         place = f"operation {number}"
-        if not isinstance(each, dict):
-            raise documents.invalid(f"{place} is {type_of(each)}, not a map")
         action, kind = _word(each, place, "action", actions), _word(each, place, "kind", kinds)
         key = "series" if kind == "metrics" else "name"
         names = {"name": documents.required(each, place, key)}
@@ -116,6 +123,7 @@ def _numbered(node: Node, actor: Actor, given: Operation) -> Command | Expectati
 
 
 def _part(node: Node, actor: Actor, given: Operation) -> Command | Expectation:
+    given.check_types()
     call = given.call
     place = node.locks if given.kind == "lock" else _KINDS[given.kind][0](node)
     if given.action != "expect" and not isinstance(place, Resource):
@@ -192,6 +200,7 @@ def _may(actor: Actor, given: Operation) -> bool:
 
 
 def _do(copy: Catalogue, actor: Actor, given: Operation) -> None:
+    given.check_types()
     put: Function = resources.append_samples
     delete: Function = resources.delete_series
     if given.kind != "metrics":

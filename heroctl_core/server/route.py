@@ -14,6 +14,7 @@ from ..state.commands import Command
 from . import shapes
 from .node_interface import Node
 from .shapes import Schema
+from .validation import Validator, compile_schema
 from .wire import Call, Reply
 
 Function = Callable[[Node, Actor, Call], Reply | Command]
@@ -50,6 +51,10 @@ class Route:
     query: str = ""
     body: Schema = field(default_factory=lambda: shapes.ANY)
     answer: Schema = field(default_factory=lambda: shapes.ANY)
+    _validator: Validator | None = field(init=False, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "_validator", compile_schema(self.body))
 
     @property
     def template(self) -> str:
@@ -66,6 +71,11 @@ class Route:
         """What it looks at beside the token."""
         conditions = ("If-Match", "If-None-Match") if self.is_conditional else ()
         return (*conditions, "Idempotency-Key") if self.is_once else conditions
+
+    def check_body(self, body: object, name: str | None) -> None:
+        """Raise CommandRejected if a value in the body has another type than its schema says."""
+        if self._validator is not None:
+            self._validator.check(body, name)
 
     def check_query(self, given: Iterable[str]) -> None:
         """UsageError for a parameter that this call does not know: a mistyped one must not be

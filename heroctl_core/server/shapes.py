@@ -1,7 +1,7 @@
 """What goes in and out of the API, as JSON schemas: for the document that describes it. Pure.
 
-The state and the catalogue check what is written, with better words than a schema has; a test
-compares the fields.
+validation.py enforces the types of request bodies. The state and the catalogue check the values,
+with better messages than a schema can give; a test compares the fields.
 """
 
 from __future__ import annotations
@@ -115,7 +115,7 @@ JOB_STATUS: Final = body("status", kind=one_of("job status"), name=NAME, meta=AN
 REVERT: Final = titled(
     "Revert", body(kind=one_of("revert"), name=NAME, meta=ANY, version=optional(COUNT))
 )
-HEARTBEAT: Final = body(kind=one_of("heartbeat"), name=NAME, meta=ANY, ttl_s=ANY)
+HEARTBEAT: Final = body(kind=one_of("heartbeat"), name=NAME, meta=ANY, ttl_s=optional(COUNT))
 _SAMPLES: Final = listed(
     {**listed({"type": ["string", "number"]}), "minItems": 2, "maxItems": 2}  # time and value
 )
@@ -128,9 +128,9 @@ METRICS: Final = titled(
         meta=ANY,
         labels=optional(TEXTS),
         samples=optional(_SAMPLES),
-        start=ANY,
-        step_s=ANY,
-        values=ANY,
+        start=optional({"anyOf": [TIME, {"type": "integer"}]}),
+        step_s=optional(NUMBER),
+        values=optional(listed(NUMBER)),
     ),
 )
 BATCH: Final[Schema] = {"anyOf": [METRICS, listed(METRICS)]}
@@ -165,7 +165,7 @@ _WRITE: Final = _operation(
     expect=optional(COUNT),
 )
 OPERATION: Final = {"anyOf": [*_WRITE["anyOf"], _HELD]}
-CHECKED: Final = _operation("Check", "put delete", *DOCUMENTS, "metrics")
+CHECKED: Final = _operation("Check", "put delete", *DOCUMENTS, "metrics", expect=optional(COUNT))
 NAMED: Final = titled(
     "Named",
     body("action kind name", action=one_of("get"), kind=one_of(*DOCUMENTS), name=NAME),

@@ -25,7 +25,7 @@ def run(node: Node, actor: Actor, call: Call) -> Reply:
 def pause(node: Node, actor: Actor, call: Call) -> Reply:
     """Keeps a task from running by its schedule, or lets it run again."""
     body = documents.fields(call, "pause", "paused")
-    is_paused = documents.required(body, "pause", "paused") is True
+    is_paused = documents.required(body, "pause", "paused")
     (node.tasks.pause if is_paused else node.tasks.resume)(call.names["name"], actor=actor)
     return Reply({"paused": is_paused})
 
@@ -37,8 +37,8 @@ def claim(node: Node, actor: Actor, call: Call) -> Reply:
     body = documents.fields(call, "claim", "cron zone late_s on_lost runner fence")
     plan = plan_of(*(body.get(field) for field in ("cron", "zone", "late_s", "on_lost")))
     runner, fence = (documents.required(body, "claim", field) for field in ("runner", "fence"))
-    if not isinstance(runner, str) or type(fence) is not int or fence < 1:
-        raise documents.invalid("claim: runner is a text, and fence the revision of the lock")
+    if fence < 1:
+        raise documents.invalid("claim: fence must be the revision of the lock")
     begun = node.tasks.claim(call.names["name"], plan, Holder(runner, fence), actor=actor)
     return Reply({"run": None if begun is None else kept(begun)})
 
@@ -47,8 +47,8 @@ def end(node: Node, actor: Actor, call: Call) -> Reply:
     """Notes what became of a run that was claimed: `done`, or `failed` with an error."""
     body = documents.fields(call, "end", "due_ms attempt fence state error")
     state, error = body.get("state"), body.get("error")
-    if state not in (TaskRunState.DONE, TaskRunState.FAILED) or not isinstance(error, str | None):
-        raise documents.invalid("end: state is done or failed, and error a text")
+    if state not in (TaskRunState.DONE, TaskRunState.FAILED):
+        raise documents.invalid("end: state must be done or failed")
     match body:
         # It may be added to a record that was restored: what nobody can read would stay there.
         case {"due_ms": int(due_ms), "attempt": int(attempt), "fence": int(fence)} if (

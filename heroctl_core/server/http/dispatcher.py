@@ -206,6 +206,7 @@ class Dispatcher:
 
         def run() -> wire.Reply | Command:
             body = None if data is None else wire.decode_body(data)
+            route.check_body(body, names.get("name"))
             call = exchange.call(names, body)
             if call.expect is not None and not route.is_conditional:
                 raise UsageError("If-Match and If-None-Match have no meaning here")

@@ -98,7 +98,11 @@ class Exchange:
     def read_query(self) -> None:
         """Takes the query apart; UsageError for a parameter that comes twice: one would be lost."""
         self.query = found = {}
-        for name, value in parse_qsl(self.request.query, keep_blank_values=True):
+        try:
+            pairs = parse_qsl(self.request.query, keep_blank_values=True, errors="strict")
+        except UnicodeDecodeError as error:
+            raise UsageError("the query is not UTF-8") from error
+        for name, value in pairs:
             if name in found:
                 raise UsageError(f"query parameter {name[:40]!r} is there twice; give it once")
             found[name] = value
@@ -113,7 +117,8 @@ class Exchange:
             error = UsageError(f"the body is {told}; allowed: application/json")
             error.http_status = 415
             raise error
-        if (size := int(headers.get("content-length", 0))) > most_bytes:
+        # The parser allows any number of leading zeros, but int() limits the number of digits.
+        if (size := int(headers.get("content-length", "").strip().lstrip("0") or 0)) > most_bytes:
             raise too_large(size, most_bytes)
 
     def take_body(self) -> bytes:

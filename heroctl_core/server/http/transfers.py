@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import binascii
 import json
 from base64 import b64decode
 from collections.abc import AsyncIterator, Callable
@@ -86,7 +85,8 @@ class Transfers:
         if (token := headers.get("authorization")) is None:
             raise unknown("no token was given")
         await self._pool.run(lambda: host.admit(token))
-        key = parse_key(headers.get(KEY_HEADER.lower(), "").encode(), KEY_HEADER)
+        key_text = headers.get(KEY_HEADER.lower(), "")
+        key = parse_key(key_text.encode(errors="surrogateescape"), KEY_HEADER)
 
         def test(_: Node, __: Actor, ___: wire.Call, archive: Path) -> wire.Reply:
             return wire.Reply(asdict(host.test(archive, key)))
@@ -134,7 +134,7 @@ def _with_key(exchange: Exchange, restore: Callable[..., wire.Reply]) -> _Restor
         return restore
     try:
         key = b64decode(text, validate=True)
-    except binascii.Error:
+    except ValueError:
         key = b""
     if len(key) != KEY_BYTES:
         raise invalid(f"{FILE_KEY_HEADER} is no key: {KEY_BYTES} bytes in base64 are needed")

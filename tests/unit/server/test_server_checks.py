@@ -123,7 +123,7 @@ def test_a_token_hears_what_it_may_not(served: ServedNode) -> None:
 @pytest.mark.parametrize(
     ("operation", "said"),
     [
-        (5, "operation 1 is a number, not a map"),
+        (5, "operations.0. is a number, not a map"),
         ({"kind": "job", "name": "x"}, "operation 1: action is missing"),
         ({"kind": "jbo", "name": "x", "action": "put"}, "operation 1: kind is 'jbo'; allowed: job"),
         ({"kind": "job", "name": "x", "action": "get"}, "action is 'get'; allowed: put, delete"),

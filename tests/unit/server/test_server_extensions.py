@@ -79,7 +79,7 @@ def test_a_table_is_watched(served: ServedNode) -> None:
     [
         (said(b"=on"), "conflict", "a flag needs a name"),
         ({"payload": "no base64!"}, "invalid", "payload is not base64"),
-        ({"payload": 5}, "invalid", "payload is not base64"),
+        ({"payload": 5}, "invalid", "payload is a number, not text"),
         ({}, "invalid", "payload is missing"),
         (said(b"\xff=on"), "invalid", "cannot apply this payload"),
     ],

@@ -79,11 +79,11 @@ def test_several_series_are_one_write(served: ServedNode) -> None:
     [
         ({"start": None}, "start is missing"),
         ({"step_s": 0}, "allowed: a number above 0"),
-        ({"step_s": True}, "allowed: a number above 0"),
-        ({"values": 3}, "values must be a list"),
+        ({"step_s": True}, "step_s is a boolean, not a number"),
+        ({"values": 3}, "values is a number, not a list"),
         ({"samples": [[1]]}, "sample 1 must be [time, value]"),
-        ({"samples": [[1, 1], [2, "x"]]}, "value 2 is 'x'; allowed: a number"),
-        ({"start": 1, "step_s": 1, "values": [None]}, "value 1 is None; allowed: a number"),
+        ({"samples": [[1, 1], [2, "x"]]}, "value 2 is text, not a number"),
+        ({"start": 1, "step_s": 1, "values": [None]}, "values[0] is empty, not a number"),
         ({"values": ["x"]}, "value"),
     ],
 )

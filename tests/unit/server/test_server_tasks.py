@@ -69,11 +69,11 @@ def test_a_client_claims_runs_and_ends_them(served: ServedNode) -> None:
     ("change", "words"),
     [
         ({"cron": "0 3 * *"}, "has 4 fields"),
-        ({"cron": 3}, "cron is 3: it is no text"),
+        ({"cron": 3}, "cron is a number, not text"),
         ({"zone": "Mars"}, "is no time zone"),
         ({"late_s": -1}, "late_s is -1"),
         ({"on_lost": "panic"}, "allowed: leave, again"),
-        ({"fence": 0}, "fence the revision"),
+        ({"fence": 0}, "fence must be the revision"),
         ({"late_secs": 1}, "unknown field late_secs"),
     ],
 )
@@ -90,7 +90,7 @@ def test_a_claim_that_makes_no_sense_is_refused(
 def test_an_end_that_makes_no_sense_is_refused(served: ServedNode, change: dict[str, Any]) -> None:
     """It would spoil the record for who plans by it."""
     end = {"due_ms": 1, "attempt": 1, "fence": 1, "state": "done"}
-    with pytest.raises(CommandRejected, match="end: "):
+    with pytest.raises(CommandRejected, match=r"end: |due_ms is text|error is a number"):
         served.client().write("POST", "/v1/task-end/a", end | change)
 
 

@@ -91,7 +91,7 @@ def test_half_a_character_is_no_text(served: ServedNode, operation: bytes) -> No
         (None, "operations"),
         ({}, "operations is a map, not a list"),
         ([], "must be a list of operations that is not empty"),
-        ([7], "operation 1 is a number, not a map"),
+        ([7], "operations[0] is a number, not a map"),
         ([{"kind": "job", "name": "x"}], "action"),
         ([{"action": "put", "name": "x"}], "kind"),
         ([{"action": "put", "kind": "job"}], "name"),
@@ -116,9 +116,12 @@ def test_half_a_character_is_no_text(served: ServedNode, operation: bytes) -> No
             "operation 1: expect is missing",
         ),
         ([{"action": "expect", "kind": "job", "name": "x"}], "expect"),
-        ([{"action": "expect", "kind": "job", "name": "x", "expect": "1"}], "expect is '1'"),
+        (
+            [{"action": "expect", "kind": "job", "name": "x", "expect": "1"}],
+            "expect of job x is text",
+        ),
         ([{"action": "put", "kind": "job", "name": "../x", "spec": {}}], "job name '../x'"),
-        ([{"action": "put", "kind": "job", "name": 7, "spec": {}}], "job name '7'"),
+        ([{"action": "put", "kind": "job", "name": 7, "spec": {}}], "name is a number, not text"),
         ([{"action": "put", "kind": "node", "name": "n", "address": 7}], "address"),
     ],
 )

@@ -1,0 +1,123 @@
+"""Check the types in a request body against the JSON schema that its route publishes. Pure.
+
+Only types are checked here. Missing and unknown fields, ranges and names are checked by the code
+that uses them, which also serves the Python API. No message quotes a value: it may be a secret.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from types import NoneType
+from typing import Any, Final
+
+from ..errors import CommandRejected
+from ..words import type_of
+from .shapes import Schema
+
+# For each type of JSON Schema, its Python types and its name in a message.
+_TYPES: Final[dict[str, tuple[tuple[type, ...], str]]] = {
+    "string": ((str,), "text"),
+    "integer": ((int,), "an integer"),
+    "number": ((int, float), "a number"),
+    "boolean": ((bool,), "a boolean"),
+    "object": ((dict,), "a map"),
+    "array": ((list,), "a list"),
+    "null": ((NoneType,), ""),
+}
+_INTEGERS: Final = range(-(2**63), 2**63)
+_KEY_CHARACTERS: Final = 40
+
+_Mismatch = tuple[tuple[str | int, ...], str]  # the path of a value, and what is wrong with it
+
+
+@dataclass(frozen=True, slots=True)
+class Validator:
+    """The types that a schema allows for one value and for the values inside it."""
+
+    kind: str  # of the document, or "" if the schema does not fix one
+    types: frozenset[type]
+    expected: str  # the types in words
+    fields: Mapping[str, Validator | None]
+    entries: Validator | None  # for the values of a map with arbitrary keys
+    items: Validator | None
+
+    def check(self, body: object, name: object = None) -> None:
+        """Check a decoded body. `name` is the name of the object that it describes, if any.
+
+        Raises:
+            CommandRejected: With the reason `invalid` and the path of the first wrong value.
+        """
+        mismatch = self._find_mismatch(body)
+        if mismatch is None:
+            return
+        path, problem = mismatch
+        if self.kind == "secret":
+            path = path[:1]  # A typo can turn part of a secret into a key of its metadata.
+            problem = (
+                problem if path == mismatch[0] else "must be a map of text to text: quote this"
+            )
+        place = "".join(f"[{p}]" if type(p) is int else f".{p:.{_KEY_CHARACTERS}}" for p in path)
+        owner = f" of {self.kind} {name}" if path and self.kind and isinstance(name, str) else ""
+        raise CommandRejected(
+            "invalid", f"{place.removeprefix('.') or 'the body'}{owner} {problem}"
+        )
+
+    def _find_mismatch(self, value: Any) -> _Mismatch | None:
+        kind = type(value)
+        if kind not in self.types:
+            can_quote = str in self.types and kind in (int, float, bool)
+            return (), f"is {type_of(value)}, not {self.expected}" + ": quote this" * can_quote
+        if kind is dict:
+            for key, item in value.items():
+                if key in self.fields:
+                    # A null field counts as absent; the route decides whether it is required.
+                    inner = None if item is None else self.fields[key]
+                else:
+                    inner = self.entries
+                if inner is not None and (found := inner._find_mismatch(item)):
+                    return (key, *found[0]), found[1]
+        elif kind is list and self.items is not None:
+            for index, item in enumerate(value):
+                if found := self.items._find_mismatch(item):
+                    return (index, *found[0]), found[1]
+        elif kind is int and float not in self.types and value not in _INTEGERS:
+            return (), "is outside the range of 64-bit integers"
+        return None
+
+
+def compile_schema(schema: Schema) -> Validator | None:
+    """Return the validator for a schema, or None if the schema allows any value.
+
+    If `anyOf` offers several kinds of objects, their fields are not checked: the route has to pick
+    the alternative, as server/operations.py does.
+    """
+    if not schema:
+        return None
+    alternatives = list(_flatten(schema))
+    names = dict.fromkeys(name for name, _ in alternatives)
+    as_map, as_list = _only(alternatives, "object"), _only(alternatives, "array")
+    fields = as_map.get("properties", {})
+    return Validator(
+        kind=fields.get("kind", {}).get("const", ""),
+        types=frozenset(each for name in names for each in _TYPES[name][0]),
+        expected=" or ".join(_TYPES[name][1] for name in names if name != "null"),
+        fields={key: compile_schema(field) for key, field in fields.items()},
+        entries=compile_schema(as_map.get("additionalProperties") or {}),
+        items=compile_schema(as_list.get("items", {})),
+    )
+
+
+def _flatten(schema: Schema) -> Iterator[tuple[str, Schema]]:
+    """Yield each type that the schema allows, with the part of the schema that describes it."""
+    if "anyOf" in schema:
+        for alternative in schema["anyOf"]:
+            yield from _flatten(alternative)
+    else:
+        names = schema["type"]
+        yield from ((name, schema) for name in ([names] if isinstance(names, str) else names))
+
+
+def _only(alternatives: Iterable[tuple[str, Schema]], type_name: str) -> Schema:
+    matching = [schema for name, schema in alternatives if name == type_name]
+    return matching[0] if len(matching) == 1 else {}
