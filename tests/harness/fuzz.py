@@ -22,6 +22,7 @@ from typing import Any, Final
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core.errors import HeroctlError
 
+from . import fuzz_parsers
 from .hostile_connections import Strangers, descriptors, resident_bytes
 from .hostile_inputs import Attack
 
@@ -120,12 +121,19 @@ def attack_code(count: int, seed: int) -> dict[str, Any]:
 
 def main() -> int:
     """Runs both and prints what they gave."""
-    parser = argparse.ArgumentParser(prog="scripts/fuzz", description="Attacks the Raft port.")
+    parser = argparse.ArgumentParser(
+        prog="scripts/fuzz", description="Fuzz the Raft port, or the request parsers."
+    )
+    parser.add_argument("--parsers", action="store_true", help="fuzz the request parsers instead")
+    parser.add_argument("--seconds", type=float, default=60, help="duration of --parsers")
     parser.add_argument("--connections", type=int, default=20_000)
     parser.add_argument("--inputs", type=int, default=1_000_000)
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(2**32))
     chosen = parser.parse_args()
     print(f"seed {chosen.seed}", file=sys.stderr)
+    if chosen.parsers:
+        print(json.dumps(fuzz_parsers.run_for(chosen.seconds, chosen.seed)))
+        return 0
     try:
         with (
             tempfile.TemporaryDirectory(prefix="heroctl-fuzz-") as folder,

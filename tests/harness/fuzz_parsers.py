@@ -1,0 +1,242 @@
+"""Fuzz the parsers of requests and documents: scripts/fuzz --parsers --seconds 60 --seed 1
+
+The work is done in rounds, each with a new in-memory node and the next seed. To repeat a failed
+round, start with the seed that it printed.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+import socket
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import Any, Final
+
+from hypothesis import HealthCheck, Phase, given, seed, settings
+from hypothesis import strategies as st
+
+from heroctl_core import json_text
+from heroctl_core.catalogue.selectors import Globs, terms_of
+from heroctl_core.catalogue.watch import parse_marked
+from heroctl_core.config.documents import read_documents, values_of
+from heroctl_core.config.model import Limits
+from heroctl_core.errors import CommandRejected, ConfigError, UsageError
+from heroctl_core.server import documents, wire
+from heroctl_core.server.route import Stream
+from heroctl_core.server.routes import ROUTES
+from heroctl_core.state.extensions import Extension
+from heroctl_core.tasks.agenda import plan_of
+from heroctl_core.text import Unreadable, decode
+
+from . import api_examples, fuzz_inputs
+from .memory_node import ServedNode, serve
+
+EXAMPLES_PER_ROUND: Final = 200  # for each parser; the server gets more
+_TIMEOUT_S: Final = 60.0
+_UNLIMITED: Final = Limits(api_requests_per_s=1_000_000, api_strangers_per_s=1_000_000)
+_LOGGERS: Final = ("asyncio", "heroctl.api", "heroctl.watch")  # Others report expected failures.
+_STATUS: Final = re.compile(rb"HTTP/1\.1 (\d)\d\d ")
+
+
+def check_json(text: str) -> None:
+    """Require that the strict reader refuses a text, or agrees with the standard library."""
+    try:
+        value = json_text.load(text)
+    except Unreadable:
+        return
+    assert value == json.loads(text)
+    with suppress(Unreadable):
+        json_text.locate(text)
+
+
+def check_documents(text: str) -> None:
+    """Require that both readers of YAML and JSON documents refuse a text or give equal values."""
+    try:
+        values = list(values_of(text, name="input"))
+    except ConfigError:
+        with suppress(ConfigError):
+            read_documents(text, name="input")
+        return
+    found = [document.value for document in read_documents(text, name="input")]
+    assert values == [item for each in found for item in (each if type(each) is list else [each])]
+
+
+def check_encoding(data: bytes) -> None:
+    """Require that bytes are refused, or become text that can be encoded again."""
+    with suppress(Unreadable):
+        decode(data).encode()
+
+
+def check_selector(text: str) -> None:
+    """Require that a selector is refused, or can be evaluated."""
+    with suppress(UsageError):
+        for term in terms_of(text):
+            assert term.fits({}) == term.is_negated
+
+
+def check_glob(pattern: str) -> None:
+    """Require that the index of name patterns agrees with `fnmatch`."""
+    for name in (pattern, "shop", re.sub(r"[*?\[\]]", "", pattern)):
+        assert (name in Globs([pattern])) == fnmatchcase(name, pattern)
+
+
+def check_schedule(cron_and_zone: tuple[str, str]) -> None:
+    """Require that a schedule is refused, or has a next due time."""
+    try:
+        plan = plan_of(*cron_and_zone, None, "leave")
+    except CommandRejected:
+        return
+    now_ms = 1_800_000_000_000
+    assert next(plan.schedule.elapsed(now_ms)) > now_ms
+
+
+def check_scalars(text: str) -> None:
+    """Require that the parsers of header and query values raise only their documented errors."""
+    parsers: tuple[Callable[[str], object], ...] = (
+        parse_marked,
+        wire.request_id,
+        lambda value: wire.expectation(value, None),
+        lambda value: documents.expiry_ms(value, 0),
+    )
+    for parse in parsers:
+        with suppress(CommandRejected, UsageError):
+            parse(text)
+
+
+_ENCODED: Final = st.builds(
+    lambda text, encoding: text.encode(encoding, "surrogatepass"),
+    fuzz_inputs.texts,
+    st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"]),
+)
+_PARSERS: Final[dict[str, tuple[st.SearchStrategy[Any], Callable[[Any], None]]]] = {
+    "json": (fuzz_inputs.json_texts, check_json),
+    "documents": (fuzz_inputs.yaml_texts, check_documents),
+    "encodings": (fuzz_inputs.damaged(_ENCODED, (b"\0", b"\xff", b"\xd8")), check_encoding),
+    "selectors": (fuzz_inputs.selectors, check_selector),
+    "globs": (fuzz_inputs.globs, check_glob),
+    "schedules": (
+        st.tuples(fuzz_inputs.cron_lines, st.just("UTC") | fuzz_inputs.zones),
+        check_schedule,
+    ),
+    "scalars": (fuzz_inputs.texts, check_scalars),
+}
+
+
+class _Server:
+    """A seeded in-memory node behind the real HTTP server, which records logged errors."""
+
+    def __init__(self, served: ServedNode, counts: Counter[str]) -> None:
+        self._served = served
+        self._counts = counts
+        self.errors: list[str] = []
+        self.token = served.token()
+        api_examples.seed(served.client())
+
+    def record(self, record: logging.LogRecord) -> bool:
+        """Keep an error from the log. This is a logging filter that passes nothing on."""
+        if record.levelno >= logging.ERROR and record.name.startswith(_LOGGERS):
+            self.errors.append(record.getMessage())
+        return False
+
+    def check_request(self, request: fuzz_inputs.Request) -> None:
+        """Require an answer other than 500, as the operator, who may call every route."""
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.connect(str(self._served.socket))
+            assert self._exchange(connection, request.encode("")), "there was no answer"
+
+    def check_stream(self, data: bytes) -> None:
+        """Require that the server answers or closes the connection, over TCP and with a token."""
+        host, _, port = self._served.address.rpartition(":")
+        with socket.create_connection((host, int(port))) as connection:
+            self._exchange(connection, data)
+
+    def check_reads(self) -> None:
+        """Require that whatever was accepted can be listed and saved."""
+        for route in ROUTES:
+            if route.method == "GET" and route.function is not Stream.WATCH:
+                target = re.sub(r"\{.*\}", api_examples.NAME, route.path)
+                self.check_request(fuzz_inputs.Request("GET", target, {}, b""))
+
+    def _exchange(self, connection: socket.socket, data: bytes) -> bytes:
+        connection.settimeout(_TIMEOUT_S)
+        received = b""
+        # The server may close the connection before it has read everything.
+        with suppress(ConnectionError):
+            connection.sendall(data)
+            connection.shutdown(socket.SHUT_WR)
+            while b"text/event-stream\r\n" not in received and (chunk := connection.recv(1 << 16)):
+                received += chunk
+        assert not self.errors, self.errors
+        assert b"HTTP/1.1 500 " not in received, received
+        self._counts.update(f"status {digit.decode()}xx" for digit in _STATUS.findall(received))
+        return received
+
+
+@contextmanager
+def _start_server(counts: Counter[str]) -> Iterator[_Server]:
+    extensions = [Extension(api_examples.NAME, lambda *_: {})]
+    with (
+        tempfile.TemporaryDirectory(prefix="heroctl-fuzz-") as directory,
+        serve(Path(directory), limit=_UNLIMITED, extensions=extensions) as served,
+    ):
+        server, handler = _Server(served, counts), logging.Handler()
+        handler.addFilter(server.record)
+        logging.getLogger().addHandler(handler)
+        try:
+            yield server
+        finally:
+            logging.getLogger().removeHandler(handler)
+
+
+def run_round(round_seed: int, examples: int = EXAMPLES_PER_ROUND) -> Counter[str]:
+    """Give each parser `examples` inputs and count them. Raise whatever an input causes."""
+    counts: Counter[str] = Counter()
+
+    def run(name: str, inputs: st.SearchStrategy[Any], check: Callable[[Any], None]) -> None:
+        is_pure = name in _PARSERS  # Earlier requests change the node, so those cannot be shrunk.
+
+        @seed(round_seed)
+        @settings(
+            max_examples=examples if is_pure else 3 * examples,
+            phases=[Phase.generate, Phase.shrink] if is_pure else [Phase.generate],
+            deadline=None,
+            database=None,
+            suppress_health_check=list(HealthCheck),
+        )
+        @given(inputs)
+        def test(value: Any) -> None:
+            counts[name] += 1
+            check(value)
+
+        test()
+
+    for name, (inputs, check) in _PARSERS.items():
+        run(name, inputs, check)
+    with _start_server(counts) as server:
+        run("requests", fuzz_inputs.requests(odd_headers=False), server.check_request)
+        server.check_reads()
+    with _start_server(counts) as server:
+        run("byte streams", fuzz_inputs.byte_streams(server.token), server.check_stream)
+    return counts
+
+
+def run_for(seconds: float, first_seed: int) -> dict[str, int]:
+    """Run whole rounds until `seconds` have passed, and return the counts of all of them."""
+    counts: Counter[str] = Counter()
+    end_s = time.monotonic() + seconds
+    while not counts or time.monotonic() < end_s:
+        round_seed = first_seed + counts["rounds"]
+        try:
+            counts += run_round(round_seed)
+        except Exception as error:
+            error.add_note(f"repeat it: scripts/fuzz --parsers --seconds 0 --seed {round_seed}")
+            raise
+        counts["rounds"] += 1
+    return dict(sorted(counts.items()))

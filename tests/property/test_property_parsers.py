@@ -1,0 +1,10 @@
+"""A short, seeded run of the parser fuzzer."""
+
+from __future__ import annotations
+
+from tests.harness.fuzz_parsers import run_round
+
+
+def test_parsers_survive_damaged_input() -> None:
+    counts = run_round(1, examples=40)
+    assert counts["status 2xx"] > 40 and counts["status 4xx"] > 40

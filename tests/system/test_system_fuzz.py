@@ -1,0 +1,22 @@
+"""A seeded minute of the parser fuzzer, started as a developer would start it."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.system
+
+
+def test_parsers_survive_a_minute_of_fuzzing() -> None:
+    command = [sys.executable, "-m", "tests.harness.fuzz", "--parsers", "--seconds=60", "--seed=1"]
+    result = subprocess.run(
+        command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False
+    )
+    assert result.returncode == 0, result.stderr
+    counts = json.loads(result.stdout)
+    assert counts["status 2xx"] > 0 and counts["documents"] > 0
