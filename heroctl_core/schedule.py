@@ -21,7 +21,7 @@ from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from croniter import croniter
-from croniter.croniter import CroniterBadDateError
+from croniter.croniter import CroniterBadCronError, CroniterBadDateError
 
 from . import limits
 
@@ -52,7 +52,7 @@ def complaint(line: str) -> str | None:
     for place, field in enumerate(fields):
         try:
             _cron(" ".join(field if other == place else "*" for other in range(5)))
-        except ValueError:  # CroniterBadCronError, or a number with too many digits for int()
+        except CroniterBadCronError:
             return f'is no cron line: "{field}" is no {_FIELDS[place]}; allowed: {_EXAMPLES}'
     try:
         _cron(line).get_next(float)

@@ -10,7 +10,7 @@ from .alert import Alert
 
 # These only say what the member list and the node's mode show to every token.
 _PUBLIC: Final = frozenset(
-    {"read_only", "member_missing", "clock_wrong", "time_ahead", "contested"}
+    {"read_only", "member_missing", "clock_wrong", "time_ahead", "time_behind", "contested"}
 )
 # The resource that an alert is about, by the first word of its name. The subject is a task or a
 # destination. Every other alert needs permission on `operator`, so new rules are private.

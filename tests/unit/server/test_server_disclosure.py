@@ -28,7 +28,14 @@ from tests.harness.memory_node import ServedNode, serve
 
 LEASE = bytes(range(16))
 EVERYTHING = [{"resource": "*", "name": "*", "actions": ["*"]}]
-ABOUT_MEMBERS = {"read_only", "member_missing", "clock_wrong", "time_ahead", "contested"}
+ABOUT_MEMBERS = {
+    "read_only",
+    "member_missing",
+    "clock_wrong",
+    "time_ahead",
+    "time_behind",
+    "contested",
+}
 
 
 def grant(served: ServedNode, *rules: str, name: str = "bot", **options: Any) -> tuple[str, Actor]:
