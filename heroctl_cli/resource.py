@@ -172,6 +172,7 @@ def _get(kind: str) -> click.Command:
         with connection.connect(addr) as client:
             place = reading.place(kind, name)
             found = connection.read(client, place, {"version": version}).body
+        output.warn_of_problem(found)
         if only_value:
             value = found.get("value", "").encode() or b64decode(found.get("value_base64", ""))
             if sys.stdout.isatty():  # which would obey what somebody else wrote

@@ -60,7 +60,9 @@ def _list(addr: str | None) -> None:
 @connection.online
 def _history(addr: str | None, name: str) -> None:
     with connection.connect(addr) as client:
-        runs = connection.read(client, path_of("tasks", name)).body["runs"]
+        task = connection.read(client, path_of("tasks", name)).body
+    output.warn_of_problem(task)
+    runs = task["runs"]
     columns = ["DUE", "STATE", "BEGAN", "ENDED", "PROCESS", "BY", "ERROR"]
     rows = [
         [

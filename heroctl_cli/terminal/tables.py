@@ -5,12 +5,14 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections.abc import Sequence
+from itertools import accumulate, takewhile
 from typing import Final
 
 NO_VALUE: Final = "-"
 _GAP: Final = "  "
 _CUT_WIDTHS: Final = (8, 4)
 _WHOLE: Final = re.compile(r"[-+]?[0-9][0-9T:.+-]{0,24}Z?( [a-zA-Z]+)?")
+_ALIGNED_WIDTH_MAX: Final = 1000  # one huge cell must not pad every other row to its width
 _CUT: Final = "…"
 
 Row = Sequence[str]
@@ -45,9 +47,10 @@ class Layout:
             self._narrow(
                 [n for n, column in enumerate(zip(*rows, strict=True)) if _is_text(column)]
             )
+        fit = _pad if self._width is None else _fitted
         return [
             _GAP.join(
-                _fitted(cell, room) for cell, room in zip(row, self._widths, strict=True)
+                fit(cell, room) for cell, room in zip(row, self._widths, strict=True)
             ).rstrip()
             for row in rows[not is_first :]
         ]
@@ -70,7 +73,7 @@ class Layout:
 
 
 def _widths(rows: Sequence[Row]) -> list[int]:
-    return [max(map(_width, column)) for column in zip(*rows, strict=True)]
+    return [min(max(map(_width, column)), _ALIGNED_WIDTH_MAX) for column in zip(*rows, strict=True)]
 
 
 def _with_values(rows: Sequence[Row]) -> Sequence[int]:
@@ -86,15 +89,18 @@ def _is_text(column: Row) -> bool:
     return any(cell != NO_VALUE and not _WHOLE.fullmatch(cell) for cell in column[1:])
 
 
+def _pad(cell: str, room: int) -> str:
+    return cell + " " * (room - _width(cell))
+
+
 def _fitted(cell: str, room: int) -> str:
     """The cell in exactly so many columns. Of a path or an image the end tells more."""
     if _width(cell) <= room:
-        return cell + " " * (room - _width(cell))
+        return _pad(cell, room)
     keeps_end = "/" in cell
-    while _width(cell) >= room:
-        cell = cell[1:] if keeps_end else cell[:-1]
-    cut = _CUT + cell if keeps_end else cell + _CUT
-    return cut + " " * (room - _width(cut))
+    widths = accumulate(map(_width, reversed(cell) if keeps_end else cell))
+    count = sum(1 for _ in takewhile(lambda width: width < room, widths))
+    return _pad(_CUT + cell[len(cell) - count :] if keeps_end else cell[:count] + _CUT, room)
 
 
 def _width(text: str) -> int:

@@ -9,16 +9,20 @@ from __future__ import annotations
 
 import base64
 import builtins
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Mapping
 from hashlib import sha256
 from itertools import islice
+from operator import itemgetter
 from typing import Final
 
+from ..awaited import while_awaited
 from ..codec import unpack
 from ..errors import CommandRejected
 from ..state.acl import BOOTSTRAP
 from ..state.acl_commands import Bootstrap, DeleteToken, PutToken
 from ..state.commands import Command
+from ..state.machine import View
 from ..state.rights import TOKEN_PREFIX
 from ..values.rights import Token as Token
 from ..values.rights import TokenWritten as TokenWritten
@@ -44,6 +48,8 @@ class Tokens(Rights[Token]):
     def __init__(self, writer: Writer, reader: Reader, entropy: Callable[[int], bytes]) -> None:
         super().__init__(writer, reader)
         self._entropy = entropy
+        # The table's fingerprint, and the (name, key) of each token in order.
+        self._by_name: tuple[int | None, builtins.list[tuple[str, str]]] = (None, [])
 
     def put_command(
         self,
@@ -156,16 +162,27 @@ class Tokens(Rights[Token]):
         may_list(actor, "acl")
         self._selector(labels)
         check_page(prefix, after, limit)
+        view = self._reader.view(consistency)
+        index = self._index_by_name(view)
+        start = bisect_left(index, prefix, key=itemgetter(0))
+        if after is not None:
+            start = max(start, bisect_right(index, after, key=itemgetter(0)))
+        tokens: builtins.list[Token] = []
+        for name, key in while_awaited(islice(index, start, None)):
+            if len(tokens) == limit or not name.startswith(prefix):
+                break
+            if actor.may_see("acl", name) and (row := view.get("acl", key)) is not None:
+                tokens.append(self.of_row(name, unpack(row)))
+        return tokens
 
-        def make(_: str, row: bytes) -> Token | None:
-            fields = unpack(row)
-            name = fields["name"]
-            fits = name.startswith(prefix) and (after is None or name > after)
-            return self.of_row(name, fields) if fits and actor.may_see("acl", name) else None
-
-        # Rows are in the order of accessors, so all of them are needed to sort by name.
-        tokens = self._reader.page("acl", TOKEN_PREFIX, None, None, consistency, make)
-        return sorted(tokens, key=lambda token: token.name)[:limit]
+    def _index_by_name(self, view: View) -> builtins.list[tuple[str, str]]:
+        """Sort the tokens once for all pages of a list: their rows are ordered by accessor."""
+        fingerprint, index = self._by_name
+        if fingerprint != view.fingerprint("acl"):
+            rows = while_awaited(view.items("acl", TOKEN_PREFIX))
+            index = sorted((self.name_of(key, row), key) for key, row in rows)
+            self._by_name = view.fingerprint("acl"), index
+        return index
 
     def _id(self, name: str) -> str:
         return accessor_of(name)

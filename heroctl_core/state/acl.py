@@ -190,9 +190,10 @@ def _check_accessor(accessor: object) -> None:
 
 def _user(rows: Rows, used: str) -> str:
     """The first role or token that uses a policy or role; a scan, for the message only."""
+    name = used.partition("/")[2].encode()  # decode only the rows that contain it
     return min(
         f"token {fields['name']}" if key.startswith(TOKEN_PREFIX) else label("acl", key)
         for part in rows.tables["acl"].parts
         for key, row in part.items()
-        if used in uses(fields := unpack(row))
+        if name in row and used in uses(fields := unpack(row))
     )

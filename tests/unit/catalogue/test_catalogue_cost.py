@@ -154,6 +154,22 @@ def test_a_policy_that_is_named_repeatedly_is_loaded_once(catalogue: Catalogue) 
     assert count_calls(partial(catalogue.acl.roles.put, "b", ["p"] * 50, actor=admin)) < 2 * once
 
 
+def test_a_page_of_tokens_does_not_decode_all_tokens(catalogue: Catalogue) -> None:
+    def page() -> list[str]:
+        return [token.name for token in catalogue.acl.tokens.list("t", after="t001", limit=2)]
+
+    catalogue.acl.put_policy("p", [])
+    costs = []
+    for numbers in (range(10), range(10, 400)):
+        for number in numbers:
+            catalogue.acl.put_token(f"t{number:03}", ["p"])
+        assert page() == ["t002", "t003"]
+        costs.append(count_calls(page))
+    assert costs[1] < 1.2 * costs[0]
+    catalogue.acl.delete_token("t002")
+    assert page() == ["t003", "t004"]
+
+
 def test_a_conflict_with_a_route_does_not_scan_all_routes(catalogue: Catalogue) -> None:
     """One request to /v1/check can have thousands of such conflicts."""
 

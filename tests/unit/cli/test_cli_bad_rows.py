@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.state.commands import PutJob, PutSecret, PutTask
+from heroctl_core.state.commands import PutJob, PutSecret, PutSetting, PutTask
 from heroctl_core.tasks.records import Record
 from tests.harness.memory_node import ServedNode
 from tests.harness.old_rows import store
@@ -21,6 +21,9 @@ def test_tables_warn_of_problems(cli: Cli, served: ServedNode) -> None:
         done = cli(kind, "list")
         assert (done.code, "odd" in done.out) == (0, True)
         assert f"{kind} odd: {problem}" in done.err
+        assert f"{kind} odd: {problem}" in cli(kind, "history", "odd").err
+    store(served.node, PutSetting("odd", b"\xc1"))
+    assert "setting odd: its value cannot be decoded" in cli("setting", "get", "odd").err
 
 
 def test_apply_replaces_unreadable_rows(cli: Cli, served: ServedNode, write: Cli) -> None:
