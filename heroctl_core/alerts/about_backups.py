@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final
 
 from ..backup.recovery_point import verified_ms
@@ -40,7 +41,7 @@ def _refusals(backups: Backups) -> Iterator[str]:
 def test_overdue(facts: Facts) -> Found:
     """The same of restore tests."""
     tests = facts.tests
-    if tests is None:
+    if tests is None or tests.max_age_ms is None:
         return {}
     passed = (test.ended_ms for test in tests.ended if test.verdict is Verdict.PASSED)
     known = (ended_ms for ended_ms in passed if not is_misdated(ended_ms, facts.now_ms))
@@ -174,14 +175,19 @@ def key_not_copied(facts: Facts) -> Found:
 
 
 def test_failed(facts: Facts) -> Found:
-    """The newest restore test did not pass."""
+    """Report the newest restore test if it did not pass, or else a failure that still counts."""
     tests = facts.tests
-    if tests is None or not tests.ended or tests.ended[0].verdict is Verdict.PASSED:
+    if tests is None:
         return {}
-    last, what = tests.ended[0], "failed"
+    newest = (test for test in tests.ended[:1] if test.verdict is not Verdict.PASSED)
+    last = next(chain(newest, tests.failed), None)
+    if last is None:
+        return {}
+    what = "failed"
     if tests.again_ms is not None:
         what = f"came to no verdict and is tried again by {rfc3339(tests.again_ms)}"
     elif last.verdict is not Verdict.FAILED:
         what = "could not be done"
-    told = f"the restore test of {rfc3339(last.started_ms)} {what}"
-    return {"": Fault(told, last.error or "", last.ended_ms)}
+    source = f" from {last.destination}" if last.destination else ""
+    message = f"the restore test of {rfc3339(last.started_ms)}{source} {what}"
+    return {"": Fault(message, last.error or "", last.ended_ms)}

@@ -15,9 +15,10 @@ DAY_MS: Final = 24 * HOUR_MS
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreTests:
-    """Restore tests, when they are scheduled; the newest first."""
+    """Restore tests, when they are scheduled or one has failed; the newest first."""
 
-    max_age_ms: int
+    max_age_ms: int | None  # None: there is no schedule
+    failed: tuple[RestoreTest, ...] = ()  # failures that no later test has cleared
     ended: tuple[RestoreTest, ...] = ()
     again_ms: int | None = None  # next try of a test that came to no verdict
 

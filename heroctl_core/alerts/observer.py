@@ -9,6 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from ..backup.restore_test_history import filter_readable, find_failures
 from ..catalogue.backup_records import places_in_use, within_reach
 from ..catalogue.backups import TROUBLE
 from ..catalogue.backups import Backups as Records
@@ -133,14 +134,18 @@ class Observer:
         )
 
     def _tests(self) -> RestoreTests | None:
-        plan = self.plan().test_restore
+        plan, ended = self.plan().test_restore, tuple(self.records.restore_tests())
+        destinations = (storage.name for storage in self.plan().storage)
+        readable = filter_readable(destinations, self.records.archives())
+        failed = tuple(failure.test for failure in find_failures(ended, readable))
         if not plan.enabled:
-            return None
+            return RestoreTests(max_age_ms=None, failed=failed) if failed else None
         from ..backup.agenda import retest_ms  # croniter, only where something is scheduled
 
-        days, ended = plan.max_age_days, tuple(self.records.restore_tests())
+        days = plan.max_age_days
         return RestoreTests(
             max_age_ms=days * DAY_MS if days else self._patience_ms(plan.schedule),
+            failed=failed,
             ended=ended,
             again_ms=retest_ms(ended),
         )

@@ -26,6 +26,7 @@ from ..words import counted
 from .destination_contents import described, is_there, reconcile, why_unopened, without_copy
 from .names import VERSION, names_up_to
 from .piece_retention import PiecePlan, delete_some, plan_pieces
+from .restore_test_history import filter_readable
 from .retention import DAY_MS, Plan, holds_segments, plan_retention, plan_versions
 from .storage.base import Storage
 
@@ -69,9 +70,11 @@ class Retention:
         node: str,
         keys: Sequence[BackupKey] = (),
         changes: Storage | None = None,
+        destinations: Sequence[str] = (),
     ) -> None:
         """`keys` open backups. `changes` has the pieces of continuous backup; a node's own folder
-        has none."""
+        has none. `destinations` names all that are configured."""
+        self._destinations = destinations
         self._replicator = replicator
         self._backups = backups
         self.storage = storage
@@ -134,10 +137,24 @@ class Retention:
             verified=self._verified(),
             last_run=self._last_run(),
             tests=self._backups.restore_tests(),
+            readable=filter_readable(self._destinations, self._backups.archives()),
+            stored_elsewhere=self._stored_elsewhere(),
             hold=None if manual else hold,
         )
         # A blocked plan shows no deletions, so confirming it must not release any.
         return replace(plan, ends_hold=manual and hold is not None and not plan.blocked)
+
+    def _stored_elsewhere(self) -> set[str]:
+        """Return the archives in a node's own directory that a destination also has. Keeping these
+        after a failed restore test would fill the disk that the Raft log needs."""
+        if not self.name.startswith(LOCAL):
+            return set()
+        return {
+            archive.name
+            for archive in self._backups.archives()
+            for name, copy in archive.copies.items()
+            if name in self._destinations and copy.state is CopyState.OK
+        }
 
     def _hold(self) -> RetentionHold | None:
         hold = self._backups.retention_hold()

@@ -13,13 +13,13 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from ..catalogue.backup_records import RestoreTest, RetentionHold, Run
-from ..catalogue.backup_records import Verdict as Tested
 from ..clock import SLACK_MS, is_misdated, rfc3339
 from ..config.model import Keep
 from ..config.retention_policy import Policy
 from ..words import counted
 from .names import NamedArchive, parse_name, without_version
 from .piece_retention import PiecePlan
+from .restore_test_history import Failure, find_failures
 
 DAY_MS: Final = 86_400_000
 
@@ -102,6 +102,8 @@ def plan_retention(
     verified: Collection[str],
     last_run: Run | None,
     tests: Iterable[RestoreTest] = (),
+    readable: Collection[str] = (),
+    stored_elsewhere: Container[str] = (),
     hold: RetentionHold | None = None,
 ) -> Plan:
     """What becomes of each object at one destination.
@@ -109,6 +111,9 @@ def plan_retention(
     `verified` are the names of archives whose copies were confirmed, `last_run` the newest run of
     the cluster, `tests` its restore tests, the newest first. `now_ms` must not be ahead of the real
     time because one machine's clock is. `hold` protects the backups from before a restore.
+
+    `readable` are the destinations that restore tests can read. A failed test does not protect the
+    archives that are `stored_elsewhere`.
     """
     ours: list[_Ours] = []
     others: list[Verdict] = []
@@ -124,7 +129,8 @@ def plan_retention(
     present = [archive for archive in ours if not is_misdated(archive.facts.created_ms, now_ms)]
     kept = {archive.name: "dated in the future" for archive in ours[: len(ours) - len(present)]}
     kept |= _kept(present, policy, now_ms)
-    doubted = _doubted(ours, tests)
+    needed_here = [archive for archive in ours if archive.name not in stored_elsewhere]
+    doubted = _doubted(needed_here, find_failures(tests, readable))
     kept = doubted | kept
     base = _base(present, doubted, now_ms - policy.changes_days * DAY_MS)
     if base and policy.changes_days:
@@ -233,18 +239,16 @@ def _base(present: list[_Ours], doubted: Container[str], since_ms: int) -> str |
     return None if base is None else base.name
 
 
-def _doubted(ours: list[_Ours], tests: Iterable[RestoreTest]) -> dict[str, str]:
-    """After a restore test that failed: the newest backup that passed one and all since then, since
-    nobody knows whether those can be restored. Without any that passed, all there are."""
-    decided = [test for test in tests if test.verdict in (Tested.PASSED, Tested.FAILED)]
-    if not decided or decided[0].verdict is Tested.PASSED:
-        return {}
-    names = (test.archive for test in decided if test.verdict is Tested.PASSED)
-    good = next((says for name in names if name and (says := parse_name(name))), None)
-    reason = "the newest restore test failed: kept until a restore test passes"
+def _doubted(ours: list[_Ours], failures: Iterable[Failure]) -> dict[str, str]:
+    """Return the backups that failed restore tests protect: the last one that passed and all later
+    ones, since nobody knows whether those can be restored. If none passed, that is all of them."""
+    reason = "a restore test failed: kept until a restore test passes"
+    passes = (failure.last_pass for failure in failures)
+    proven = [parse_name(test.archive or "") if test else None for test in passes]
     return {
         archive.name: reason
         for archive in ours
+        for good in proven
         if good is None
         or archive.facts.created_ms >= good.created_ms
         or archive.facts.state >= good.state

@@ -124,7 +124,8 @@ def open_restore_tests(
     block = config.backup
 
     def open_drills() -> Drills:
-        storages = [open_storage(each) for each in block.storage]
+        offsite_first = sorted(block.storage, key=lambda each: not each.offsite)
+        storages = [open_storage(each) for each in offsite_first]
         keys = block.encryption_key_file
         target = _target(config, folder) if keys else None
         node = config.node.name

@@ -129,7 +129,8 @@ class NodeBackups:
 
     def begin_restore_test(self) -> None:
         """Begins the restore test that is due; a duty of the leader."""
-        if self._config.backup.test_restore.enabled:
+        block = self._config.backup
+        if block.test_restore.enabled or (block.enabled and self._backups.restore_tests()):
             self.restore_tests.begin_due()
 
     def retention_policy(self) -> Policy | None:

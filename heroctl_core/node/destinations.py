@@ -30,7 +30,16 @@ def open_retention(
     """Retention at one destination, as this node is configured. `keys` open what is there."""
     policy, node = Policy.of(config.backup), config.node.name
     changes = {each.name: open_changes(each) for each in config.backup.storage}.get(storage.name)
-    return Retention(replicator, backups, storage, policy, node=node, keys=keys, changes=changes)
+    return Retention(
+        replicator,
+        backups,
+        storage,
+        policy,
+        node=node,
+        keys=keys,
+        changes=changes,
+        destinations=[each.name for each in config.backup.storage],
+    )
 
 
 def own_folder(config: Config, folder: DataFolder) -> Storage:

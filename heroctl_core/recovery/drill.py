@@ -17,6 +17,7 @@ from typing import Final
 from ..backup.agenda import retest_ms
 from ..backup.destination_contents import is_there
 from ..backup.facts import is_called
+from ..backup.restore_test_history import choose_destination
 from ..backup.run import note_copy, words_of
 from ..backup.segments import SegmentStore, filter_following
 from ..backup.storage.base import Storage
@@ -92,7 +93,8 @@ class Drills:
         adds_changes: AddsChanges | None = None,
     ) -> None:
         """`target` is None where no key opens the archives. `keep` makes a report of each test.
-        `changes`: where the destinations keep what came after a snapshot."""
+        `changes`: where the destinations keep what came after a snapshot. Tests rotate through
+        `storages`, beginning with the first."""
         self._replicator = replicator
         self._backups = backups
         self._storages: Mapping[str, Storage] = {storage.name: storage for storage in storages}
@@ -120,7 +122,10 @@ class Drills:
             node=self._node,
             target=self._target.name if self._target else None,
         )
-        newest = newest_copy(self._backups.archives(), list(self._storages))
+        archives, tests = self._backups.archives(), self._backups.restore_tests()
+        is_scheduled = scheduled_ms is not None
+        chosen = choose_destination([*self._storages], archives, tests, is_scheduled=is_scheduled)
+        newest = None if chosen is None else newest_copy(archives, [chosen])
         if newest is not None:
             archive, destination = newest
             begun = replace(

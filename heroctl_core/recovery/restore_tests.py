@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from ..backup.restore_test_history import is_repeat_due
 from ..catalogue.access import OPERATOR, Actor, check_right
 from ..catalogue.backup_records import RestoreTest
 from ..catalogue.backups import TESTS, Backups
@@ -43,14 +44,18 @@ class RestoreTests:
         self._thread: threading.Thread | None = None
 
     def begin_due(self) -> None:
-        """Begins the test that is due; a duty of the leader."""
-        if not self._block.test_restore.enabled or self._replicator.status().role != "leader":
+        """On the leader, begin a test if the schedule or an earlier failure calls for one."""
+        if self._replicator.status().role != "leader" or self._is_busy:
             return
-        now_ms = self._replicator.clock_ms()
-        schedule = Schedule(self._block.test_restore.schedule, self._block.timezone)
+        block, now_ms, scheduled_ms = self._block, self._replicator.clock_ms(), None
         tests, archives = self._backups.restore_tests(), self._backups.archives()
-        scheduled_ms = due_ms(schedule, tests, archives, now_ms)
-        if scheduled_ms is not None and not self._is_busy:
+        if block.test_restore.enabled:
+            schedule = Schedule(block.test_restore.schedule, block.timezone)
+            scheduled_ms = due_ms(schedule, tests, archives, now_ms)
+        destinations = [each.name for each in block.storage]
+        if scheduled_ms is None and is_repeat_due(destinations, archives, tests, now_ms):
+            scheduled_ms = now_ms
+        if scheduled_ms is not None:
             self._begin(now_ms, scheduled_ms=scheduled_ms)
 
     def look(self) -> None:

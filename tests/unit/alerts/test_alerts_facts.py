@@ -243,3 +243,24 @@ def test_lost_changes_are_of_no_interest_without_continuous_backup(watched: Watc
     assert "changes_wrong" not in watched.names_after(0)
     watched.plan = replace(PLAN, continuous=Continuous())
     assert "changes_wrong" in watched.names_after(0)
+
+
+@pytest.mark.parametrize("is_scheduled", [False, True])
+def test_failed_restore_test_alerts_until_that_destination_passes(
+    tmp_path: Path, *, is_scheduled: bool
+) -> None:
+    node = Watched(tmp_path)
+    storage = (Storage("local", "far"), Storage("local", "near"))
+    node.plan = replace(PLAN, storage=storage, test_restore=Monthly(enabled=is_scheduled))
+
+    def alerts_after(destination: str, verdict: Verdict) -> list[str]:
+        test = RestoreTest(NOW_MS, NOW_MS, verdict, destination=destination)
+        node.backups.change(f"{TESTS}{destination}-{verdict}", lambda _: test)
+        facts = node.observer.facts({})
+        assert facts is not None
+        return [alert.text for alert in holding(facts) if alert.name.startswith("restore_test")]
+
+    (text,) = alerts_after("far", Verdict.FAILED)
+    assert text.endswith("from far failed")
+    assert alerts_after("near", Verdict.PASSED) == [text]
+    assert alerts_after("far", Verdict.PASSED) == []

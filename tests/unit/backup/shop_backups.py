@@ -92,6 +92,7 @@ class Shop:
             node=node,
             keys=keys,
             changes=changes,
+            destinations=("near", "far"),
         )
 
     def fill(self, storage: Storage, days: Iterable[int]) -> list[str]:

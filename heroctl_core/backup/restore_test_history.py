@@ -1,0 +1,115 @@
+"""What past restore tests imply: which failures still count, and which destination is next.
+
+A test reads from one destination, so a pass says nothing about the copies at another. All functions
+are pure, and take `tests` and `archives` with the newest first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from ..catalogue.backup_records import Archive, CopyState, RestoreTest, Verdict
+
+REPEAT_INTERVAL_MS: Final = 3_600_000
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """A failed restore test that no later test has cleared, and the last pass before it."""
+
+    test: RestoreTest
+    last_pass: RestoreTest | None
+
+
+def find_failures(tests: Iterable[RestoreTest], readable: Collection[str]) -> list[Failure]:
+    """Return the failures that still count, newest first.
+
+    Only a test of the same destination clears a failure. If that destination is not `readable` any
+    more, it will not be tested again, and any later verdict takes the place of the failure.
+    """
+    decided = [test for test in tests if test.verdict in (Verdict.PASSED, Verdict.FAILED)]
+    failures = []
+    for destination in dict.fromkeys(test.destination for test in decided):
+        history = decided
+        if destination in readable:
+            history = [test for test in decided if test.destination == destination]
+        if history[0].verdict is Verdict.FAILED and history[0].destination == destination:
+            passes = (test for test in history if test.verdict is Verdict.PASSED)
+            failures.append(Failure(history[0], next(passes, None)))
+    return failures
+
+
+def filter_readable(destinations: Iterable[str], archives: Sequence[Archive]) -> list[str]:
+    """Return the destinations that are not known to be write-only."""
+    return [name for name in destinations if not is_write_only(name, archives)]
+
+
+def is_write_only(destination: str, archives: Iterable[Archive]) -> bool:
+    """Return whether the newest copy at `destination` was stored but could not be read back."""
+    newest = _find_newest(destination, archives)
+    return newest is not None and newest.copies[destination].is_unread
+
+
+def choose_destination(
+    destinations: Sequence[str],
+    archives: Sequence[Archive],
+    tests: Sequence[RestoreTest],
+    *,
+    is_scheduled: bool,
+) -> str | None:
+    """Return the destination for the next test, or None if no destination has a copy.
+
+    A failed destination with a new snapshot comes first. Otherwise it is the readable one that has
+    waited longest, and among untested ones the first of `destinations`. A scheduled test returns to
+    a destination that gave no verdict, so that an outage does not cost it a whole rotation.
+    """
+    stocked = [name for name in destinations if _find_newest(name, archives) is not None]
+    candidates = filter_readable(stocked, archives) or stocked
+    if failed := _find_repeatable(destinations, archives, tests):
+        return failed[0]
+    turns = [t.destination for t in tests if not (is_scheduled and t.verdict is Verdict.ERROR)]
+    return max(
+        candidates,
+        key=lambda name: turns.index(name) if name in turns else len(turns),
+        default=None,
+    )
+
+
+def is_repeat_due(
+    destinations: Sequence[str],
+    archives: Sequence[Archive],
+    tests: Sequence[RestoreTest],
+    now_ms: int,
+) -> bool:
+    """Return whether a failed test should be repeated now, whatever the schedule says."""
+    # The distance counts in both directions, because the clock may have been set back.
+    if not tests or abs(now_ms - tests[0].ended_ms) < REPEAT_INTERVAL_MS:
+        return False
+    return bool(_find_repeatable(destinations, archives, tests))
+
+
+def _find_repeatable(
+    destinations: Sequence[str], archives: Sequence[Archive], tests: Sequence[RestoreTest]
+) -> list[str]:
+    """Return the failed destinations that have received a snapshot since their last verdict."""
+    readable = filter_readable(destinations, archives)
+    failed = {failure.test.destination for failure in find_failures(tests, readable)}
+    repeatable = []
+    for name in (name for name in readable if name in failed):
+        newest = _find_newest(name, archives)
+        last = next(t for t in tests if t.destination == name and t.verdict is not Verdict.ERROR)
+        # Snapshots are dated in whole seconds.
+        is_recent = newest is not None and newest.created_ms // 1000 >= last.started_ms // 1000
+        if newest is not None and is_recent and newest.name != last.archive:
+            repeatable.append(name)
+    return repeatable
+
+
+def _find_newest(destination: str, archives: Iterable[Archive]) -> Archive | None:
+    for archive in archives:
+        copy = archive.copies.get(destination)
+        if copy is not None and copy.state in (CopyState.OK, CopyState.UNVERIFIED):
+            return archive
+    return None
