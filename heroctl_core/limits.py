@@ -38,6 +38,7 @@ WATCH_EVENTS: Final = 100_000  # a watcher can come back for so many
 WATCH_BYTES: Final = 64 * MIB  # the rows of these events together
 JOURNAL_BYTES: Final = 64 * MIB  # the newest changes, which a new leader may have to send
 SPOOL_BYTES: Final = 1024 * MIB  # pieces of continuous backup that a destination lacks, on disk
+SEGMENTS_PER_SNAPSHOT: Final = 10_000  # a restore downloads each segment after its snapshot
 WATCH_QUEUE: Final = 10_000  # events that one watcher has not read yet
 ROWS_READERS: Final = 4  # watchers that get all rows at the same time
 

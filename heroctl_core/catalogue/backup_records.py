@@ -134,12 +134,17 @@ class RetentionHold:
 class Sent:
     """The changes that a destination has: all above the revision `after`, up to `revision`, when
     the state's time was `time_ms`. A snapshot of `after` or later makes a state of them.
-    `rows_print` is that of state/journal.py at `revision`, where it is known."""
+    `rows_print` is that of state/journal.py at `revision`, where it is known.
+
+    For the next leader: `segment_count` segments were written since the snapshot of the revision
+    `counted_from`. A change of these two alone is not worth a write, so they are not compared."""
 
     after: int
     revision: int
     time_ms: int
     rows_print: str = ""
+    segment_count: int = field(default=0, compare=False)
+    counted_from: int = field(default=0, compare=False)
 
 
 class Verdict(StrEnum):

@@ -203,7 +203,7 @@ class Keep(Block):
 
 
 class Continuous(Block):
-    every_s: Annotated[int, Field(ge=10, le=3_600)] = 60
+    every_s: Annotated[int, Field(ge=1, le=3_600)] = 60
     keep_days: Annotated[int, Field(ge=1, le=365)] = 7
 
 

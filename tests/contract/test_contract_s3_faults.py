@@ -427,3 +427,15 @@ def test_keys_of_the_configuration_have_an_effect(proxy: S3Faults, source: Path)
     nowhere = replace(config, proxy_url="http://127.0.0.1:1")
     with pytest.raises(StorageUnavailable, match="connection refused"):
         S3Storage(nowhere, AT_ONCE).put("a", source, {})
+
+
+def test_denied_head_is_explained_by_a_get(proxy: S3Faults, storage: S3Storage) -> None:
+    """Backblaze denies both at a daily cap, but only the response to a GET has the reason."""
+    storage.put_bytes("a", b"data")
+    cap = Fault(status=403, code="transaction (Class B) cap exceeded")
+    proxy.plan("^(HEAD|GET)", cap, times=2)
+    with pytest.raises(StorageDenied, match="a cap of the account is reached"):
+        storage.head("a")
+    proxy.plan("^HEAD", cap)
+    with pytest.raises(StorageDenied, match="s3:GetObject may be missing"):
+        storage.head("a")

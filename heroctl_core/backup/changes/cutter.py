@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 from typing import Final, TypeVar
 
+from ... import limits
 from ...catalogue.backup_records import Run, RunState, Sent, sent_of
 from ...catalogue.backups import CHANGES, Backups
 from ...catalogue.rotation import KeyringSource
@@ -75,6 +76,8 @@ class Cutter:
         self._is_full = False
         self._cut = self._seen = 0  # revisions: of the newest piece, and looked at
         self._rows_print = ""  # of the newest piece
+        self._segment_count = 0  # since the snapshot of the revision `_counted_from`
+        self._counted_from = 0
         self._next_cut_s = self._next_record_s = 0.0  # times of the monotonic clock
 
     def look(self, *, at_once: bool = False) -> bool:
@@ -128,6 +131,8 @@ class Cutter:
             (a.revision for a in self._backups.archives() if a.generation == generation.number),
             default=floor,
         )
+        counts = [(sent.counted_from, sent.segment_count) for sent in kept.values()]
+        self._counted_from, self._segment_count = max(counts, default=(0, 0))
         self._trim()
         ends = []
         for sender in self._senders:
@@ -169,22 +174,37 @@ class Cutter:
         first_ms = taken.noted.times[0]
         spooled = Spooled(name, taken.after, taken.revision, first_ms, taken.time_ms, len(data))
         self._spool.add(spooled, data)
+        self._reset_count_after_snapshot()
+        self._segment_count += 1
+
+    def _reset_count_after_snapshot(self) -> None:
+        made_here = (archive for archive in self._backups.archives() if archive.run)
+        newest = max((archive.revision for archive in made_here), default=0)
+        if newest != self._counted_from:
+            self._counted_from, self._segment_count = newest, 0
 
     def keep_up(self) -> None:
         """Puts on record how far each destination is, at most once a minute, and asks for a
-        snapshot where changes were lost before a destination had them."""
+        snapshot where changes were lost before a destination had them, or the chain is long."""
         self._trim()
         if self._leads is None:
             return
         if self._clock.monotonic_s() >= self._next_record_s:
             self._note()
-        lacking = next(filter(self._needs_snapshot, self._senders), None)
-        now_ms = self._replicator.clock_ms()
-        if lacking is not None and may_ask(self._backups.runs(), now_ms):
-            log.info("a snapshot is made: %s has none that its changes follow", lacking.name)
+        reason, now_ms = self._find_snapshot_reason(), self._replicator.clock_ms()
+        if reason is not None and may_ask(self._backups.runs(), now_ms):
+            log.info("a snapshot is made: %s", reason)
             member_id = self._replicator.status().member_id
             run = Run(now_ms, now_ms, self._node, member_id, by_hand=True, by=ASKED_BY)
             self._backups.put_run(replace(run, state=RunState.REQUESTED))
+
+    def _find_snapshot_reason(self) -> str | None:
+        if lacking := next(filter(self._needs_snapshot, self._senders), None):
+            return f"{lacking.name} has none that its changes follow"
+        self._reset_count_after_snapshot()
+        if self._segment_count >= limits.SEGMENTS_PER_SNAPSHOT:
+            return f"{self._segment_count} change segments follow the last one"
+        return None
 
     def _note(self) -> None:
         kept, sent = self._kept(), self._sent()
@@ -192,6 +212,9 @@ class Cutter:
             if self._rows_print and now.revision == self._cut:
                 now = replace(now, rows_print=self._rows_print)
             if kept.get(name) != now:
+                now = replace(
+                    now, segment_count=self._segment_count, counted_from=self._counted_from
+                )
                 self._backups.change(CHANGES + name, _always(now))
                 self._next_record_s = self._clock.monotonic_s() + _RECORD_EVERY_S
 

@@ -20,6 +20,7 @@ from .progress import Spooled, next_piece, with_piece
 from .spool import Spool
 
 _RETRY_S: Final = (1.0, 60.0)  # the first wait, doubled with each failure, and the longest
+_CHECK_EVERY_S: Final = 60.0  # providers charge for each request
 
 log: Final = logging.getLogger("heroctl.backup")
 
@@ -44,6 +45,9 @@ class Sender:
         self._sent: Sent | None = None
         self._ahead: set[str] = set()  # pieces that were stored before their turn
         self._newest = ""  # the piece that was stored last
+        self._to_check = ""  # the segment that the next check asks for
+        self._next_check_s = 0.0  # a time of the monotonic clock
+        self._denial = ""  # why the last check was denied, so that it is logged once
         self._inspection = Inspection(storage, replicator, backups, clock)
         self._failure: str | None = None  # of the last try
         self._failures = 0
@@ -107,16 +111,25 @@ class Sender:
         return None
 
     def _is_emptied(self) -> bool:
-        """Whether the newest piece is gone. One request tells it; which others are, a listing."""
+        """Return whether a stored segment is gone, using at most one request a minute.
+
+        This asks for the segment that was the newest at the previous check. The newest one of now
+        would miss a deletion that happened before its upload.
+        """
+        now_s, name = self._clock.monotonic_s(), self._to_check or self._newest
+        if not name or now_s < self._next_check_s:
+            return False
+        is_missing = False
         try:
-            if self._newest:
-                self._storage.head(self._newest)
+            self._storage.head(name)
         except ObjectMissing:
-            self._newest = ""
-            return True
-        except StorageDenied:  # credentials that may only write
-            pass
-        return False
+            is_missing, self._newest = True, ""
+        except StorageDenied as error:  # This is expected with write-only credentials.
+            if str(error).replace(name, "") != self._denial:
+                self._denial = str(error).replace(name, "")
+                log.info("stored changes cannot be checked: %s", error)
+        self._to_check, self._next_check_s = self._newest, now_s + _CHECK_EVERY_S
+        return is_missing
 
     def _store(self, piece: Spooled) -> bool:
         """False when this node does not have the bytes any more.

@@ -130,6 +130,8 @@ class S3Storage:
                 # is limited to the prefix may not ask for the bucket.
                 self._client.call("list_objects_v2", Prefix=self._config.prefix, MaxKeys=1)
                 raise
+            except StorageDenied as denied:
+                raise self._explain_denial(key) or denied from None
             version = answer.get("VersionId", "null")
             return Head(
                 answer["ContentLength"],
@@ -138,6 +140,17 @@ class S3Storage:
                 _locked_until_ms(answer),
                 None if version == "null" else version,
             )
+
+    def _explain_denial(self, key: Mapping[str, str]) -> StorageDenied | None:
+        """Return the error for a GET of the object, if it is denied too. The response to a HEAD has
+        no body, so only a GET can say that the cause is a spending cap, for example."""
+        try:
+            self._client.call("get_object", Range="bytes=0-0", **key)["Body"].close()
+        except StorageDenied as denied:
+            return denied
+        except StorageError:
+            return None
+        return None
 
     def has_versions(self) -> bool | None:
         """See base.Storage. Many servers do not know the question, or do not let everybody ask."""

@@ -16,6 +16,7 @@ from heroctl_core import limits
 from heroctl_core.backup.changes import continuous, spool
 from heroctl_core.backup.changes.inspection import EVERY_S
 from heroctl_core.backup.names import piece_name
+from heroctl_core.catalogue.backup_records import RunState
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.snapshot.piece import PieceHead
 from tests.harness.memory_storage import MemoryStorage
@@ -84,7 +85,8 @@ def test_changes_that_vanished_there_bring_a_snapshot(node: Sending) -> None:
 
 
 def test_the_next_piece_tells_that_all_before_it_are_gone(node: Sending) -> None:
-    """Somebody emptied the folder: that is found with the next change, not within the hour."""
+    """Somebody emptied the folder: that is found with a change a minute later, not within the
+    hour, although newer segments have been stored by then."""
     started(node)
     near = node.changes["near"]
     put(node, "c")
@@ -95,8 +97,9 @@ def test_the_next_piece_tells_that_all_before_it_are_gone(node: Sending) -> None
     assert not asked(node)
     for listed in [*near.list()]:
         near.delete(listed.name)
-    put(node, "e")
-    node.go()
+    for name in "efghij":
+        put(node, name)
+        node.go()
     assert asked(node) and node.senders["near"].problem is not None
     assert node.senders["far"].problem is None
 
@@ -261,3 +264,33 @@ def test_a_node_that_is_too_busy_says_so(
     running.start()
     running.close()
     assert caplog.messages[0] == "changes have to wait: this node is too busy"
+
+
+def test_stored_segments_are_checked_at_most_once_a_minute(
+    node: Sending, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    started(node)
+    near, checked = node.changes["near"], list[str]()
+    monkeypatch.setattr(near, "head", checked.append)
+    for number in range(18):
+        put(node, f"job-{number}")
+        node.go(10)
+    assert len(checked) == 3
+
+
+def test_snapshot_follows_a_long_chain_even_across_a_leader_change(
+    node: Sending, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SEGMENTS_PER_SNAPSHOT", 5)
+    started(node)
+    for _ in range(2):
+        snapshot = node.newest
+        while len([end for _, end in node.ranges() if end > snapshot.revision]) < 5:
+            assert node.backups.runs()[0].state is RunState.DONE
+            node.begin()
+            put(node, f"job-{node.node.revision}")
+            node.go(60)
+        assert asked(node) and node.save()
+        node.begin()
+        node.go(60)
+        assert not node.save()

@@ -227,9 +227,9 @@ def test_continuous_backup_is_off_until_its_block_stands_there(tmp_path: Path) -
     assert loaded("continuous: {}").config.backup.continuous == model.Continuous(60, 7)
     told = "backup.continuous does nothing without backup.enabled: true"
     assert told in loaded("continuous: {every_s: 10, keep_days: 2}").warnings
-    assert told not in loaded("enabled: true, continuous: {every_s: 10}").warnings
-    (line,) = mistakes(tmp_path, "backup: {continuous: {every_s: 9}}")
-    assert "backup.continuous.every_s: is 9; allowed: 10 or more" in line
+    assert told not in loaded("enabled: true, continuous: {every_s: 1}").warnings
+    (line,) = mistakes(tmp_path, "backup: {continuous: {every_s: 0}}")
+    assert "backup.continuous.every_s: is 0; allowed: 1 or more" in line
 
 
 def test_the_blocks_and_the_values_have_the_same_keys() -> None:
