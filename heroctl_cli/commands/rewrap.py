@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from heroctl_core.client.http_client import path_of
-from heroctl_core.errors import ArchiveError, HeroctlError, StorageDenied, UsageError
+from heroctl_core.config.retention_policy import Policy
+from heroctl_core.errors import ArchiveError, HeroctlError, StorageDenied, StorageError, UsageError
 from heroctl_core.snapshot.archive import rewrap as rewrap_file
 from heroctl_core.words import counted, in_command
 
@@ -21,6 +22,7 @@ from ..cluster import connection, local
 from ..terminal import output, progress
 
 if TYPE_CHECKING:
+    from heroctl_core.backup.catalog import Location
     from heroctl_core.backup.storage.base import Storage
 
 
@@ -74,16 +76,35 @@ def _all(here: local.Here, dest: str) -> dict[str, dict[str, str]]:
     errors: list[ArchiveError | StorageDenied] = []
     if here.config is None:
         raise UsageError("no server.yaml names a destination", hint="name it in HEROCTL_CONFIG")
-    storages = [each.snapshots for each in filter_locations(open_locations(here.config), dest)]
-    renamed = {storage.name: _at(storage, here, errors) for storage in storages}
+    locations = filter_locations(open_locations(here.config), dest)
+    renamed = {each.name: _at(each.snapshots, here, errors) for each in locations}
     if any(renamed.values()):
         _tell_cluster()
+    for location in locations:
+        _warn_of_former_key(location, here, Policy.of(here.config.backup).changes_days)
     for error in errors:
         output.warn(error.message)
     if errors:
         message = f"{counted(len(errors), 'archive')} kept the old key: {errors[0].message}"
         raise type(errors[0])(message, hint=errors[0].hint)
     return renamed
+
+
+def _warn_of_former_key(location: Location, here: local.Here, keep_days: int) -> None:
+    from heroctl_core.backup.former_keys import find_former_key_use
+
+    key_ids = [wrapper.key_id for wrapper in here.wrappers()]
+    if location.segments is None or not key_ids:
+        return
+    try:
+        use = find_former_key_use(
+            location.snapshots, location.segments, lambda a: a.cluster == here.cluster, key_ids
+        )
+    except StorageError as error:
+        output.warn(f"stored changes may still need the former key: {error}")
+        return
+    if use is not None:
+        output.warn(f"{location.name}: {use.describe(keep_days)}")
 
 
 def _tell_cluster() -> None:

@@ -93,6 +93,21 @@ def next_run(runs: Sequence[Run], due_ms: int, now_ms: int) -> Run | None:
     return _again(last) if is_due else None
 
 
+def plan_key_change_run(runs: Sequence[Run], key_ids: str, now_ms: int) -> Run | None:
+    """Return a new run if the last snapshot was encrypted for other keys than `key_ids`.
+
+    Until that run, restoring the latest state needs the former key. `runs` has the newest first.
+    """
+    newer = [*takewhile(lambda run: run.state is not RunState.DONE or not run.key_ids, runs)]
+    if len(newer) == len(runs) or runs[len(newer)].key_ids == key_ids:
+        return None
+    if failed := [run for run in newer if run.key_ids == key_ids]:
+        ended_ms = failed[0].ended_ms or failed[0].started_ms
+        if abs(now_ms - ended_ms) < retry_after_ms(len(failed)):
+            return None
+    return Run(now_ms, now_ms, "", "", by_hand=True, state=RunState.REQUESTED, by="key change")
+
+
 def _again(run: Run) -> Run:
     """The next attempt."""
     new = replace(run, state=RunState.REQUESTED, attempt=run.attempt + 1)

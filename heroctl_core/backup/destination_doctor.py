@@ -30,6 +30,7 @@ from ..schedule import Schedule
 from ..words import age, counted, size
 from .destination_contents import cover, places_of
 from .facts import KEY_IDS
+from .former_keys import find_former_key_use
 from .names import VERSION, NamedArchive, parse_name
 from .retention import DAY_MS
 from .storage.base import Storage
@@ -323,6 +324,28 @@ def check_changes(storage: Storage, backup: Backup) -> Finding:
     if missing:
         action = "allow it: else nobody notices changes that are lost there, or a second cluster"
     return Finding(Level.WARN, place, f"changes can be stored; {missing or deleted.text}", action)
+
+
+def check_former_key(
+    snapshots: Storage,
+    segments: Storage,
+    is_ours: Callable[[NamedArchive], bool],
+    key_ids: Sequence[str],
+    backup: Backup,
+) -> list[Finding]:
+    """Report how long change segments need a former key. `key_ids` are all configured keys, and the
+    first is the current one."""
+    try:
+        use = find_former_key_use(snapshots, segments, is_ours, key_ids[:1])
+    except StorageDenied:  # The other checks have reported the missing permission.
+        return []
+    if use is None:
+        return []
+    text = use.describe(Policy.of(backup).changes_days)
+    if set(use.key_ids) & set(key_ids):
+        return [ok(snapshots.name, text)]
+    action = "that key is not configured: add it to backup.encryption_key_file, after the new one"
+    return [Finding(Level.WARN, snapshots.name, text, action)]
 
 
 def days_to_keep(backup: Backup) -> int:

@@ -94,6 +94,11 @@ class Runner:
         self._destinations = destinations
         tally.expect(destinations)
 
+    @property
+    def key_ids(self) -> str:
+        """The keys that this node encrypts for, in the form of `Run.key_ids`."""
+        return self._snapshots.key_ids
+
     def begin(self, asked: Run, *, is_new: bool) -> Run:
         """The run as it is known to a quorum from now on. CommandRejected conflict when somebody
         else was faster, NotApplied without a quorum."""
@@ -103,6 +108,7 @@ class Runner:
             started_ms=self._replicator.clock_ms(),
             node=self._node,
             member=self._replicator.status().member_id,
+            key_ids=self.key_ids,
         )
         self._backups.put_run(run, None if is_new else asked)
         return run

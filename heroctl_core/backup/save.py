@@ -83,6 +83,11 @@ class Snapshots:
         self._cluster = cluster
         self._node = node
 
+    @property
+    def key_ids(self) -> str:
+        """The ids of the keys that open a new snapshot, in the form of `Run.key_ids`."""
+        return ",".join(sorted({wrapper.key_id for wrapper in self._wrappers}))
+
     def save(
         self,
         target: Path | str | BinaryIO,

@@ -23,7 +23,7 @@ from ..errors import CommandRejected, HeroctlError, NotApplied
 from ..raft.port import Mode, RaftStatus, Replicator
 from ..schedule import Schedule
 from ..state.rows import BACKUPS
-from .agenda import next_run, scheduled_ms, stranded, times_ahead
+from .agenda import next_run, plan_key_change_run, scheduled_ms, stranded, times_ahead
 from .run import Runner, Tally
 
 _INTERVAL_S: Final = 1.0
@@ -117,6 +117,7 @@ class RunPlanner:
         due_ms = scheduled_ms(self._schedule, cluster_id, self._jitter_s, now_ms)
         self._next_ms = next(times_ahead(self._schedule, cluster_id, self._jitter_s, now_ms))
         run = next_run(runs, due_ms, now_ms)
+        run = run or plan_key_change_run(runs, self._runner.key_ids, now_ms)
         return None if run is None else self._runner.begin(run, is_new=run not in runs)
 
 

@@ -48,6 +48,7 @@ class Run:
     attempt: int = 1
     accepts_older: bool = False  # the state may be older than that of the newest backup
     by: str | None = None  # who asked for one by hand
+    key_ids: str = ""  # of the keys that it encrypts for, separated by commas; empty if unknown
 
     @property
     def name(self) -> str:

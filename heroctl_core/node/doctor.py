@@ -15,6 +15,7 @@ from ..backup.destination_doctor import (
     Level,
     check_changes,
     check_destination,
+    check_former_key,
     check_keys,
     check_schedule,
     check_space,
@@ -111,7 +112,10 @@ def _check_destinations(
             found = check_destination(storage, key_ids, clock, is_ours, advice)
             is_well = all(finding.level is not Level.FAIL for finding in found)
             if config.backup.continuous and is_well and not place.name.startswith(LOCAL):
-                found.append(check_changes(open_changes(place, _PATIENCE), config.backup))
+                changes = open_changes(place, _PATIENCE)
+                found.append(check_changes(changes, config.backup))
+                if key_ids:
+                    found += check_former_key(storage, changes, is_ours, key_ids, config.backup)
             return found
         except HeroctlError as error:
             return [refused(place.name, error)]

@@ -112,6 +112,11 @@ def head_of(data: bytes, place: str = "changes") -> PieceHead:
     return _outside(data, place).head
 
 
+def read_key_ids(data: bytes, place: str = "changes") -> tuple[str, ...]:
+    """Return the ids of the keys that open a segment, given at least its first line."""
+    return tuple(slot.key_id for slot in _outside(data, place).slots)
+
+
 def read_piece(data: bytes, keys: Sequence[BackupKey], place: str = "changes") -> Piece:
     """The piece, each byte of it authenticated. Errors as head_of, and NoKey and WrongKey."""
     outside = _outside(data, place)

@@ -12,8 +12,10 @@ from typing import Any
 import pytest
 
 from heroctl_core.backup.facts import archive_of, metadata_of
+from heroctl_core.backup.names import piece_name
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.snapshot.archive import outline
+from heroctl_core.snapshot.piece import Piece, PieceHead, write_piece
 from tests.harness.memory_node import KEY, ServedNode
 
 
@@ -110,3 +112,16 @@ def test_a_destination_that_is_none(cli: Callable[..., Any], near: DirectoryStor
     done = cli("snapshot", "rewrap", "--dest", "far")
     assert done.code == 2 and "allowed: all" in done.err and "near" in done.err
     assert cli("snapshot", "rewrap").code == 2
+
+
+def test_rewrap_warns_that_segments_keep_the_former_key(
+    cli: Callable[..., Any], near: DirectoryStorage, tmp_path: Path
+) -> None:
+    header = outline(tmp_path / "snap-1").manifest.header
+    head = PieceHead(header.cluster_id, header.lineage, 1, header.revision, header.revision + 1)
+    data = write_piece(Piece(head, 0, 0, {}, b"", {}, ()), None, [KEY], lambda _: None)
+    changes = DirectoryStorage("near", tmp_path / "near", "changes/")
+    changes.put_bytes(piece_name(head, "ab" * 32), data)
+    done = cli("snapshot", "rewrap", "--dest", "near")
+    assert done.code == 0, done.err
+    assert f"near: the newest changes need the former key {KEY.key_id}" in done.err

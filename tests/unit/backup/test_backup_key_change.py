@@ -1,0 +1,71 @@
+"""A new backup key triggers a snapshot, and operators learn how long the former one is needed."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from sending import Sending, put, started
+
+from heroctl_core.backup.agenda import plan_key_change_run
+from heroctl_core.backup.destination_doctor import Finding, Level, check_former_key
+from heroctl_core.backup.retention import DAY_MS
+from heroctl_core.catalogue.backup_records import Run, RunState
+from heroctl_core.clock import rfc3339
+from heroctl_core.config.model import Backup, Continuous
+from heroctl_core.crypto.keys import BackupKey
+from tests.harness.memory_node import KEY
+
+NEW_KEY = BackupKey(b"n" * 32)
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Sending:
+    node = Sending(tmp_path)
+    started(node)
+    return node
+
+
+def change_key(node: Sending) -> None:
+    node.node.snapshot._wrappers = node.cutter._wrappers = [NEW_KEY]
+    node.clock.advance(60)
+
+
+def examine(node: Sending, *keys: BackupKey) -> list[Finding]:
+    key_ids, backup = [key.key_id for key in keys], Backup(continuous=Continuous(keep_days=7))
+    return check_former_key(node.stores["far"], node.changes["far"], bool, key_ids, backup)
+
+
+def test_key_change_triggers_one_snapshot(node: Sending) -> None:
+    assert not node.save()
+    change_key(node)
+    assert node.save()
+    assert node.backups.runs()[0].by == "key change"
+    node.clock.advance(3600)
+    assert not node.save()
+
+
+def test_failed_snapshot_after_a_key_change_is_retried_with_backoff() -> None:
+    done = Run(0, 0, "n1", "m1", state=RunState.DONE, key_ids="old")
+    failed = replace(done, state=RunState.FAILED, ended_ms=1000, key_ids="new")
+    assert plan_key_change_run([failed, failed, done], "new", 120_999) is None
+    assert plan_key_change_run([failed, failed, done], "new", 121_000) is not None
+    assert plan_key_change_run([replace(done, key_ids="")], "new", 0) is None, "made by 0.5.0"
+
+
+def test_doctor_says_how_long_segments_need_the_former_key(node: Sending) -> None:
+    assert examine(node, KEY) == []
+    (finding,) = examine(node, NEW_KEY, KEY)
+    assert f"the newest changes need the former key {KEY.key_id}" in finding.text
+    change_key(node)
+    node.save()
+    until = rfc3339(node.newest.created_ms + 7 * DAY_MS)
+    for name in ("c", "d", "e"):
+        put(node, name)
+        node.go(60)
+        node.node.planned.ask()
+        node.save()
+    (finding,) = examine(node, NEW_KEY, KEY)
+    assert finding.level is Level.OK and finding.text.endswith(f"keep it until {until}")
+    assert [each.level for each in examine(node, NEW_KEY)] == [Level.WARN]
