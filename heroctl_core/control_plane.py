@@ -222,6 +222,7 @@ class ControlPlane(Coordination):
             lambda: self.planned.timetable().next_ms[0],
             lambda: {n: d.problem for n, d in self.alerts.deliveries.items() if d.problem},
             lambda: self._runtime.status().cluster_id,
+            lambda: [member.name for member in self._runtime.status().members],
         )
 
     # -- what a node is asked

@@ -106,11 +106,12 @@ def loss(status: Status) -> Sentence:
     if point["seconds"] is None:
         where = "offsite" if point["offsite"] else "elsewhere"
         return begin, Part("everything", is_bold=True), Part(f": there is no backup {where}.")
+    end = f", provided that {point['condition']}." if point.get("condition") else "."
     if not point["seconds"]:
-        return begin, Part("nothing", is_bold=True), Part(".")
+        return begin, Part("nothing", is_bold=True), Part(end)
     most = "at most " if point["at_most"] else ""
     lost = Part(age(point["seconds"]), is_bold=True)
-    return begin, Part(f"{most}the last "), lost, Part(" of changes.")
+    return begin, Part(f"{most}the last "), lost, Part(f" of changes{end}")
 
 
 def _also(text: str) -> Sentence:

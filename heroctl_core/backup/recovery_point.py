@@ -4,35 +4,44 @@ the console. Pure."""
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
 from ..catalogue.backup_records import Archive, CopyState
 from ..clock import is_misdated
+from ..config.model import Storage
 from ..words import age
+from .restore_test_history import is_write_only
 
 if TYPE_CHECKING:
     from .changes.outlook import Outlook
 
 _SECONDS_TOLD: Final = 120
+# These name no destination, because callers without permission to list destinations see them.
+_DIRECTORY: Final = "the backup directory survives the nodes"
+_WRITE_ONLY: Final = "the unverified write-only destination still has the backups"
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPoint:
     """The changes of the last `seconds`, None: everything. Where nothing `is_offsite` it is what a
-    loss of the nodes alone would take. `at_most`: another node knows it better."""
+    loss of the nodes alone would take. `at_most`: another node knows it better. `condition` is
+    what must be true for that, but cannot be verified."""
 
     seconds: int | None
     is_offsite: bool
     at_most: bool = False
+    condition: str | None = None
 
     @property
     def text(self) -> str:
         """In a sentence."""
         what = "everything burned" if self.is_offsite else "every node were lost"
         note = "" if self.is_offsite or self.seconds is None else " (no destination is offsite)"
-        return f"if {what} now, you would lose {self._told()}{note}"
+        condition = f", provided that {self.condition}" if self.condition else ""
+        return f"if {what} now, you would lose {self._told()}{condition}{note}"
 
     def _told(self) -> str:
         if self.seconds is None:
@@ -45,26 +54,45 @@ class RecoveryPoint:
     def to_json(self) -> dict[str, Any]:
         """As the API shows it."""
         fields = {"seconds": self.seconds, "offsite": self.is_offsite, "at_most": self.at_most}
-        return {**fields, "text": self.text}
+        return {**fields, "condition": self.condition, "text": self.text}
+
+
+def find_conditions(storages: Iterable[Storage], archives: Sequence[Archive]) -> dict[str, str]:
+    """Return, by destination, the unverified condition on which a restore from it depends."""
+    conditions = {}
+    for storage in storages:
+        if storage.type == "local" and not storage.offsite:
+            conditions[storage.name] = _DIRECTORY
+        elif is_write_only(storage.name, archives):
+            conditions[storage.name] = _WRITE_ONLY
+    return conditions
 
 
 def recovery_point_of(
     outlook: Outlook | None,
-    archives: Iterable[Archive],
+    archives: Sequence[Archive],
     destinations: Collection[str],
     offsite: Collection[str],
     now_ms: int,
+    conditions: Mapping[str, str] = MappingProxyType({}),
 ) -> RecoveryPoint:
     """By the changes that were sent, where they are; else by the newest verified snapshot. Offsite
-    destinations count, where there are any."""
+    destinations count, where there are any. `conditions` is the result of `find_conditions`."""
     best = None if outlook is None else outlook.best
     if outlook is not None and best is not None and best.sent_revision:
         seconds = math.ceil(best.seconds_at(outlook.now_ms))
-        return RecoveryPoint(seconds, best.destination in offsite, at_most=not outlook.leads)
-    places = offsite or destinations
-    newest_ms = verified_ms(archives, places, now_ms) if places else None
-    lost_s = None if newest_ms is None else max(0, now_ms - newest_ms) // 1000
-    return RecoveryPoint(lost_s, bool(offsite))
+        condition = conditions.get(best.destination)
+        return RecoveryPoint(seconds, best.destination in offsite, not outlook.leads, condition)
+    stored = [
+        (newest_ms, name not in conditions, name)
+        for name in offsite or destinations
+        if (newest_ms := verified_ms(archives, [name], now_ms)) is not None
+    ]
+    if not stored:
+        return RecoveryPoint(None, bool(offsite))
+    newest_ms, _, name = max(stored)
+    lost_s = max(0, now_ms - newest_ms) // 1000
+    return RecoveryPoint(lost_s, bool(offsite), condition=conditions.get(name))
 
 
 def verified_ms(

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from ..backup.changes.continuous import Continuous
@@ -14,6 +15,7 @@ from ..backup.changes.spool import Spool
 from ..backup.run import Runner, Tally
 from ..backup.save import Snapshots
 from ..backup.scheduler import Destination, RunPlanner, Scheduler
+from ..backup.shared_directory import publish_visibility
 from ..backup.storage.base import Storage
 from ..backup.storage.factory import open_changes, open_storage
 from ..backup.upload import Uploads
@@ -80,7 +82,10 @@ def open_scheduler(
             is_closing=closing.is_set,
         )
         retention = open_retention(config, replicator, backups, storage)
-        return Destination(storage.name, [uploads.store_due, retention.prune_due])
+        duties: list[Callable[[], object]] = [uploads.store_due, retention.prune_due]
+        if any(each.name == storage.name and each.type == "local" for each in block.storage):
+            duties.append(partial(publish_visibility, replicator, backups, storage, node))
+        return Destination(storage.name, duties)
 
     # The node's own folder, too: what was found there after a restore has to be read once.
     return Scheduler(planner, [destination(each) for each in (local, *storages)], closing, tally)

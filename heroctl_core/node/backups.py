@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from ..backup.changes.outlook import Outlook
-from ..backup.recovery_point import RecoveryPoint, recovery_point_of
+from ..backup.recovery_point import RecoveryPoint, find_conditions, recovery_point_of
 from ..catalogue.backup_records import LOCAL, Archive
 from ..catalogue.backups import HOLD, KEYS, Backups
 from ..catalogue.rotation import KeyringSource
@@ -198,6 +198,7 @@ class NodeBackups:
             [each.name for each in storages],
             [each.name for each in storages if each.offsite],
             self._replicator.clock_ms(),
+            find_conditions(storages, self._archives),
         )
 
     @property
@@ -212,6 +213,7 @@ class NodeBackups:
             self._replicator.time_ms(),
             leads=raft.role == "leader",
             has_leader=raft.leader_id is not None,
+            conditions=find_conditions(self._config.backup.storage, self._archives or ()),
         )
 
     def close(self) -> None:

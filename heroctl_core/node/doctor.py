@@ -23,6 +23,7 @@ from ..backup.destination_doctor import (
     refused,
 )
 from ..backup.names import NamedArchive
+from ..backup.shared_directory import check_visibility
 from ..backup.storage.factory import open_changes, open_storage
 from ..backup.storage.s3_answers import Patience
 from ..catalogue.access import Actor, check_right
@@ -139,9 +140,12 @@ class Doctor:
         next_ms: Callable[[], int],
         failing: Callable[[], Mapping[str, str]] = dict,
         cluster_id: Callable[[], str | None] = lambda: None,
+        members: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         """`key_ids`: of which one opens a new backup; `next_ms`: when the next one begins;
-        `failing`: channels that took no message, and why; `cluster_id`: that of its cluster."""
+        `failing`: channels that took no message, and why; `cluster_id`: that of its cluster;
+        `members`: the names of the cluster's nodes."""
+        self._members = members
         self._config = config
         self._backups = backups
         self._key_ids = key_ids
@@ -157,7 +161,13 @@ class Doctor:
         copied = {name.removeprefix(KEYS): str(record["copied_at"]) for name, record in kept}
         next_ms, failing = self._next_ms(), self._failing()
         used, cluster_id = self._key_ids, self._cluster_id()
-        return examine(self._config(), self._clock, copied, used, next_ms, failing, cluster_id)
+        config = self._config()
+        found = examine(config, self._clock, copied, used, next_ms, failing, cluster_id)
+        for place in config.backup.storage:
+            if place.type == "local":
+                storage = open_storage(place)
+                found += check_visibility(self._backups, storage, config.node.name, self._members())
+        return found
 
     def look(self, *, actor: Actor) -> list[Finding]:
         """Call `examine`. This name is deprecated."""

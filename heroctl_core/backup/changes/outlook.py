@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from dataclasses import dataclass
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
 from typing import Any
 
 from ...clock import rfc3339
@@ -22,6 +22,7 @@ class Outlook:
     now_ms: int
     leads: bool
     has_leader: bool
+    conditions: Mapping[str, str] = field(default_factory=dict)  # see find_conditions
 
     @property
     def seconds(self) -> dict[str, float]:
@@ -32,10 +33,12 @@ class Outlook:
     def best(self) -> Exposure | None:
         """Of the destination that has most: an offsite one, where there is any."""
         offsite = [each for each in self.exposures if each.destination in self.offsite]
-        newest_first = sorted(
-            offsite or self.exposures, key=lambda e: (e.seconds_at(self.now_ms), -e.sent_revision)
-        )
-        return next(iter(newest_first), None)
+
+        def rank(each: Exposure) -> tuple[float, int, bool]:
+            is_conditional = each.destination in self.conditions
+            return each.seconds_at(self.now_ms), -each.sent_revision, is_conditional
+
+        return min(offsite or self.exposures, key=rank, default=None)
 
     @property
     def text(self) -> str:
@@ -45,7 +48,7 @@ class Outlook:
             return "no destination has the changes yet"
         if not self.has_leader:
             return f"changes are stored up to {rfc3339(best.sent_ms)}, at {best.destination}"
-        return recovery_point_of(self, (), (), self.offsite, self.now_ms).text
+        return recovery_point_of(self, (), (), self.offsite, self.now_ms, self.conditions).text
 
     def to_json(self) -> dict[str, Any]:
         """As the API and the command line show it."""

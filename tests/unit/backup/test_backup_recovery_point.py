@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from heroctl_core.backup.changes.exposure import Exposure
 from heroctl_core.backup.changes.outlook import Outlook
-from heroctl_core.backup.recovery_point import recovery_point_of
+from heroctl_core.backup.recovery_point import find_conditions, recovery_point_of
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState
+from heroctl_core.config.model import Storage
 
 NOW_MS = 1_790_000_000_000
 HOUR_S = 3600
@@ -62,3 +65,32 @@ def test_changes_that_were_sent_count_more() -> None:
         outlook = Outlook((exposure,), ["far"], NOW_MS, leads=True, has_leader=True)
         found = recovery_point_of(outlook, ARCHIVES, ["far"], ["far"], NOW_MS)
         assert found.seconds == seconds
+
+
+@pytest.mark.parametrize("is_continuous", [False, True])
+@pytest.mark.parametrize(
+    ("names", "condition"),
+    [
+        (["disk"], "the backup directory survives the nodes"),
+        (["vault"], "the unverified write-only destination still has the backups"),
+        (["disk", "vault"], "the unverified write-only destination still has the backups"),
+        (["vault", "mount"], None),
+    ],
+)
+def test_recovery_point_names_its_condition(
+    names: list[str], condition: str | None, *, is_continuous: bool
+) -> None:
+    storages = [
+        Storage("s3" if name == "vault" else "local", name, offsite=name != "disk")
+        for name in names
+    ]
+    verified = Copy(OK, NOW_MS, verified_ms=NOW_MS)
+    copies = {"disk": verified, "mount": verified, "vault": Copy(OK, NOW_MS)}
+    archives = [replace(archive(1), copies=copies)]
+    conditions = find_conditions(storages, archives)
+    offsite = [each.name for each in storages if each.offsite]
+    exposures = tuple(Exposure(name, None, 7, NOW_MS) for name in names)
+    outlook = Outlook(exposures, offsite, NOW_MS, True, True, conditions) if is_continuous else None
+    found = recovery_point_of(outlook, archives, names, offsite, NOW_MS, conditions)
+    assert found.to_json()["condition"] == condition
+    assert (f", provided that {condition}" in (outlook or found).text) == (condition is not None)

@@ -85,6 +85,10 @@ def test_the_first_that_holds_is_said(
     [
         ({"seconds": 0}, "If everything burned now, you would lose nothing."),
         (
+            {"seconds": 0, "offsite": False, "condition": "the disk survives"},
+            "If every node were lost now, you would lose nothing, provided that the disk survives.",
+        ),
+        (
             {"seconds": 172_800},
             "If everything burned now, you would lose the last 2 days of changes.",
         ),

@@ -1,0 +1,63 @@
+"""Check that a directory destination is the same directory on every node.
+
+If each node has its own directory at that path, every upload succeeds, but the backups are spread
+over whichever nodes were leader. So each node records whether it sees the newest snapshot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from ..catalogue.backup_records import CopyState
+from ..catalogue.backups import Backups
+from ..errors import StorageError
+from ..raft.port import Replicator
+from .destination_doctor import Finding, Level, ok
+from .storage.base import Storage
+
+VISIBLE: Final = "visible/"  # prefix of the records, followed by DESTINATION/NODE
+
+
+def sees_newest(backups: Backups, storage: Storage) -> bool | None:
+    """Return whether this node finds the newest recorded snapshot, or None if there is none."""
+    for archive in backups.archives():
+        copy = archive.copies.get(storage.name)
+        if copy is not None and copy.state in (CopyState.OK, CopyState.MISSING):
+            try:
+                storage.head(archive.name)
+            except StorageError:
+                return False
+            return True
+    return None
+
+
+def publish_visibility(
+    replicator: Replicator, backups: Backups, storage: Storage, node: str
+) -> None:
+    """Record what this node sees, if there are other nodes and the result has changed."""
+    status = replicator.status()
+    if len(status.members) < 2 or status.leader_id is None:
+        return
+    name, record = f"{VISIBLE}{storage.name}/{node}", {"sees": sees_newest(backups, storage)}
+    if record["sees"] is not None and backups.record(name) != record:
+        backups.change(name, lambda _: record)
+
+
+def check_visibility(
+    backups: Backups, storage: Storage, node: str, members: Sequence[str]
+) -> list[Finding]:
+    """Report which `members` see the newest snapshot: `node` as of now, the others as recorded."""
+    own = sees_newest(backups, storage)
+    if own is None or len(members) < 2:
+        return []
+    records = {name: backups.record(f"{VISIBLE}{storage.name}/{name}") for name in members}
+    sees = {name: record and record["sees"] for name, record in records.items()} | {node: own}
+    if blind := sorted(name for name in sees if sees[name] is False):
+        text = f"the newest snapshot is not in this directory on {', '.join(blind)}"
+        action = "mount the same directory on every node, or each leader stores backups elsewhere"
+        return [Finding(Level.WARN, storage.name, text, action)]
+    if silent := sorted(name for name in sees if sees[name] is None):
+        text = f"this node sees the newest snapshot; no report yet from {', '.join(silent)}"
+        return [ok(storage.name, text)]
+    return [ok(storage.name, "every node sees the newest snapshot")]
