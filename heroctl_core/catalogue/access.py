@@ -96,11 +96,7 @@ class Actor:
 
     def rests_on(self, kind: str, name: str) -> bool:
         """Whether these rights may be others once that policy, role or token was written."""
-        if self.operator:
-            return False
-        if kind == "policy":
-            return any(policy.name == name for policy in self.policies)
-        return name == self.name if kind == "token" else self.roles is None or name in self.roles
+        return not list_dependencies(self).isdisjoint([(kind, name), (kind, None)])
 
     def check(self, action: str, resource: str, name: str) -> None:
         """Raises CommandRejected denied unless the actor may."""
@@ -135,6 +131,18 @@ def token_expired(name: str, expires_ms: int) -> CommandRejected:
     error = CommandRejected("denied", f"token {name} expired at {rfc3339(expires_ms)}")
     error.http_status = 401
     return error
+
+
+def list_dependencies(actor: Actor) -> set[tuple[str, str | None]]:
+    """Return the kind and name of each row that defines the actor's permissions.
+
+    A name of None stands for all rows of that kind.
+    """
+    if actor.operator:
+        return set()
+    roles = (None,) if actor.roles is None else actor.roles
+    policies = {("policy", policy.name) for policy in actor.policies}
+    return {("token", actor.name), *policies, *(("role", role) for role in roles)}
 
 
 def check_actor(actor: object) -> None:

@@ -34,7 +34,7 @@ from ..errors import (
 from ..raft.port import READ_TIMEOUT_S, Replicator
 from ..state.events import Event, History
 from ..values.rows import Change
-from .access import OPERATOR, Actor
+from .access import OPERATOR, Actor, list_dependencies
 from .reads import between_entries
 from .watch import NOWHERE, Watch, parse_cursor, parse_marked
 from .watched import Collections, Place, Watched
@@ -71,6 +71,8 @@ class Watches:
         self._lengths: defaultdict[str, Counter[int]] = defaultdict(Counter)
         self._count = 0
         self._held: Counter[str] = Counter()  # watches by the name of the actor
+        # How many watches depend on each policy, role and token.
+        self._dependents: Counter[tuple[str, str | None]] = Counter()
         self._to_tell: deque[Watch] = deque()
         self._thread: threading.Thread | None = None
         self.ended: HeroctlError | None = None  # why no watch begins any more
@@ -181,6 +183,7 @@ class Watches:
             self._watches.setdefault(watch.place, set()).add(watch)
             self._count += 1
             self._held[actor.name] += 1
+            self._dependents.update(list_dependencies(actor))
             table, prefix = watch.place
             self._lengths[table][len(prefix)] += 1
         return watch
@@ -297,7 +300,7 @@ class Watches:
 
     def _give(self, events: list[Event]) -> None:
         """All events of one revision."""
-        if any(event[1] == "acl" for event in events):
+        if any(event[1] == "acl" and self._has_dependents(event) for event in events):
             changed = RightsChanged("a policy, a role or the token of this watch was written")
             self._end_all(changed, self._concerns(events))
         wanted: dict[Watch, list[Event]] = {}
@@ -309,6 +312,10 @@ class Watches:
                 watch.push(theirs)
             else:
                 self._cut(watch)
+
+    def _has_dependents(self, event: Event) -> bool:
+        kind, name = self.collections.named(event)
+        return (kind, name) in self._dependents or (kind, None) in self._dependents
 
     def _concerns(self, events: list[Event]) -> Callable[[Watch], bool]:
         """Tells the watches whose rights may be others after these events."""
@@ -351,6 +358,8 @@ class Watches:
             self._count -= 1
             table, prefix = watch.place
             _decrement(self._held, watch.actor.name)
+            for dependency in list_dependencies(watch.actor):
+                _decrement(self._dependents, dependency)
             _decrement(self._lengths[table], len(prefix))
             if not watches:
                 del self._watches[watch.place]

@@ -13,7 +13,7 @@ from heroctl_core import limits
 from heroctl_core.catalogue.access import OPERATOR, Actor, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.writes import written
-from heroctl_core.errors import CommandRejected, UsageError
+from heroctl_core.errors import CommandRejected, RightsChanged, UsageError
 from heroctl_core.schedule import Schedule, complaint
 from heroctl_core.state.commands import PutTask
 from heroctl_core.state.lock_commands import TakeLock
@@ -38,6 +38,29 @@ def test_opening_and_closing_a_watch_does_not_visit_the_others(catalogue: Catalo
     for number in range(500):
         catalogue.watches.open(f"jobs/web-{number}")
     assert count_calls(open_and_close) < 2 * alone
+    catalogue.watches.close()
+
+
+def test_writing_a_policy_does_not_visit_unrelated_watches(
+    catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reader = replace(actor(Rule("job", "*", ("read",))), roles=())
+    watch = catalogue.watches.open("jobs/", actor=reader)
+    visits = []
+    rests_on = Actor.rests_on
+
+    def record_visit(self: Actor, kind: str, name: str) -> bool:
+        visits.append(name)
+        return rests_on(self, kind, name)
+
+    monkeypatch.setattr(Actor, "rests_on", record_visit)
+    catalogue.acl.put_policy("unrelated", [])
+    settled(catalogue)
+    assert visits == []
+    catalogue.acl.put_policy("p", [])
+    settled(catalogue)
+    with pytest.raises(RightsChanged):
+        watch.take()
     catalogue.watches.close()
 
 
