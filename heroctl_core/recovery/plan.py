@@ -268,6 +268,8 @@ def _next_steps(
     others = [f"on {name}, {then}{start}" for name in _others(present, parent)]
     if present.is_empty:
         others.append(f"on each other node, then: {start}")
+    if others and present.unapplied is not None:
+        others.append("if one stops at the same log entry: move its data directory away first")
     steps += [*others, OTHERS_GONE] if others else []
     if options.paused:
         steps.append(f"on {here}, when all is as it should be: heroctl cluster resume")

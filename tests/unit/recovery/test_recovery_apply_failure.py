@@ -113,6 +113,7 @@ def test_restore_replaces_a_log_that_cannot_be_applied(
     assert read_rows(report.safety_copy, tmp_path / "new") == before
     assert report.plan.parent.voters >= set(list(VOTERS)[1:])
     assert report.plan.present.known_index == index + 1
+    assert any("stops at the same log entry" in step for step in report.plan.next_steps)
 
 
 @pytest.mark.parametrize("step", [(execution, "write_view"), (preparation, "losses_of")])
