@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 import time
 from datetime import UTC, datetime
 from typing import Final, Protocol
@@ -35,6 +36,13 @@ class SystemClock:
 
     def time_ms(self) -> int:
         return time.time_ns() // 1_000_000
+
+
+def is_seconds(value: object) -> bool:
+    """Return whether a value is a non-negative number that can be added to a clock reading."""
+    if type(value) is int:
+        return 0 <= value <= sys.float_info.max
+    return type(value) is float and value >= 0
 
 
 def awake_s() -> float:

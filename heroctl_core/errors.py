@@ -26,6 +26,8 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
+from . import limits
+from .quoting import shorten
 from .redaction import redact
 
 REJECT_REASONS: Final = {
@@ -79,7 +81,8 @@ class CommandRejected(HeroctlError):
     """The replicated state refused the command, on every node alike. Do not retry it as it is."""
 
     def __init__(self, reason: str, message: str, *, hint: str | None = None) -> None:
-        super().__init__(message, hint=hint)
+        # The message often names a part of the input, which can be of any length.
+        super().__init__(shorten(message, limits.REJECTION_CHARACTERS), hint=hint)
         self.reason = reason
         self.exit_code, self.http_status = REJECT_REASONS[reason]
 

@@ -28,6 +28,7 @@ NODES_HEARD: Final = 10_000  # catalogued nodes that send heartbeats
 METRIC_WINDOW_MS: Final = 7 * 24 * 3600 * 1000
 REQUEST_IDS: Final = 65_536
 MESSAGE_BYTES: Final = 500  # the words of a refusal, which are kept with its request id
+REJECTION_CHARACTERS: Final = 1000  # the message of any CommandRejected
 REQUEST_AGE_MS: Final = 10 * 60 * 1000
 BACKUP_RECORDS: Final = 400  # runs, archives and restore tests, each
 BACKUP_RECORD_BYTES: Final = 8 * KIB

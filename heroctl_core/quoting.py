@@ -38,6 +38,15 @@ def escape_surrogates(text: str) -> str:
     return text.encode(errors="backslashreplace").decode()
 
 
+def shorten(text: str, max_characters: int) -> str:
+    """Return encodable text of at most `max_characters`, leaving out the middle if necessary."""
+    text = escape_surrogates(text)
+    if len(text) <= max_characters:
+        return text
+    kept = (max_characters - 3) // 2
+    return f"{text[:kept]}...{text[-kept:]}"
+
+
 def _iter_fragments(value: Any) -> Iterator[str | Iterator[Any]]:
     """Yield the text of `repr(value)`, with a nested iterator in place of each item."""
     kind = type(value)

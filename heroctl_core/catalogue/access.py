@@ -13,6 +13,7 @@ from typing import Final
 
 from ..clock import rfc3339
 from ..errors import CommandRejected, UsageError
+from ..quoting import quote
 from ..values.rights import Decision as Decision
 from ..values.rights import Policy as Policy
 from ..values.rights import Rule as Rule
@@ -148,7 +149,7 @@ def list_dependencies(actor: Actor) -> set[tuple[str, str | None]]:
 def check_actor(actor: object) -> None:
     """Raises UsageError for what is no Actor, such as the name of a token."""
     if not isinstance(actor, Actor):
-        raise UsageError(f"actor is {actor!r}, not of type Actor")
+        raise UsageError(f"actor is {quote(actor)}, not of type Actor")
 
 
 def check_right(actor: Actor, action: str, resource: str, name: str) -> None:

@@ -14,6 +14,7 @@ from typing import Final
 
 from .. import limits
 from ..errors import CommandRejected, UsageError
+from ..quoting import as_text
 from ..state.rights import ACTIONS, POLICY_PREFIX, RESOURCES, ROLE_PREFIX, TOKEN_PREFIX
 from ..values.rights import Decision, Policy, Token, TokenWritten
 from .access import OPERATOR, Actor, check_actor, exposures, token_expired
@@ -228,7 +229,7 @@ def _check_asked(action: object, resource: object, name: object) -> None:
         check_type(place, given, str)
     for word, allowed in ((action, ACTIONS), (resource, RESOURCES)):
         if word not in allowed:
-            raise invalid(f"{str(word)[:40]!r} is none of {', '.join(sorted(allowed))}")
+            raise invalid(f"{as_text(word)[:40]!r} is none of {', '.join(sorted(allowed))}")
 
 
 def _not_valid() -> CommandRejected:

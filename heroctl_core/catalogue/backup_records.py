@@ -14,6 +14,7 @@ from enum import StrEnum
 from typing import Any
 
 from ..config.retention_policy import Policy
+from ..quoting import escape_surrogates
 from ..values.value import record_of
 
 LOCAL = "local@"  # before the name of the node that keeps the archive in its data folder
@@ -232,6 +233,8 @@ def to_json(value: object) -> Any:
     """A record as JSON has it, and as it is kept."""
     if isinstance(value, StrEnum):
         return str(value)
+    if isinstance(value, str):  # An error may quote a path that is not UTF-8.
+        return escape_surrogates(value)
     if is_dataclass(value):
         return {each.name: to_json(getattr(value, each.name)) for each in fields(value)}
     if isinstance(value, Mapping):

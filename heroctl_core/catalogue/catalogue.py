@@ -31,7 +31,7 @@ from .locks import Leases, Locks
 from .members import Members
 from .metrics import Metrics, SeriesShares
 from .nodes import Nodes
-from .reads import Consistency, Reader, reading
+from .reads import Consistency, Reader, check_type, reading
 from .restores import Restores
 from .secrets import Secrets
 from .settings import Settings
@@ -113,6 +113,7 @@ class Catalogue:
         the parts. At most 500 parts, and 256 KiB together. `under` a lock of this process nothing
         is written when somebody else holds it by then: LockLost, or CommandRejected conflict."""
         if under is not None:
+            check_type("under", under, Lock)
             under.check()
             parts = [*parts, self.locks.expectation(under.name, under.fence)]
         try:

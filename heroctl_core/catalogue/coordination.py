@@ -11,7 +11,9 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING, TypeVar
 
+from ..clock import is_seconds
 from ..errors import UsageError
+from ..quoting import quote
 
 if TYPE_CHECKING:
     from ..locks.election import Election
@@ -68,7 +70,7 @@ class Coordinated:
         when it returns or fails, the next process has its turn. Until `close()` of what this gives,
         or of the control plane."""
         if not callable(work):
-            raise UsageError(f"work is {work!r}, no function")
+            raise UsageError(f"work is {quote(work)}, no function")
         from ..locks.election import Election
 
         election = Election(self._locking, name, work)
@@ -106,13 +108,13 @@ class Coordinated:
 
         check_new_name("task", name)
         plan = plan_of(cron, zone, late_s, on_lost)
-        if max_s is not None and (type(max_s) not in (int, float) or not max_s > 0):
-            raise UsageError(f"max_s is {max_s!r}, not a number of seconds")
+        if max_s is not None and not (is_seconds(max_s) and max_s > 0):
+            raise UsageError(f"max_s is {quote(max_s)}, not a number of seconds")
 
         def having(work: W) -> W:
             if not callable(work) or inspect.iscoroutinefunction(work):
                 raise UsageError(
-                    f"task {name}: {work!r} is no function that a thread can call",
+                    f"task {name}: {quote(work)} is no function that a thread can call",
                     hint="of a coroutine: lambda run: asyncio.run(work(run))",
                 )
             if name in self._task_names:

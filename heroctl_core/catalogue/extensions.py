@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import builtins
+import operator
+from collections.abc import Callable
+from typing import Final
 
 from ..copies.local_copy import LocalCopy
 from ..errors import UsageError
+from ..quoting import quote
 from ..raft.port import Replicator
 from ..state.commands import CallExtension, Command
 from ..state.extensions import CallStamp, Extension, answer_of
@@ -17,6 +21,9 @@ from .following import Followers
 from .reads import Consistency, Reader, check_page, reading
 from .values import invalid
 from .writes import Writer, writing
+
+_FAILURE_CHARACTERS: Final = 200
+_RESERVED_FRAMES: Final = 50  # More than the engine has on its stack when it applies a command.
 
 
 class ExtensionTable:
@@ -57,8 +64,9 @@ class ExtensionTable:
             # state at a moment that stands still.
             still = self._reader.view("linearizable").tables[self.table]
             if (failure := self._failure(still, payload)) is not None:
+                cause = quote(failure, _FAILURE_CHARACTERS)
                 raise invalid(
-                    f"extension {extension.name} cannot apply this payload: {failure!r}"
+                    f"extension {extension.name} cannot apply this payload: {cause}"
                 ) from failure
         return CallExtension(extension.name, extension.version, payload)
 
@@ -72,7 +80,7 @@ class ExtensionTable:
         try:
             return self._replicator.machine.get(self.table, key)
         except (AttributeError, UnicodeEncodeError) as error:
-            raise UsageError(f"key is {key!r}, not text") from error
+            raise UsageError(f"key is {quote(key)}, not text") from error
 
     @reading
     def list(
@@ -111,7 +119,20 @@ class ExtensionTable:
         revision = self._replicator.machine.revision + 1
         stamp = CallStamp(revision, self._replicator.time_ms(), self._extension.version)
         try:
-            answer_of(self._extension, rows, payload, stamp)
+            _call_deeper(_RESERVED_FRAMES, lambda: answer_of(self._extension, rows, payload, stamp))
         except Exception as error:  # noqa: BLE001 – of somebody's code, told to who called it
             return error
         return None
+
+
+def _call_deeper(frames: int, function: Callable[[], object]) -> None:
+    """Call `function` with `frames` more levels of the stack in use.
+
+    A deeply nested payload that barely fits the caller's stack would otherwise pass the trial and
+    raise RecursionError on the engine's thread. Each level goes through a C function, because
+    Python 3.12 and 3.13 count C recursion separately.
+    """
+    if frames:
+        operator.call(_call_deeper, frames - 1, function)
+    else:
+        function()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ..quoting import as_text
 from ..state.commands import Command, DeleteIngress, PutIngress
 from ..values.rows import IngressRoute as IngressRoute
 from ..values.rows import Written
@@ -51,7 +52,7 @@ class Ingress(Resource[IngressRoute]):
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes a route to a job that exists."""
-        check_right(actor, "write", "ingress", str(name))
+        check_right(actor, "write", "ingress", as_text(name))
         command = self.put_command(
             name, host=host, job=job, port=port, path=path, tls=tls, expect=expect
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from ..quoting import as_text
 from ..state.commands import Command, DeleteJob, PutJob, PutJobStatus, RevertJob
 from ..values.rows import Job as Job
 from ..values.rows import Written
@@ -69,7 +70,7 @@ class Jobs(Versioned[Job]):
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes a job: its whole spec and labels, in place of what was there."""
-        check_right(actor, "write", "job", str(name))
+        check_right(actor, "write", "job", as_text(name))
         command = self.put_command(name, spec, labels=labels, expect=expect)
         return self._write(command, actor, request_id)
 
@@ -90,7 +91,7 @@ class Jobs(Versioned[Job]):
     ) -> Written:
         """Writes what was observed of a job, in place of what was there. The job's own revision
         stays: who changes the spec meets no conflict because of it."""
-        check_right(actor, "status", "job", str(name))
+        check_right(actor, "status", "job", as_text(name))
         return self._write(self.status_command(name, status), actor, request_id)
 
     def of_row(self, name: str, fields: Fields) -> Job:

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from ..errors import NoLeader
+from ..quoting import as_text, quote
 from ..raft.port import READ_TIMEOUT_S, Renewal, Replicator, Waiter
 from ..state.commands import Command
 from ..state.lock_commands import BreakLock, DropLocks, TakeLock
@@ -50,7 +51,7 @@ class Locks(Listed[HeldLock]):
         """Takes a lock from its holder, who hears of it with the next renewal; it is free after its
         ttl. With `now` it is free at once, while the holder may still believe in it: for one that
         is certainly gone."""
-        check_right(actor, "write", self.right, str(name))
+        check_right(actor, "write", self.right, as_text(name))
         return self._writer.write(self.drop_command(name, now=now), actor, request_id)
 
     @staticmethod
@@ -96,7 +97,7 @@ class Leases:
         check_new_name("lock", name)
         least, most = (ms / 1000 for ms in TTL_MS)
         if type(ttl_s) not in (int, float) or not least <= ttl_s <= most:
-            raise invalid(f"lock {name}: ttl_s is {ttl_s!r}; allowed: {least:g} to {most:g}")
+            raise invalid(f"lock {name}: ttl_s is {quote(ttl_s)}; allowed: {least:g} to {most:g}")
         return TakeLock(name, lease, holder, int(ttl_s * 1000), note)
 
     def take(

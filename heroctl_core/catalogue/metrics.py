@@ -16,6 +16,7 @@ from .. import limits
 from ..awaited import while_awaited
 from ..codec import unpack
 from ..errors import CommandRejected
+from ..quoting import as_text, quote
 from ..raft.port import Replicator
 from ..state.commands import AppendMetrics, Command, DeleteMetrics, ExpireMetrics
 from ..state.metrics import BLOCK_MS, block_start_ms, samples_of, series_key, series_of
@@ -81,8 +82,10 @@ class Metrics:
             try:
                 pairs = [[time_ms, value] for time_ms, value in samples]
             except (TypeError, ValueError) as error:
-                raise invalid(f"samples of {series} must be pairs of time and value") from error
-            found.append([series, text_map(f"labels of {series}", labels), pairs])
+                raise invalid(
+                    f"samples of {as_text(series)} must be pairs of time and value"
+                ) from error
+            found.append([series, text_map(f"labels of {as_text(series)}", labels), pairs])
         return AppendMetrics(found)
 
     @reading
@@ -101,7 +104,7 @@ class Metrics:
         """The series of that name that have these labels, or fit them as a selector, by labels,
         with their samples from `start_ms` until before `end_ms`. With `step_ms` one sample for each
         step: the mean, min, max or last of those in it."""
-        check_right(actor, "read", "metrics", str(series))
+        check_right(actor, "read", "metrics", as_text(series))
         check_type("series", series, str)
         check_type("start_ms", start_ms, int)
         check_type("end_ms", end_ms, int | None)
@@ -169,7 +172,7 @@ class Metrics:
     ) -> Written:
         """Drops the series of that name that have these labels; without labels all of that name.
         CommandRejected not_found when there is none."""
-        check_right(actor, "delete", "metrics", str(series))
+        check_right(actor, "delete", "metrics", as_text(series))
         return self._writer.write(self.delete_command(series, labels=labels), actor, request_id)
 
     def expire(
@@ -266,9 +269,9 @@ AGGREGATES: Final[dict[str, Callable[[list[float]], float]]] = {
 def check_steps(step_ms: object, aggregate: str) -> None:
     """Raises CommandRejected invalid for steps that cannot be made; None: no steps."""
     if step_ms is not None and (type(step_ms) is not int or step_ms < 1):
-        raise invalid(f"step_ms is {step_ms!r}, not a number from 1")
+        raise invalid(f"step_ms is {quote(step_ms)}, not a number from 1")
     if aggregate not in list(AGGREGATES):
-        raise invalid(f"aggregate is {aggregate!r}; allowed: {', '.join(AGGREGATES)}")
+        raise invalid(f"aggregate is {quote(aggregate)}; allowed: {', '.join(AGGREGATES)}")
 
 
 _time_ms: Final = itemgetter(0)

@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Final
 
 from ..errors import CommandRejected, NoLeader, OutcomeUnknown
+from ..quoting import as_text, quote
 from ..raft.port import Heard, Replicator
 from ..state.commands import Command, DeleteNode, PutNode, PutNodeState
 from ..values.rows import Node as Node
@@ -70,7 +71,7 @@ class Nodes(Resource[Node]):
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes a node: its address, labels and resources, in place of what was there."""
-        check_right(actor, "write", "node", str(name))
+        check_right(actor, "write", "node", as_text(name))
         command = self.put_command(
             name, address=address, labels=labels, resources=resources, expect=expect
         )
@@ -83,7 +84,7 @@ class Nodes(Resource[Node]):
         has to be put first, and NotApplied when no leader heard it: the next heartbeat tells."""
         self._check("status", name, None, actor)
         if ttl_s is not None and (type(ttl_s) is not int or ttl_s < 1):
-            raise invalid(f"ttl_s is {ttl_s!r}, not a number from 1")
+            raise invalid(f"ttl_s is {quote(ttl_s)}, not a number from 1")
         row = self._reader.find(self.table, name, "linearizable")
         if row is None:
             raise CommandRejected(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from ..quoting import as_text
 from ..state.acl_commands import DeletePolicy, DeleteRole, PutPolicy, PutRole
 from ..state.commands import Command
 from ..state.names import name_fault
@@ -72,7 +73,7 @@ class Policies(Rights[Policy]):
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes a policy; `effect` of a rule may be left out: allow."""
-        check_right(actor, "write", "acl", str(name))
+        check_right(actor, "write", "acl", as_text(name))
         return self._write(self.put_command(name, rules, expect=expect), actor, request_id)
 
     def of_row(self, name: str, fields: Fields) -> Policy:
@@ -103,7 +104,7 @@ class Roles(Rights[Role]):
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes a role; all its policies exist."""
-        check_right(actor, "write", "acl", str(name))
+        check_right(actor, "write", "acl", as_text(name))
         return self._write(self.put_command(name, policies, expect=expect), actor, request_id)
 
     def of_row(self, name: str, fields: Fields) -> Role:
@@ -117,7 +118,7 @@ def names(place: str, given: Iterable[str]) -> list[str]:
     found = list(given)
     for name in found:
         if (fault := name_fault(name)) is not None:
-            raise invalid(f"{place}: {str(name)[:40]!r} {fault}")
+            raise invalid(f"{place}: {as_text(name)[:40]!r} {fault}")
     return found
 
 
@@ -127,7 +128,7 @@ def _rule_fields(place: str, rule: Rule | Mapping[str, Any]) -> dict[str, Any]:
         rule = rule.to_json()
     if not isinstance(rule, Mapping):
         raise invalid(f"{place} is {type_of(rule)}, not a map")
-    unknown = sorted(str(key) for key in set(rule) - _RULE_FIELDS)
+    unknown = sorted(as_text(key) for key in set(rule) - _RULE_FIELDS)
     if unknown:
         allowed = ", ".join(sorted(_RULE_FIELDS))
         raise invalid(f"{place} has the unknown field {unknown[0]}, allowed: {allowed}")
@@ -135,7 +136,7 @@ def _rule_fields(place: str, rule: Rule | Mapping[str, Any]) -> dict[str, Any]:
         raise invalid(f"{place} must have the fields {', '.join(sorted(_NEEDED))}")
     check_typed(f"{place}: name", rule["name"])
     if rule.get("effect") == "deny":
-        _check_actions(place, str(rule["resource"]), rule["actions"])
+        _check_actions(place, as_text(rule["resource"]), rule["actions"])
     return {"effect": "allow", **rule}
 
 

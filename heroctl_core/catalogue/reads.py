@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 from ..awaited import while_awaited
 from ..codec import unpack
 from ..errors import NoLeader, NotApplied, UsageError
+from ..quoting import quote
 from ..raft.port import READ_TIMEOUT_S, Replicator
 from ..state.audit import Audit
 from ..state.extensions import PREFIX
@@ -61,7 +62,9 @@ class Reader:
         if consistency == "stale":
             return
         if consistency != "linearizable":
-            raise UsageError(f'consistency is {consistency!r}, allowed: "linearizable", "stale"')
+            raise UsageError(
+                f'consistency is {quote(consistency)}, allowed: "linearizable", "stale"'
+            )
         try:
             self.catch_up().result(self._deadline_s + _GRACE_S)
         except TimeoutError as error:
@@ -134,7 +137,7 @@ def between_entries(replicator: Replicator, look: Callable[[], T], deadline_s: f
 def check_limit(limit: object) -> None:
     """Raises UsageError for a limit that is no number from 1 to 2^63 - 1 (None: no limit)."""
     if limit is not None and (type(limit) is not int or not 1 <= limit < 1 << 63):
-        raise UsageError(f"limit is {limit!r}, not a number from 1 to {(1 << 63) - 1}")
+        raise UsageError(f"limit is {quote(limit)}, not a number from 1 to {(1 << 63) - 1}")
 
 
 def check_page(prefix: object, after: object, limit: object) -> None:
@@ -147,7 +150,7 @@ def check_page(prefix: object, after: object, limit: object) -> None:
 def check_type(name: str, value: object, kind: type | UnionType) -> None:
     """Raises UsageError, which names the argument, for a value of another type."""
     if not isinstance(value, kind):
-        raise UsageError(f"{name} is {value!r}, not of type {getattr(kind, '__name__', kind)}")
+        raise UsageError(f"{name} is {quote(value)}, not of type {getattr(kind, '__name__', kind)}")
 
 
 def may_list_any(actor: Actor, resource: str) -> bool:

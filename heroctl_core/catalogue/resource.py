@@ -13,6 +13,7 @@ from typing import ClassVar, Generic
 from ..codec import unpack
 from ..copies.local_copy import LocalCopy
 from ..errors import CommandRejected, UsageError
+from ..quoting import as_text
 from ..state.acl_commands import DeleteToken
 from ..state.commands import Command, Deletion, Expectation
 from ..text import typed_fault
@@ -193,7 +194,7 @@ class Resource(Listed[V]):
 
     def _check(self, action: str, name: str, expect: int | None, actor: Actor) -> None:
         """What is checked first in every write: the right, so that nobody learns more than that."""
-        check_right(actor, action, self.right, str(name))
+        check_right(actor, action, self.right, as_text(name))
         check_name(self.noun, name)
         check_expect(expect)
 

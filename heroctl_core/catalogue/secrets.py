@@ -9,6 +9,7 @@ from dataclasses import replace
 from .. import limits
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, CommandRejected
+from ..quoting import as_text
 from ..state.commands import Command, DeleteSecret, PutSecret, RevertSecret
 from ..values.rows import Secret as Secret
 from ..values.rows import Written
@@ -43,7 +44,7 @@ class Secrets(Versioned[Secret]):
     ) -> Command:
         """The validated command with the sealed value, for submit by `actor`, and transactions."""
         # First: the first secret makes the keyring.
-        check_right(actor, "write", "secret", str(name))
+        check_right(actor, "write", "secret", as_text(name))
         check_new_name("secret", name)
         check_expect(expect)
         metadata = text_map(f"metadata of secret {name}", metadata)

@@ -11,6 +11,7 @@ from typing import Final
 
 from .. import limits
 from ..errors import UsageError
+from ..quoting import quote
 from ..text import typed_fault
 from ..values.rights import matcher
 from .values import text_map
@@ -101,7 +102,7 @@ def _term(part: str) -> Term:
             return Term(key, frozenset({value}), is_negated)
     key = part.removeprefix("!").strip()
     if not _KEY.fullmatch(key):
-        raise UsageError(f"selector {part!r} is not understood", hint=_ALLOWED)
+        raise UsageError(f"selector {quote(part)} is not understood", hint=_ALLOWED)
     return Term(key, None, is_negated=part.startswith("!"))
 
 
@@ -111,7 +112,7 @@ def _check(part: str, text: str) -> None:
     if len(text) > 1 and text[0] == text[-1] and text[0] in "'\"":
         fault = "has quotes in it: remove them"
     if fault is not None:
-        raise UsageError(f"selector {part!r} {fault}")
+        raise UsageError(f"selector {quote(part)} {fault}")
 
 
 class Globs:

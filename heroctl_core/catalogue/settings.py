@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from ..quoting import as_text
 from ..state.commands import Command, DeleteSetting, PutSetting, RevertSetting
 from ..state.extensions import SETTINGS
 from ..values.rows import Setting as Setting
@@ -42,7 +43,7 @@ class Settings(Versioned[Setting]):
         actor: Actor = OPERATOR,
     ) -> Written:
         """Writes a setting: a map, a list, a text, a number, true, false or None."""
-        check_right(actor, "write", "setting", str(name))
+        check_right(actor, "write", "setting", as_text(name))
         return self._write(self.put_command(name, value, expect=expect), actor, request_id)
 
     def of_row(self, name: str, fields: Fields) -> Setting:

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from .. import limits
-from ..codec import unpack
+from ..codec import NotCanonical, unpack
 from ..errors import CommandRejected, OutcomeUnknown, RecoveryError
 from ..raft.port import Replicator
 from ..state.commands import DeleteTask, NoteTask, PutTask
@@ -26,10 +26,10 @@ from ..values.tasks import Task as Task
 from ..values.tasks import TaskRun, TaskRunState
 from ..values.value import value_of
 from ..words import as_last_argument
-from .access import OPERATOR, Actor
+from .access import OPERATOR, Actor, check_actor
 from .reads import Consistency, Fields, Reader
 from .resource import Resource
-from .values import check_new_name
+from .values import check_new_name, invalid
 from .writes import Writer, new_request_id, own_id, parse_request_id, writing
 
 if TYPE_CHECKING:
@@ -73,6 +73,7 @@ class Tasks(Resource[Task]):
         same `request_id` one gets the run for which it asked first."""
         from ..tasks.agenda import requested  # croniter, only where there are tasks
 
+        check_actor(actor)
         if self._replicator.machine.is_paused:
             raise RecoveryError(
                 "the cluster is paused since its restore: no task runs",
@@ -149,7 +150,7 @@ class Tasks(Resource[Task]):
                 check_new_name(self.noun, name)
                 _check_room(machine.count(self.table))
             expect = 0 if row is None else row["revision"]
-            note = NoteTask(name, record.to_bytes(), expect, holder.fence)
+            note = NoteTask(name, _encode_record(name, record), expect, holder.fence)
             try:
                 self._write(note, actor, None)
             except CommandRejected as error:
@@ -179,7 +180,10 @@ class Tasks(Resource[Task]):
         meanwhile. Fails as every write, and may be repeated."""
         from ..tasks.agenda import ended  # croniter, only where there are tasks
 
-        now_ms, told = self._reader.clock_ms(), error and error[:ERROR_CHARACTERS]
+        now_ms, told = (
+            self._reader.clock_ms(),
+            error and error[:ERROR_CHARACTERS],
+        )
         over = replace(run, state=state, ended_ms=now_ms, error=told)
         self._change(name, lambda record: ended(record, over), actor, NoteTask)
 
@@ -201,7 +205,9 @@ class Tasks(Resource[Task]):
             if (record := change(before)) == before:
                 break
             try:
-                self._write(command(name, record.to_bytes(), row["revision"]), actor, None)
+                self._write(
+                    command(name, _encode_record(name, record), row["revision"]), actor, None
+                )
                 break
             except CommandRejected as error:
                 if error.reason != "conflict" or attempt == _TRIES_MAX:
@@ -252,3 +258,10 @@ def _check_room(count: int) -> None:
             f"the cluster has {count} tasks, the limit is {limits.TASKS}",
             hint="delete tasks that are no longer needed: heroctl task list",
         )
+
+
+def _encode_record(name: str, record: Record) -> bytes:
+    try:
+        return record.to_bytes()
+    except NotCanonical as error:
+        raise invalid(f"task {name}: {error}") from error

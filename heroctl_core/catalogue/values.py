@@ -9,6 +9,7 @@ from typing import Any, Final
 from .. import limits
 from ..codec import NotCanonical, advice, canonical, pack, unpack
 from ..errors import CommandRejected
+from ..quoting import as_text, quote
 from ..state.names import name_fault
 from ..text import typed_fault
 from ..words import type_of
@@ -28,7 +29,7 @@ def check_typed(place: str, text: object) -> None:
     somebody else's to refuse."""
     fault = typed_fault(text) if isinstance(text, str) else None
     if fault is not None:
-        raise invalid(f"{place} {str(text)[:40]!r} {fault}")
+        raise invalid(f"{place} {as_text(text)[:40]!r} {fault}")
 
 
 def check_new_name(noun: str, name: object) -> None:
@@ -46,7 +47,7 @@ def check_name(noun: str, name: object) -> str:
         raise invalid(f"secret name {fault}")
     if fault is not None or not isinstance(name, str):
         check_typed(f"{noun} name", name)  # which names the character
-        raise invalid(f"{noun} name {str(name)[:40]!r} {fault}")
+        raise invalid(f"{noun} name {as_text(name)[:40]!r} {fault}")
     return name
 
 
@@ -93,7 +94,7 @@ def text_map(place: str, value: Mapping[str, str] | None) -> dict[str, str]:
         raise invalid(f"{place} is {type_of(value)}, not a map of text to text")
     for key, text in value.items():
         if type(key) is not str:
-            raise invalid(f"{place} has the key {key!r}, which is no text: {advice(key)}")
+            raise invalid(f"{place} has the key {quote(key)}, which is no text: {advice(key)}")
         if not key:
             raise invalid(f"{place} has an empty key")
         if type(text) is not str:
@@ -116,4 +117,4 @@ def labels_of(noun: str, given: Mapping[str, str] | None) -> dict[str, str]:
 def check_expect(expect: object) -> None:
     """Raises CommandRejected invalid for an `expect` that can be no revision."""
     if expect is not None and (type(expect) is not int or not 0 <= expect < 1 << 63):
-        raise invalid(f"expect is {expect!r}, not a revision")
+        raise invalid(f"expect is {quote(expect)}, not a revision")

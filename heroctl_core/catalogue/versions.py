@@ -8,6 +8,7 @@ from typing import ClassVar
 
 from ..codec import unpack
 from ..errors import CommandRejected
+from ..quoting import as_text, quote
 from ..state import commands as c
 from ..state.commands import Command
 from ..state.versions import HISTORY
@@ -54,7 +55,7 @@ class Versioned(Resource[V]):
         check_name(self.noun, name)
         check_expect(expect)
         if to is not None and (type(to) is not int or to < 1):
-            raise invalid(f"version is {to!r}, not a number from 1")
+            raise invalid(f"version is {quote(to)}, not a number from 1")
         if expect is None and (row := self._reader.find(self.table, name, "stale")) is not None:
             expect = row["revision"]
         return self.reversion(name, to, expect)
@@ -85,7 +86,8 @@ class Versioned(Resource[V]):
         for each in _versions(fields):
             if each["version"] == version:
                 return each
-        raise CommandRejected("not_found", f"{self.noun} {name} has no version {version} any more")
+        missing = as_text(version)
+        raise CommandRejected("not_found", f"{self.noun} {name} has no version {missing} any more")
 
 
 def _versions(fields: Fields) -> builtins.list[Fields]:

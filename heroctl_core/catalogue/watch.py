@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from .. import limits
 from ..errors import HeroctlError, WatchEnded
+from ..quoting import as_text
 from ..state.events import Event
 from ..values.rows import Change as Change
 from .access import Actor, token_expired
@@ -179,7 +180,7 @@ def parse_cursor(text: str) -> tuple[int, int]:
     """(epoch, revision) of a cursor; CommandRejected invalid for any other text."""
     parts = text.split(".") if isinstance(text, str) else []
     if len(parts) != 2 or not all(p.isascii() and p.isdigit() and len(p) < 19 for p in parts):
-        raise invalid(f"cursor {str(text)[:40]!r} is not EPOCH.REVISION")
+        raise invalid(f"cursor {as_text(text)[:40]!r} is not EPOCH.REVISION")
     return int(parts[0]), int(parts[1])
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, Literal, Protocol
 
 from .. import limits
 from ..errors import CommandRejected
+from ..quoting import quote
 from ..state.events import Event
 from ..values.rows import Change
 from ..values.value import Value
@@ -56,7 +57,7 @@ class Collections:
         """Where the rows of a prefix are. CommandRejected invalid for one that is none, denied for
         an actor who may see nothing there."""
         if not isinstance(prefix, str):
-            raise invalid(f"watch is {prefix!r}, not the begin of a name")
+            raise invalid(f"watch is {quote(prefix)}, not the begin of a name")
         if prefix == "":
             if not any(may_list_any(actor, resource.right) for resource in self._resources):
                 raise CommandRejected("denied", f"{actor.name} may list nothing")

@@ -31,6 +31,7 @@ from ..errors import (
     SlowConsumer,
     UsageError,
 )
+from ..quoting import quote
 from ..raft.port import READ_TIMEOUT_S, Replicator
 from ..state.events import Event, History
 from ..values.rows import Change
@@ -160,7 +161,7 @@ class Watches:
         self, place: Place, since: str | None, actor: Actor, notify: Callable[[], None] | None
     ) -> Watch:
         if not (notify is None or callable(notify)):
-            raise UsageError(f"notify is {notify!r}, no function")
+            raise UsageError(f"notify is {quote(notify)}, no function")
         watch = Watch(self, place, actor, notify)
         asked = None if since is None else self._reached(*parse_cursor(since))
         with self._lock:

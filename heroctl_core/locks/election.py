@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from ..errors import CommandRejected, HeroctlError
+from ..quoting import as_text
 from ..state.names import name_fault
 from .lock import Lock
 from .session import Session
@@ -25,7 +26,7 @@ class Election:
 
     def __init__(self, session: Session, name: str, work: Callable[[Lock], object]) -> None:
         if fault := name_fault(name):  # nobody could ever take it
-            raise CommandRejected("invalid", f"lock name {str(name)[:40]!r} {fault}")
+            raise CommandRejected("invalid", f"lock name {as_text(name)[:40]!r} {fault}")
         self._session, self._name, self._work = session, name, work
         self._ended = threading.Event()
         self._lock: Lock | None = None

@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
 
-from ..clock import awake_s
+from ..clock import awake_s, is_seconds
 from ..errors import (
     CommandRejected,
     HeroctlError,
@@ -25,6 +25,7 @@ from ..errors import (
     UsageError,
 )
 from ..files import tell_of_forks
+from ..quoting import quote
 from ..raft.port import Renewal, Waiter
 from .lock import RENEWALS, Lock
 
@@ -100,8 +101,8 @@ class Session:
         """The lock, as soon as it is free and those who waited longer had their turn. See
         ControlPlane.lock; who waits gives up when `goes_on` says no, and `wake` was called."""
         for argument, given in (("ttl_s", ttl_s), ("wait_s", 0 if wait_s is None else wait_s)):
-            if type(given) not in (int, float) or not given >= 0:
-                raise UsageError(f"{argument} is {given!r}, not a number of seconds")
+            if not is_seconds(given):
+                raise UsageError(f"{argument} is {quote(given)}, not a number of seconds")
         until_s = math.inf if wait_s is None else awake_s() + wait_s
         queued, told = None, HeroctlError
         try:

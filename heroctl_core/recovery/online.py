@@ -151,8 +151,7 @@ class RunningCluster:
         _in_order(
             self._writer.submit(command, self._actor)
             for kind in kinds
-            for batch in _batches(view.items(kind))
-            for command in _staging_commands(self._name, kind, batch)
+            for command in staging_commands(self._name, kind, view.items(kind))
         )
 
     def publish(self, plan: RestorePlan) -> None:
@@ -239,11 +238,13 @@ def _in_order(sent: Iterable[Future[Outcome]]) -> None:
         written(future.result())
 
 
-def _staging_commands(restore: str, kind: str, batch: Sequence[Row]) -> Iterator[Command]:
-    if rows := [[key, row] for key, row in batch if row]:
-        yield StageRows(restore, kind, rows)
-    if keys := [key for key, row in batch if not row]:
-        yield StageEmptyRows(restore, kind, keys)
+def staging_commands(restore: str, kind: str, rows: Iterable[Row]) -> Iterator[Command]:
+    """Yield the commands that stage the rows of one table."""
+    for batch in _batches(rows):
+        if pairs := [[key, row] for key, row in batch if row]:
+            yield StageRows(restore, kind, pairs)
+        if keys := [key for key, row in batch if not row]:
+            yield StageEmptyRows(restore, kind, keys)
 
 
 def _batches(rows: Iterable[Row]) -> Iterator[Sequence[Row]]:

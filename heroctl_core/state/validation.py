@@ -204,6 +204,7 @@ _BYTES: Final = _Scalar("bytes", _BYTES_TYPES)
 _FLAG: Final = _Scalar("true or false", (bool,))
 _INTEGER: Final = _Integer("a whole number")
 _STORED_INTEGER: Final = _Integer("a whole number", INT_MAX)
+_COUNT: Final = _Count("a whole number", INT_MAX)
 _MILLISECONDS: Final = "milliseconds since 1970"
 _REVISION: Final = _Optional(_INTEGER)
 _NAMES: Final = _List(_TEXT)
@@ -220,7 +221,7 @@ _WAITER: Final = _Tuple(
         "waiter": _BYTES,
         "lock": _TEXT,
         "holder": _TEXT,
-        "waited_ms": _Count("a whole number", INT_MAX),
+        "waited_ms": _COUNT,
     }
 )
 _RENEWAL: Final = _Tuple({"leases": _List(_BYTES), "waiting": _List(_WAITER)})
@@ -248,7 +249,7 @@ _FIELDS: Final[dict[str, _Field]] = {
     "time_ms": _Integer(_MILLISECONDS, _TIME_MS_MAX),
     "ttl_ms": _STORED_INTEGER,
     "ttl_s": _Optional(_STORED_INTEGER),
-    "versions": _Optional(_Map(_STORED_INTEGER)),
+    "versions": _Optional(_Map(_COUNT)),
     "was": _Optional(_TEXT),
     "operations": _Scalar("a list", (list,)),  # _check_operation checks each of them.
 }

@@ -18,6 +18,7 @@ from typing import Final
 from .. import limits
 from ..clock import is_misdated
 from ..errors import CommandRejected
+from ..quoting import quote
 from ..schedule import Schedule, complaint, zone_complaint
 from ..values.tasks import TaskRun, TaskRunState
 from .records import RUNS, Record
@@ -41,13 +42,15 @@ def plan_of(cron: object, zone: object, late_s: object, on_lost: object) -> Plan
     """The plan of these words; CommandRejected invalid for what is none."""
     if not isinstance(cron, str) or (wrong := complaint(cron)):
         wrong = wrong if isinstance(cron, str) else "is no text"
-        raise CommandRejected("invalid", f"cron is {cron!r:.100}: it {wrong}")
+        raise CommandRejected("invalid", f"cron is {quote(cron)}: it {wrong}")
     if not isinstance(zone, str) or (wrong := zone_complaint(zone)):
-        raise CommandRejected("invalid", f"zone {zone!r:.100} {wrong or 'is no text'}")
+        raise CommandRejected("invalid", f"zone {quote(zone)} {wrong or 'is no text'}")
     if late_s is not None and (type(late_s) is not int or late_s < 0):
-        raise CommandRejected("invalid", f"late_s is {late_s!r}, not a number of seconds or None")
+        raise CommandRejected(
+            "invalid", f"late_s is {quote(late_s)}, not a number of seconds or None"
+        )
     if on_lost not in ("leave", "again"):
-        raise CommandRejected("invalid", f"on_lost is {on_lost!r}; allowed: leave, again")
+        raise CommandRejected("invalid", f"on_lost is {quote(on_lost)}; allowed: leave, again")
     return Plan(Schedule(cron, zone), late_s, on_lost == "again")
 
 

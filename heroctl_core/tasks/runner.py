@@ -21,6 +21,7 @@ from ..errors import (
     Unreachable,
 )
 from ..locks.lock import Lock
+from ..quoting import escape_surrogates
 from ..state.tasks import LOCK
 from ..values.tasks import TaskRun, TaskRunState
 from .agenda import Holder, Plan
@@ -123,7 +124,7 @@ class TaskRunner:
             is_ours = isinstance(error, HeroctlError)  # which says what was wrong
             told = str(error) if is_ours else f"{type(error).__name__}: {error}"
             log.exception("task %s failed: %s", self._name, told, exc_info=not is_ours)
-            ended.append(told)
+            ended.append(escape_surrogates(told))  # It may quote a path that is not UTF-8.
         else:
             ended.append(None)
 

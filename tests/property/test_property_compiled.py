@@ -91,6 +91,7 @@ def test_it_says_what_the_sources_say(
 def test_it_passes_the_tests_of_the_state(wheel: Path) -> None:
     """Those of each module and the properties, with fewer examples."""
     tests = ["tests/unit/state", "tests/property/test_state_properties.py"]
+    tests.append("tests/property/test_property_validation.py")
     options = ["--quiet", "-p", "no:cacheprovider", "--hypothesis-profile", "few"]
     done = subprocess.run(
         [sys.executable, "-P", "-m", "pytest", *options, *tests],

@@ -1,0 +1,230 @@
+"""A command is either refused with a clear error, or it is harmless.
+
+Harmless means that it can be replicated, applied, dumped, listed, rendered, archived, verified and
+restored. test_property_compiled.py runs this file on the compiled build too.
+"""
+
+from __future__ import annotations
+
+import json
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from heroctl_core import limits
+from heroctl_core.catalogue.access import OPERATOR
+from heroctl_core.codec import pack
+from heroctl_core.errors import CommandRejected, NotApplied
+from heroctl_core.raft import guard
+from heroctl_core.raft.members.compatibility import refusal_of
+from heroctl_core.recovery.checks import Examined, check_state, examine
+from heroctl_core.recovery.content import read_content
+from heroctl_core.recovery.online import staging_commands
+from heroctl_core.server import documents, wire
+from heroctl_core.snapshot.archive import open_archive
+from heroctl_core.state import commands as c
+from heroctl_core.state.cluster_commands import CommitRestore, StageRows
+from heroctl_core.state.command_kinds import KINDS, part_of
+from heroctl_core.state.envelope import SCHEMA, decode
+from heroctl_core.state.invariants import violations
+from heroctl_core.state.machine import View
+from heroctl_core.state.names import name_fault
+from heroctl_core.state.outcome import Applied, Outcome, Stamp
+from tests.harness.clock import ManualClock
+from tests.harness.example_commands import (
+    EXAMPLE_BODIES,
+    KEYRING,
+    NOTES,
+    NOW_MS,
+    example_machine,
+    load_dump,
+)
+from tests.harness.hostile_values import ENCODABLE, HOSTILE, iter_paths, nested, replace_at
+from tests.harness.memory_node import KEY, MemoryNode
+from tests.harness.raft_bench import members
+
+SIZE_LIMITS = (limits.NAME_BYTES, limits.BACKUP_RECORD_BYTES, limits.ROW_BYTES, limits.ENTRY_BYTES)
+sizes = st.builds(int.__add__, st.sampled_from(SIZE_LIMITS), st.integers(-200, 2))
+texts = (
+    st.text(st.characters(), max_size=4)
+    | st.text(st.characters(categories=["Cs"]), min_size=1, max_size=2)
+    | sizes.map("x".__mul__)
+)
+numbers = (
+    st.builds(int.__add__, st.sampled_from([0, 2**31, 2**63, -(2**63), 2**64]), st.integers(-2, 2))
+    | st.integers(0, 2**64)
+    | st.floats()
+)
+nestings = st.builds(
+    nested, st.integers(30, 35) | st.integers(900, 1020), st.sampled_from([None, "a"])
+)
+contents = st.sampled_from(list(ENCODABLE)).map(ENCODABLE.get) | sizes.map("x".__mul__)
+encoded = (
+    st.binary(max_size=4)
+    | sizes.map(bytes)
+    | contents.map(pack)
+    | contents.map(lambda value: pack({"a": value}))
+)
+anything = st.sampled_from(list(HOSTILE)).map(HOSTILE.get) | nestings
+# Values of a field's own type get past the type check, where the harder cases are.
+SAME_TYPE: dict[type, st.SearchStrategy[Any]] = {
+    str: texts,
+    int: numbers,
+    float: numbers,
+    type(None): numbers,
+    bytes: encoded,
+    dict: st.dictionaries(
+        texts | st.integers() | st.binary(max_size=1), texts | numbers, max_size=2
+    ),
+}
+# Only the node makes these, and it takes a key to tell them from noise.
+CIPHER_FIELDS = ("sealed", "wrapped", "data_key")
+
+
+def keep_cipher_text_genuine(kind: int, body: list[Any]) -> list[Any]:
+    """Put real cipher text back wherever a body has other bytes."""
+    if kind == c.Transaction.kind and type(body[0]) is list:
+        return [[_keep_operation_genuine(operation) for operation in body[0]]]
+    body = body.copy()
+    for position, field in enumerate(KINDS[kind].__match_args__):
+        value, genuine = body[position], EXAMPLE_BODIES[kind][position]
+        if field in CIPHER_FIELDS and isinstance(value, bytes | bytearray):
+            is_secret = kind == c.PutSecret.kind and name_fault(body[0]) is None
+            body[position] = KEYRING.seal(body[0], b"value") if is_secret else genuine
+        elif field in CIPHER_FIELDS and type(value) is list is type(genuine):
+            body[position] = [genuine[0] if isinstance(v, bytes | bytearray) else v for v in value]
+    return body
+
+
+def _keep_operation_genuine(operation: Any) -> Any:
+    match operation:
+        case [c.PutSecret.kind, [_, _, _, _] as body]:
+            return [operation[0], keep_cipher_text_genuine(c.PutSecret.kind, body)]
+    return operation
+
+
+@st.composite
+def hostile_commands(draw: st.DrawFn, kind: int) -> tuple[Any, Any]:
+    """Draw the example of a kind with one value replaced.
+
+    Return the position and a function that gives the command, which may be impossible to print.
+    """
+    body = original = EXAMPLE_BODIES[kind]
+    path = draw(st.sampled_from(list(iter_paths(body))))
+    for key in path:
+        original = original[key]
+    value = draw(SAME_TYPE.get(type(original), anything) if draw(st.booleans()) else anything)
+    body = keep_cipher_text_genuine(kind, replace_at(body, path, value))
+    return path, lambda: part_of([kind, body])
+
+
+class RecordingNode(MemoryNode):
+    """A node in memory that keeps what it proposes, and knows which voters have what."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory, clock=ManualClock(NOW_MS), extensions=[NOTES])
+        self.replicator.machine = example_machine()
+        self.proposed: list[bytes] = []
+        self._propose = self.replicator.propose
+        self.replicator.propose = self._record  # type: ignore[method-assign]
+
+    def _record(self, command: bytes, request_id: bytes) -> Future[Outcome]:
+        if refusal := refusal_of(command, members("a"), {"a": SCHEMA}, {"a": {"notes": 1}}):
+            raise refusal
+        self.proposed.append(command)
+        return self._propose(command, request_id)
+
+
+def check_replication(node: RecordingNode, command: c.Command, outcome: Outcome) -> None:
+    [envelope] = node.proposed
+    assert decode(envelope).command == command
+    entry = bytes([guard.REGULAR]) + pack([NOW_MS, [envelope]])
+    assert len(entry) <= limits.ENTRY_BYTES
+    replica = example_machine()
+    assert replica.apply(envelope, Stamp(2, NOW_MS)) == outcome
+    reloaded = load_dump(replica.dump())
+    assert reloaded.fingerprints() == node.replicator.machine.fingerprints()
+    assert reloaded.apply(envelope, Stamp(3, NOW_MS)) == outcome  # A retry has no second effect.
+
+
+def check_rendering(node: MemoryNode) -> None:
+    kinds = [node.jobs, node.secrets, node.settings, node.ingress, node.nodes, node.locks]
+    kinds += [node.tasks, node.acl.policies, node.acl.roles, node.acl.tokens]
+    values = [value for kind in kinds for value in kind.list()]
+    values += [*node.extensions["notes"].list(), *node.audit.list()]
+    values += [node.secrets.get(each.name) for each in node.secrets.list()]
+    rendered = [documents.document(value) for value in values]
+    for series in node.metrics.list():
+        rendered += [
+            documents.series(s, with_samples=True) for s in node.metrics.get(series.series)
+        ]
+    json.loads(wire.encode([rendered, node.status().to_json(OPERATOR)]), parse_constant=pytest.fail)
+    node.backups.runs()
+
+
+def check_backup(node: MemoryNode, directory: Path) -> None:
+    path = directory / "snapshot.tar.gz"
+    assert node.snapshot.save(path, overwrite=True).warning is None
+    examined = examine(path, [KEY])
+    assert isinstance(examined, Examined), examined
+    with open_archive(path, [KEY]) as archive:
+        content = read_content(archive, [KEY])
+    restored = restore_online(content.view, directory)
+    checks = check_state(restored, examined.rows, content.keyring, NOW_MS)
+    assert [check for check in checks if not check.passed] == []
+
+
+def restore_online(view: View, directory: Path) -> View:
+    target = MemoryNode(directory, clock=ManualClock(NOW_MS), extensions=[NOTES])
+    kinds = [kind for kind in view.kinds if view.count(kind)]
+    fingerprints = {kind: view.fingerprint(kind).to_bytes(32) for kind in kinds}
+    commands: list[c.Command] = [StageRows("r", "", [])]
+    commands += [each for kind in kinds for each in staging_commands("r", kind, view.items(kind))]
+    commands.append(CommitRestore("r", view.revision, view.time_ms, fingerprints))
+    for command in commands:
+        assert isinstance(target.submit(command).result(), Applied)
+    return target.view()
+
+
+def check_refused_or_harmless(command: c.Command, directory: Path) -> Outcome | None:
+    """Return the outcome of a harmless command, or None for one that was not proposed."""
+    node = RecordingNode(directory)
+    try:
+        outcome = node.submit(command).result()
+    except (CommandRejected, NotApplied) as error:
+        assert node.proposed == []
+        assert 0 < len(error.message.encode()) <= 4 * limits.REJECTION_CHARACTERS
+        return None
+    check_replication(node, command, outcome)
+    check_rendering(node)
+    if isinstance(outcome, Applied):
+        assert violations(node.view()) == []
+        check_backup(node, directory)
+    return outcome
+
+
+@pytest.fixture(scope="module")
+def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("validation")
+
+
+each_kind = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: KINDS[kind].__name__)
+
+
+@each_kind
+def test_every_kind_has_an_example_that_applies(kind: int, directory: Path) -> None:
+    """A new command kind fails here until tests/harness/example_commands.py has an example."""
+    command = part_of([kind, EXAMPLE_BODIES[kind]])
+    assert isinstance(check_refused_or_harmless(command, directory), Applied)
+
+
+@each_kind
+@settings(derandomize=True, max_examples=settings().max_examples // 4)
+@given(data=st.data())
+def test_command_is_refused_or_harmless(kind: int, directory: Path, data: st.DataObject) -> None:
+    _, make_command = data.draw(hostile_commands(kind))
+    check_refused_or_harmless(make_command(), directory)

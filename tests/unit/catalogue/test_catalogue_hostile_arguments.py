@@ -1,0 +1,147 @@
+"""The Python API answers any argument with a result or with a short error of its own."""
+
+from __future__ import annotations
+
+import inspect
+import time
+from collections.abc import Iterator
+from concurrent.futures import Future
+from contextlib import suppress
+from operator import attrgetter
+from typing import Any
+
+import pytest
+
+from heroctl_core import Actor, ControlPlane, Extension, HeroctlError, Policy, Rule, limits
+from heroctl_core.errors import CommandRejected
+from heroctl_core.state.invariants import violations
+from tests.harness.hostile_values import HOSTILE, iter_paths, replace_at
+
+ADMINISTRATOR = Actor("admin", (Policy("all", (Rule("*", "*", ("*",)),)),))
+RULE = {"actions": ["read"], "effect": "deny", "name": "*", "resource": "job"}
+NOW_MS = int(time.time() * 1000)
+QUESTION = {"action": "read", "resource": "job", "name": "web"}
+MESSAGE_CHARACTERS_MAX = limits.REJECTION_CHARACTERS + 300  # with the hint
+
+# Valid arguments of each call. The parameters that are left out are tested too.
+CALLS: dict[str, dict[str, Any]] = {
+    "jobs.put": {"name": "web", "spec": {"image": "a"}, "labels": {"team": "a"}},
+    "jobs.put_command": {"name": "web", "spec": {}},
+    "jobs.put_status": {"name": "web", "status": {"running": 1}},
+    "jobs.status_command": {"name": "web", "status": {}},
+    "jobs.get": {"name": "web"},
+    "jobs.list": {"labels": {"team": "a"}},
+    "jobs.history": {"name": "web"},
+    "jobs.revert": {"name": "web"},
+    "jobs.revert_command": {"name": "web"},
+    "jobs.expectation": {"name": "web", "revision": 1},
+    "jobs.delete": {"name": "missing"},
+    "jobs.delete_command": {"name": "missing"},
+    "secrets.put": {"name": "db", "value": "hunter2", "metadata": {"owner": "a"}},
+    "secrets.get": {"name": "db"},
+    "settings.put": {"name": "limit", "value": [1]},
+    "ingress.put": {"name": "shop", "host": "a.org", "job": "web", "port": 80},
+    "nodes.put": {"name": "n1", "address": "a", "labels": {"a": "b"}, "resources": {"cpu": 1}},
+    "nodes.heartbeat": {"name": "n1"},
+    "metrics.append": {"series": "cpu", "samples": [[NOW_MS, 1]], "labels": {"a": "b"}},
+    "metrics.append_all": {"batch": [["cpu", {}, [[NOW_MS, 1]]]]},
+    "metrics.get": {"series": "cpu", "step_ms": 1000},
+    "metrics.list": {},
+    "metrics.delete": {"series": "missing"},
+    "metrics.expire": {"before_ms": 1},
+    "acl.policies.put": {"name": "readers", "rules": [RULE]},
+    "acl.roles.put": {"name": "shop", "policies": ["readers"]},
+    "acl.tokens.put": {"name": "ci", "policies": ["readers"], "roles": ["shop"]},
+    "acl.tokens.put_command": {"name": "ci"},
+    "acl.tokens.get": {"name": "ci"},
+    "acl.tokens.list": {},
+    "acl.tokens.delete": {"name": "missing"},
+    "acl.authenticate": {"text": "heroctl_a_b"},
+    "acl.can": {"token": "ci", **QUESTION},
+    "acl.who": QUESTION,
+    "audit.list": {},
+    "lock": {"name": "invoices", "wait_s": 0},
+    "locks.drop": {"name": "invoices"},
+    "task": {"name": "mails", "cron": "0 3 * * *"},
+    "tasks.run": {"name": "mails"},
+    "tasks.pause": {"name": "mails"},
+    "tasks.delete": {"name": "mails"},
+    "members.list": {},
+    "members.remove": {"member": "missing"},
+    "members.transfer_leader": {"to": "missing"},
+    "flags.call": {"payload": b"a"},
+    "flags.get": {"key": "a"},
+    "flags.list": {},
+    "transaction": {"parts": [None]},
+    "submit": {"command": None},
+    "view": {},
+    "watch": {},
+}
+
+
+@pytest.fixture(scope="module")
+def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
+    flags = Extension("flags", lambda _rows, payload, _stamp: {"a": payload})
+    with ControlPlane.open(data_dir=tmp_path_factory.mktemp("node"), extensions=[flags]) as plane:
+        for name, arguments in CALLS.items():
+            if name.endswith(".put"):
+                attrgetter(name)(plane)(**arguments)
+        yield plane
+
+
+def call_and_clean_up(function: Any, arguments: dict[str, Any]) -> None:
+    result = function(**arguments)
+    if isinstance(result, Future):
+        result.result()
+    elif hasattr(result, "__exit__"):
+        with result:
+            pass
+
+
+@pytest.mark.parametrize("name", CALLS)
+def test_hostile_argument_gives_a_documented_error(plane: ControlPlane, name: str) -> None:
+    table = plane.extensions["flags"]
+    function = getattr(table, name[6:]) if name.startswith("flags.") else attrgetter(name)(plane)
+    parameters = inspect.signature(function).parameters
+    arguments = {key: each.default for key, each in parameters.items()} | CALLS[name]
+    if "actor" in arguments:
+        arguments["actor"] = ADMINISTRATOR  # The operator would skip the permission checks.
+    faults = []
+    for path in iter_paths(arguments):
+        for description, value in HOSTILE.items():
+            try:
+                call_and_clean_up(function, replace_at(arguments, path, value))
+            except HeroctlError as error:
+                text = f"{error.message} {error.hint}"
+                is_short = len(text) <= MESSAGE_CHARACTERS_MAX
+                is_clean = "\udc80" not in text and "\ud800" not in text and "hunter2" not in text
+                if not (is_short and is_clean and error.http_status < 500):
+                    faults.append(f"{path} = {description}: {text[:80]!a}")
+            except Exception as error:  # noqa: BLE001 - This is what the test looks for.
+                faults.append(f"{path} = {description}: {type(error).__name__}")
+    assert not faults, "\n".join(faults)
+    assert plane.fault is None
+    assert violations(plane.view()) == []
+
+
+@pytest.mark.parametrize("field", ["name", "source"])
+def test_hostile_actor_is_refused_or_recorded(plane: ControlPlane, field: str) -> None:
+    for value in HOSTILE.values():
+        for is_operator in (True, False):
+            given = {"name": "admin", "policies": ADMINISTRATOR.policies, field: value}
+            with suppress(CommandRejected):
+                plane.settings.put("limit", 1, actor=Actor(**given, operator=is_operator))
+    records = plane.audit.list(limit=100)
+    assert max(len(record.actor) + len(record.source) for record in records) < 300
+
+
+def test_lone_expectation_is_refused(plane: ControlPlane) -> None:
+    """Release 0.5.0 wrote it to the log, where it stopped every node."""
+    expectation: Any = plane.jobs.expectation("web", 1)
+    with pytest.raises(CommandRejected, match="only valid as a part of a transaction"):
+        plane.submit(expectation)
+
+
+def test_expectation_of_an_unsupported_table_is_refused(plane: ControlPlane) -> None:
+    with pytest.raises(CommandRejected, match="operation 1: an expectation must be"):
+        plane.transaction([plane.acl.roles.expectation("shop", 1)], actor=ADMINISTRATOR)
