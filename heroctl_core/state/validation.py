@@ -20,6 +20,7 @@ from ..errors import CommandRejected
 from ..words import type_of
 from . import commands as c
 from .command_kinds import KINDS
+from .extensions import is_extension_name
 from .names import name_fault
 from .rules import EXPECTED_TABLES
 
@@ -76,6 +77,13 @@ class _Text(_Field):
                 value.encode()
             except UnicodeEncodeError:
                 raise _Mismatch("cannot be encoded: it has a lone surrogate") from None
+
+
+class _ExtensionName(_Text):
+    def check(self, value: Any) -> None:
+        super().check(value)
+        if not is_extension_name(value):
+            raise _Mismatch("is not the name of an extension")
 
 
 class _Integer(_Field):
@@ -254,6 +262,7 @@ _FIELDS: Final[dict[str, _Field]] = {
     "operations": _Scalar("a list", (list,)),  # _check_operation checks each of them.
 }
 _OVERRIDES: Final[dict[tuple[int, str], _Field]] = {
+    (c.CallExtension.kind, "name"): _ExtensionName("text"),
     (c.CallExtension.kind, "version"): _STORED_INTEGER,
     (c.PutIngress.kind, "spec"): _ROUTE,
     (c.ResealSecret.kind, "sealed"): _List(_BYTES),

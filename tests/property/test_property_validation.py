@@ -7,6 +7,7 @@ restored. test_property_compiled.py runs this file on the compiled build too.
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Any
@@ -81,6 +82,7 @@ SAME_TYPE: dict[type, st.SearchStrategy[Any]] = {
         texts | st.integers() | st.binary(max_size=1), texts | numbers, max_size=2
     ),
 }
+POSITIONS = [(kind, path) for kind in KINDS for path in iter_paths(EXAMPLE_BODIES[kind])]
 # Only the node makes these, and it takes a key to tell them from noise.
 CIPHER_FIELDS = ("sealed", "wrapped", "data_key")
 
@@ -108,18 +110,18 @@ def _keep_operation_genuine(operation: Any) -> Any:
 
 
 @st.composite
-def hostile_commands(draw: st.DrawFn, kind: int) -> tuple[Any, Any]:
-    """Draw the example of a kind with one value replaced.
+def hostile_commands(draw: st.DrawFn) -> tuple[str, Callable[[], c.Command]]:
+    """Draw the example of any kind with one value replaced.
 
     Return the position and a function that gives the command, which may be impossible to print.
     """
+    kind, path = draw(st.sampled_from(POSITIONS))
     body = original = EXAMPLE_BODIES[kind]
-    path = draw(st.sampled_from(list(iter_paths(body))))
     for key in path:
         original = original[key]
     value = draw(SAME_TYPE.get(type(original), anything) if draw(st.booleans()) else anything)
     body = keep_cipher_text_genuine(kind, replace_at(body, path, value))
-    return path, lambda: part_of([kind, body])
+    return f"{KINDS[kind].__name__} at {path}", lambda: part_of([kind, body])
 
 
 class RecordingNode(MemoryNode):
@@ -212,19 +214,17 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return tmp_path_factory.mktemp("validation")
 
 
-each_kind = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: KINDS[kind].__name__)
-
-
-@each_kind
+@pytest.mark.parametrize("kind", KINDS, ids=lambda kind: KINDS[kind].__name__)
 def test_every_kind_has_an_example_that_applies(kind: int, directory: Path) -> None:
     """A new command kind fails here until tests/harness/example_commands.py has an example."""
     command = part_of([kind, EXAMPLE_BODIES[kind]])
     assert isinstance(check_refused_or_harmless(command, directory), Applied)
 
 
-@each_kind
-@settings(derandomize=True, max_examples=settings().max_examples // 4)
-@given(data=st.data())
-def test_command_is_refused_or_harmless(kind: int, directory: Path, data: st.DataObject) -> None:
-    _, make_command = data.draw(hostile_commands(kind))
+@settings(derandomize=True, max_examples=5 * settings().max_examples)
+@given(case=hostile_commands())
+def test_command_is_refused_or_harmless(
+    directory: Path, case: tuple[str, Callable[[], c.Command]]
+) -> None:
+    _, make_command = case
     check_refused_or_harmless(make_command(), directory)

@@ -17,7 +17,12 @@ from heroctl_core.state.extensions import Extension, Refusal
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Rejected
 from heroctl_core.state.requests import Requests
-from tests.harness.example_commands import EXAMPLE_BODIES, apply_unchecked, example_machine
+from tests.harness.example_commands import (
+    EXAMPLE_BODIES,
+    apply_unchecked,
+    example_machine,
+    load_dump,
+)
 from tests.harness.hostile_values import ENCODABLE, HOSTILE, Color, iter_paths, nested, replace_at
 
 
@@ -32,10 +37,9 @@ def test_any_value_in_any_field_has_an_outcome(kind: int) -> None:
             assert kind == CallExtension.kind and "needs extension" in defect.message
             continue
         if isinstance(outcome, Applied):  # Start again, so that the next case gets as far.
+            load_dump(machine.dump())
             machine = example_machine()
-    dump = machine.dump()
-    Requests.from_bytes(dump.request_bytes())
-    dump.audit.to_bytes()
+    load_dump(machine.dump())
 
 
 @pytest.mark.parametrize("depth", [40, 400, 1000])
