@@ -112,7 +112,7 @@ _EXAMPLES: list[c.Command] = [
     locks.DropLocks([["invoices", LEASE]]),
     locks.BreakLock("invoices"),
 ]
-EXAMPLE_BODIES: dict[int, list[Any]] = dict(map(operation, _EXAMPLES))  # type: ignore[arg-type]
+EXAMPLE_BODIES: dict[int, list[Any]] = dict(map(operation, _EXAMPLES))
 
 
 def apply_unchecked(machine: StateMachine, kind: int, body: list[Any], number: int = 0) -> Outcome:

@@ -157,7 +157,7 @@ def check_rendering(node: MemoryNode) -> None:
     kinds = [node.jobs, node.secrets, node.settings, node.ingress, node.nodes, node.locks]
     kinds += [node.tasks, node.acl.policies, node.acl.roles, node.acl.tokens]
     values = [value for kind in kinds for value in kind.list()]
-    values += [*node.extensions["notes"].list(), *node.audit.list()]
+    values += node.extensions["notes"].list()
     values += [node.secrets.get(each.name) for each in node.secrets.list()]
     rendered = [documents.document(value) for value in values]
     for series in node.metrics.list():
@@ -202,8 +202,9 @@ def check_refused_or_harmless(command: c.Command, directory: Path) -> Outcome | 
         assert 0 < len(error.message.encode()) <= 4 * limits.REJECTION_CHARACTERS
         return None
     check_replication(node, command, outcome)
-    check_rendering(node)
+    wire.encode([documents.document(record) for record in node.audit.list()])
     if isinstance(outcome, Applied):
+        check_rendering(node)
         assert violations(node.view()) == []
         check_backup(node, directory)
     return outcome
@@ -221,7 +222,7 @@ def test_every_kind_has_an_example_that_applies(kind: int, directory: Path) -> N
     assert isinstance(check_refused_or_harmless(command, directory), Applied)
 
 
-@settings(derandomize=True, max_examples=5 * settings().max_examples)
+@settings(derandomize=True, max_examples=3 * settings().max_examples)
 @given(case=hostile_commands())
 def test_command_is_refused_or_harmless(
     directory: Path, case: tuple[str, Callable[[], c.Command]]

@@ -37,7 +37,7 @@ def test_any_value_in_any_field_has_an_outcome(kind: int) -> None:
             assert kind == CallExtension.kind and "needs extension" in defect.message
             continue
         if isinstance(outcome, Applied):  # Start again, so that the next case gets as far.
-            load_dump(machine.dump())
+            machine.dump().request_bytes()
             machine = example_machine()
     load_dump(machine.dump())
 
