@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 from ..crypto.sealed import Keyring
-from ..locks.lock import Lock
+from ..locks.lock import Fenced, Lock
 from ..raft.port import WRITE_TIMEOUT_S, Replicator
 from ..state.command_kinds import operation
 from ..state.commands import AppendMetrics, Command, Transaction
@@ -113,7 +113,7 @@ class Catalogue:
         the parts. At most 500 parts, and 256 KiB together. `under` a lock of this process nothing
         is written when somebody else holds it by then: LockLost, or CommandRejected conflict."""
         if under is not None:
-            check_type("under", under, Lock)
+            check_type("under", under, Fenced)
             under.check()
             parts = [*parts, self.locks.expectation(under.name, under.fence)]
         try:

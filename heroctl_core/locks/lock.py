@@ -14,6 +14,7 @@ USABLE: Final = 0.8
 RENEWALS: Final = 5  # in one ttl: three may get lost
 
 
+@runtime_checkable
 class Fenced(Protocol):
     """A lock of this process, as it is: what is written under it needs no more."""
 
