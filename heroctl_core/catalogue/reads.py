@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from concurrent.futures import Future
-from types import UnionType
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 from ..awaited import while_awaited
@@ -16,6 +15,7 @@ from ..raft.port import READ_TIMEOUT_S, Replicator
 from ..state.audit import Audit
 from ..state.extensions import PREFIX
 from .access import Actor, check_actor
+from .values import check_type as check_type
 
 if TYPE_CHECKING:
     from ..state.machine import View
@@ -145,12 +145,6 @@ def check_page(prefix: object, after: object, limit: object) -> None:
     check_type("prefix", prefix, str)
     check_type("after", after, str | None)
     check_limit(limit)
-
-
-def check_type(name: str, value: object, kind: type | UnionType) -> None:
-    """Raises UsageError, which names the argument, for a value of another type."""
-    if not isinstance(value, kind):
-        raise UsageError(f"{name} is {quote(value)}, not of type {getattr(kind, '__name__', kind)}")
 
 
 def may_list_any(actor: Actor, resource: str) -> bool:

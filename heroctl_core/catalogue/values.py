@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from types import NoneType
+from types import NoneType, UnionType
 from typing import Any, Final
 
 from .. import limits
 from ..codec import NotCanonical, advice, canonical, pack, unpack
-from ..errors import CommandRejected
+from ..errors import CommandRejected, UsageError
 from ..quoting import as_text, quote
 from ..state.names import name_fault
 from ..text import typed_fault
@@ -21,6 +21,12 @@ _IN_DOCUMENTS: Final[tuple[type, ...]] = (bool, int, float, list, dict, NoneType
 def invalid(message: str) -> CommandRejected:
     """The error for input that has to be changed."""
     return CommandRejected("invalid", message)
+
+
+def check_type(name: str, value: object, kind: type | UnionType) -> None:
+    """Raises UsageError, which names the argument, for a value of another type."""
+    if not isinstance(value, kind):
+        raise UsageError(f"{name} is {quote(value)}, not of type {getattr(kind, '__name__', kind)}")
 
 
 def check_typed(place: str, text: object) -> None:

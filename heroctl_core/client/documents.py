@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from ..codec import NotCanonical, canonical
 from ..errors import CommandRejected
+from ..quoting import quote
 from ..tasks.records import run_of
 from ..values.rights import Policy, Role, Token, rules_of
 from ..values.rows import (
@@ -78,8 +79,8 @@ def time_text(time_ms: int) -> str:
     """The time as a document has it; CommandRejected invalid for one that no calendar has."""
     try:
         return (_START + timedelta(milliseconds=time_ms)).isoformat(timespec="milliseconds")
-    except OverflowError:
-        raise CommandRejected("invalid", f"no calendar has the time {time_ms}") from None
+    except (OverflowError, TypeError, ValueError):
+        raise CommandRejected("invalid", f"no calendar has the time {quote(time_ms)}") from None
 
 
 _KINDS: Final[Mapping[str, type[Any]]] = {

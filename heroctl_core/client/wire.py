@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import quote, unquote, urlencode
 
-from .. import limits
+from .. import limits, quoting
 from ..errors import (
     REJECT_REASONS,
     CommandRejected,
@@ -159,7 +159,7 @@ def call_of(
     if body is not None:
         try:
             data = json.dumps(body, ensure_ascii=False, separators=(",", ":")).encode()
-        except (TypeError, ValueError) as error:
+        except (RecursionError, TypeError, ValueError) as error:
             raise UsageError(f"the body is nothing that JSON can hold: {error}") from error
     makes_token = method == "PUT" and path.startswith("/v1/acl/tokens/")  # told once, and lost
     return Call(
@@ -203,7 +203,9 @@ def with_query(path: str, query: Mapping[str, object] | None) -> str:
     try:
         text = urlencode([(k, int(v) if isinstance(v, bool) else v) for k, v in given])
     except UnicodeEncodeError as error:
-        raise UsageError(f"{error.object!r} is not UTF-8") from error
+        raise UsageError(f"{quoting.quote(error.object)} is not UTF-8") from error
+    except (RecursionError, ValueError) as error:
+        raise UsageError("a query parameter is too deeply nested or too large a number") from error
     return f"{path}{'&' if '?' in path else '?'}{text}"
 
 

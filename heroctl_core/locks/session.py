@@ -100,6 +100,8 @@ class Session:
     ) -> Lock:
         """The lock, as soon as it is free and those who waited longer had their turn. See
         ControlPlane.lock; who waits gives up when `goes_on` says no, and `wake` was called."""
+        if not isinstance(name, str):
+            raise CommandRejected("invalid", f"lock name {quote(name)} is not text")
         for argument, given in (("ttl_s", ttl_s), ("wait_s", 0 if wait_s is None else wait_s)):
             if not is_seconds(given):
                 raise UsageError(f"{argument} is {quote(given)}, not a number of seconds")

@@ -6,7 +6,8 @@ import builtins
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from ...catalogue.values import check_name, invalid, text_map
+from ...catalogue.values import check_name, check_type, invalid, text_map
+from ...quoting import quote
 from ...state.points import Sample
 from ...values.rows import HeldLock, MetricSeries, Written
 from ...values.tasks import Task, TaskRun
@@ -106,8 +107,9 @@ class Metrics:
         """The series of that name that have these labels, or fit them as a selector, by labels,
         with their samples from `start_ms` until before `end_ms`. With `step_ms`, whole seconds, one
         sample for each step: the mean, min, max or last of those in it."""
+        check_type("series", series, str)
         if step_ms is not None and (type(step_ms) is not int or step_ms % 1000 or step_ms < 1):
-            raise invalid(f"step_ms is {step_ms!r}, not a number of whole seconds")
+            raise invalid(f"step_ms is {quote(step_ms)}, not a number of whole seconds")
         query = {
             "since": time_text(start_ms) if start_ms else None,
             "until": None if end_ms is None else time_text(end_ms),
@@ -132,6 +134,7 @@ class Metrics:
     ) -> Written:
         """Drops the series of that name that have these labels; without labels all of that name.
         CommandRejected not_found when there is none."""
+        check_type("series", series, str)
         query = labelled(text_map(f"labels of {series}", labels))
         path = path_of("metrics", series)
         told = await self._request("DELETE", path, query=query, request_id=request_id)

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from ...quoting import as_text
 from ...values.rights import Decision, Policy, Role, Rule, Token, TokenWritten
 from ...values.rows import Written
 from ..copying import Copying
@@ -27,8 +28,10 @@ class Policies(Resource[Policy]):
         request_id: bytes | str | None = None,
     ) -> Written:
         """Writes a policy; `effect` of a rule may be left out: allow."""
-        told = [rule.to_json() if isinstance(rule, Rule) else rule for rule in rules]
-        document = {"rules": plain(f"rules of policy {name}", told)}
+        given = listed(rules)
+        if isinstance(given, list):
+            given = [rule.to_json() if isinstance(rule, Rule) else rule for rule in given]
+        document = {"rules": plain(f"rules of policy {as_text(name)}", given)}
         return self._write(self._put(name, document, expect), request_id)
 
 
@@ -46,7 +49,7 @@ class Roles(Resource[Role]):
         request_id: bytes | str | None = None,
     ) -> Written:
         """Writes a role; all its policies exist."""
-        document = {"policies": plain(f"policies of role {name}", listed(policies))}
+        document = {"policies": plain(f"policies of role {as_text(name)}", listed(policies))}
         return self._write(self._put(name, document, expect), request_id)
 
 
@@ -70,8 +73,8 @@ class Tokens(Resource[Token]):
         Only a new token has a text in the result. It is asked for once: when the answer is lost,
         the token is there and its text is not."""
         document = {
-            "policies": plain(f"policies of token {name}", listed(policies)),
-            "roles": plain(f"roles of token {name}", listed(roles)),
+            "policies": plain(f"policies of token {as_text(name)}", listed(policies)),
+            "roles": plain(f"roles of token {as_text(name)}", listed(roles)),
             "expires": expires_ms,
         }
         told = self._send(self._put(name, document, expect), request_id)
@@ -113,6 +116,8 @@ class Acl:
         return Decision(**{k: v for k, v in told.items() if k != "why"}, expired=expired)
 
 
-def listed(given: Iterable[str]) -> object:
+def listed(given: object) -> object:
     """A list of them; what is none is refused as it is."""
-    return given if isinstance(given, str | bytes | Mapping) else list(given)
+    if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
+        return given
+    return list(given)

@@ -8,6 +8,7 @@ from copy import copy
 from pathlib import Path
 from typing import Any, Final, Self
 
+from ...catalogue.values import check_type
 from ...errors import UsageError
 from ...locks.lock import Fenced
 from ...values.rows import NodeStatus, Written
@@ -112,7 +113,9 @@ class Client(ClientCoordination):
         and nodes, each row at most once, as `put_command`, `delete_command` and `expectation` make
         the parts. At most 500 parts, and 256 KiB together. `under` a lock of this process nothing
         is written when somebody else holds it by then: LockLost, or CommandRejected conflict."""
+        check_type("parts", parts, Iterable)
         if under is not None:
+            check_type("under", under, Fenced)
             under.check()
             parts = [*parts, self.locks.expectation(under.name, under.fence)]
         body = {"operations": list(map(operation, parts))}

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ...catalogue.values import check_name, invalid, labels_of, text_map
+from ...quoting import as_text
 from ...values.rows import IngressRoute, Job, Node, Secret, Setting, Written
 from ..documents import Part, plain
 from ..wire import path_of
@@ -41,8 +42,8 @@ class Jobs(Versioned[Job]):
     ) -> Part:
         """The same as a part of a transaction."""
         document = {
-            "spec": plain(f"spec of job {name}", spec),
-            "labels": labels_of(f"job {name}", labels),
+            "spec": plain(f"spec of job {as_text(name)}", spec),
+            "labels": labels_of(f"job {as_text(name)}", labels),
         }
         return self._put(name, document, expect)
 
@@ -52,7 +53,7 @@ class Jobs(Versioned[Job]):
         """Writes what was observed of a job, in place of what was there. The job's own revision
         stays: who changes the spec meets no conflict because of it."""
         path = path_of("job-status", check_name("job", name))
-        body = {"status": plain(f"status of job {name}", status)}
+        body = {"status": plain(f"status of job {as_text(name)}", status)}
         told = self._request("PUT", path, body=body, request_id=request_id)
         return Written(told.body["revision"])
 
@@ -88,11 +89,11 @@ class Secrets(Versioned[Secret]):
         try:
             data = value.encode() if isinstance(value, str) else bytes(memoryview(value))
         except UnicodeEncodeError:
-            raise invalid(f"value of secret {name} is not UTF-8: give its bytes") from None
+            raise invalid(f"value of secret {as_text(name)} is not UTF-8: give its bytes") from None
         except TypeError:
-            raise invalid(f"value of secret {name} is not text or bytes") from None
+            raise invalid(f"value of secret {as_text(name)} is not text or bytes") from None
         encoded = base64.b64encode(data).decode()
-        metadata = text_map(f"metadata of secret {name}", metadata)
+        metadata = text_map(f"metadata of secret {as_text(name)}", metadata)
         return self._put(name, {"value_base64": encoded, "metadata": metadata}, expect)
 
 
@@ -114,7 +115,7 @@ class Settings(Versioned[Setting]):
 
     def put_command(self, name: str, value: Any, *, expect: int | None = None) -> Part:
         """The same as a part of a transaction."""
-        return self._put(name, {"value": plain(f"value of setting {name}", value)}, expect)
+        return self._put(name, {"value": plain(f"value of setting {as_text(name)}", value)}, expect)
 
 
 class Ingress(Resource[IngressRoute]):
@@ -153,7 +154,7 @@ class Ingress(Resource[IngressRoute]):
     ) -> Part:
         """The same as a part of a transaction."""
         spec = {"host": host, "job": job, "port": port, "path": path, "tls": tls}
-        return self._put(name, plain(f"ingress {name}", spec), expect)
+        return self._put(name, plain(f"ingress {as_text(name)}", spec), expect)
 
 
 class Nodes(Resource[Node]):
@@ -189,10 +190,10 @@ class Nodes(Resource[Node]):
         """The same as a part of a transaction."""
         document = {
             "address": address,
-            "labels": labels_of(f"node {name}", labels),
+            "labels": labels_of(f"node {as_text(name)}", labels),
             "resources": resources or {},
         }
-        return self._put(name, plain(f"node {name}", document), expect)
+        return self._put(name, plain(f"node {as_text(name)}", document), expect)
 
     def heartbeat(self, name: str, *, ttl_s: int | None = None) -> None:
         """Tells the cluster that a machine lives; its agent calls this every ten seconds or so.

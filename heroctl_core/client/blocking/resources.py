@@ -11,6 +11,7 @@ from typing import Any, ClassVar, Final, Generic, Literal
 from ...catalogue.values import check_expect, check_name, check_new_name, text_map
 from ...copies.local_copy import LocalCopy, begin
 from ...errors import CommandRejected, UsageError
+from ...quoting import quote
 from ...state.names import name_fault
 from ...values.rows import Written
 from ...values.value import V
@@ -147,7 +148,7 @@ def paged(
 ) -> list[dict[str, Any]]:
     """The documents of a list, page by page."""
     if limit is not None and (type(limit) is not int or limit < 1):
-        raise UsageError(f"limit is {limit!r}, not a number from 1")
+        raise UsageError(f"limit is {quote(limit)}, not a number from 1")
     found: list[dict[str, Any]] = []
     while True:
         left = None if limit is None else min(limit - len(found), _PAGE_ITEMS)

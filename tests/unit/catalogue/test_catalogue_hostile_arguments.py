@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import inspect
+import json
 import time
 from collections.abc import Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from operator import attrgetter
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from heroctl_core import Actor, ControlPlane, Extension, HeroctlError, Policy, Rule, limits
+from heroctl_core import Actor, Client, ControlPlane, Extension, HeroctlError, Policy, Rule, limits
+from heroctl_core.catalogue.backup_records import Run
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.invariants import violations
 from tests.harness.hostile_values import HOSTILE, iter_paths, replace_at
@@ -77,12 +80,23 @@ CALLS: dict[str, dict[str, Any]] = {
     "view": {},
     "watch": {},
 }
+# A request costs more than a call, and the tests of the server cover what JSON can carry.
+CLIENT_VALUES = {
+    key: HOSTILE[key]
+    for key in ("true", "nan", "long text", "deep list", "unprintable integer", "lone surrogate")
+}
+NOT_IN_CLIENT = {
+    *("jobs.status_command", "jobs.revert_command", "metrics.expire", "acl.tokens.put_command"),
+    *("acl.authenticate", "acl.who", "audit.list", "members.list", "members.remove"),
+    *("members.transfer_leader", "submit", "view"),
+}
 
 
 @pytest.fixture(scope="module")
 def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
     flags = Extension("flags", lambda _rows, payload, _stamp: {"a": payload})
-    with ControlPlane.open(data_dir=tmp_path_factory.mktemp("node"), extensions=[flags]) as plane:
+    directory = tmp_path_factory.mktemp("node")
+    with ControlPlane.open(data_dir=directory, extensions=[flags], socket=True) as plane:
         for name, arguments in CALLS.items():
             if name.endswith(".put"):
                 attrgetter(name)(plane)(**arguments)
@@ -99,16 +113,30 @@ def call_and_clean_up(function: Any, arguments: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_hostile_argument_gives_a_documented_error(plane: ControlPlane, name: str) -> None:
-    table = plane.extensions["flags"]
-    function = getattr(table, name[6:]) if name.startswith("flags.") else attrgetter(name)(plane)
+def test_control_plane_raises_only_documented_errors(plane: ControlPlane, name: str) -> None:
+    assert not (faults := find_faults(plane, name, HOSTILE)), "\n".join(faults)
+    assert plane.fault is None
+    assert violations(plane.view()) == []
+
+
+@pytest.mark.parametrize("name", [name for name in CALLS if name not in NOT_IN_CLIENT])
+def test_client_raises_only_documented_errors(plane: ControlPlane, name: str) -> None:
+    with Client(f"unix:{plane.config.node.data_dir}/heroctl.sock") as client:
+        assert not (faults := find_faults(client, name, CLIENT_VALUES)), "\n".join(faults)
+    assert plane.fault is None
+
+
+def find_faults(api: ControlPlane | Client, name: str, values: dict[str, Any]) -> list[str]:
+    """Try each hostile value as each argument of a call, and describe every improper error."""
+    table = api.extensions["flags"]
+    function = getattr(table, name[6:]) if name.startswith("flags.") else attrgetter(name)(api)
     parameters = inspect.signature(function).parameters
     arguments = {key: each.default for key, each in parameters.items()} | CALLS[name]
     if "actor" in arguments:
         arguments["actor"] = ADMINISTRATOR  # The operator would skip the permission checks.
     faults = []
     for path in iter_paths(arguments):
-        for description, value in HOSTILE.items():
+        for description, value in values.items():
             try:
                 call_and_clean_up(function, replace_at(arguments, path, value))
             except HeroctlError as error:
@@ -119,9 +147,7 @@ def test_hostile_argument_gives_a_documented_error(plane: ControlPlane, name: st
                     faults.append(f"{path} = {description}: {text[:80]!a}")
             except Exception as error:  # noqa: BLE001 - This is what the test looks for.
                 faults.append(f"{path} = {description}: {type(error).__name__}")
-    assert not faults, "\n".join(faults)
-    assert plane.fault is None
-    assert violations(plane.view()) == []
+    return faults
 
 
 @pytest.mark.parametrize("field", ["name", "source"])
@@ -133,6 +159,35 @@ def test_hostile_actor_is_refused_or_recorded(plane: ControlPlane, field: str) -
                 plane.settings.put("limit", 1, actor=Actor(**given, operator=is_operator))
     records = plane.audit.list(limit=100)
     assert max(len(record.actor) + len(record.source) for record in records) < 300
+
+
+def test_no_payload_depth_overflows_the_stack_of_the_engine(tmp_path: Path) -> None:
+    """A thread with a shorter stack than the engine's must not get a deeper payload through."""
+    parser = Extension(
+        "json", lambda _rows, payload, _stamp: {"a": bytes(len(json.loads(payload)))}
+    )
+    with ControlPlane.open(data_dir=tmp_path, extensions=[parser]) as plane:
+        table = plane.extensions["json"]
+
+        def find_deepest_command() -> Any:
+            accepted, refused = 1, 100_000
+            while refused - accepted > 1:
+                depth = (accepted + refused) // 2
+                try:
+                    command = table.call_command(b"[" * depth + b"]" * depth)
+                    accepted = depth
+                except CommandRejected:
+                    refused = depth
+            return command
+
+        with ThreadPoolExecutor(1) as pool:
+            assert plane.submit(pool.submit(find_deepest_command).result()).result().revision
+        assert plane.fault is None
+
+
+def test_backup_error_that_quotes_a_non_utf8_path_is_recorded(plane: ControlPlane) -> None:
+    plane.backups.put_run(Run(NOW_MS, NOW_MS, "node-1", "00", error="no space in /srv/\udcff"))
+    assert plane.backups.runs()[0].error == "no space in /srv/\\udcff"
 
 
 def test_lone_expectation_is_refused(plane: ControlPlane) -> None:
