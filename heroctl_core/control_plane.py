@@ -87,7 +87,7 @@ class ControlPlane(Coordination):
         self._keyring = KeyringSource(self._runtime, catalogue.writer, self._keys.all)
         self.rotation = Rotation(self._runtime, catalogue.writer, catalogue.reader, self._keyring)
         self.lifecycle = Lifecycle(
-            self._runtime, catalogue, self._folder, self._keys, config, clock
+            self._runtime, catalogue, self._folder, self._keys, config, clock, lambda: self.config
         )
         self._backing_up = NodeBackups(
             config,

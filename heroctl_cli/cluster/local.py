@@ -76,6 +76,7 @@ class Here:
     def stopped(self) -> Local:
         """The same for the offline half of the library: names, address and peers included."""
         from heroctl_core.node.offline import Local  # loads half of the library
+        from heroctl_core.recovery.stored_ends import find_stored_ends
 
         config = self.config
         if config is None:
@@ -95,6 +96,7 @@ class Here:
             cluster_name=config.cluster.name,
             address=config.raft.advertised,
             peers=config.raft.peers,
+            find_ends=lambda: find_stored_ends(config, self.keys()),
         )
 
     def probe(self, stopped: Local) -> Probe:

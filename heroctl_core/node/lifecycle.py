@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from ..raft.folder.data_folder import DataFolder
     from ..raft.runtime import Runtime
     from ..recovery.execution import PreparedRestore
-    from ..recovery.facts import Peer, RestoreOptions
+    from ..recovery.facts import Peer, RestoreOptions, StoredEnds
     from ..recovery.online import RunningCluster
     from ..recovery.plan import RestorePlan
     from ..recovery.plan_json import RestoreReport
@@ -70,7 +70,10 @@ class Lifecycle:
         keys: NodeKeys,
         config: Config,
         clock: Clock,
+        reloaded: Callable[[], Config],
     ) -> None:
+        """`reloaded` returns the newest configuration, whose destinations may have changed."""
+        self._reloaded = reloaded
         self._runtime = runtime
         self._catalogue = catalogue
         self._folder = folder
@@ -129,7 +132,14 @@ class Lifecycle:
             shown = None if options.dry_run else self._shown_plan(options)
             options = replace(self._completed(options), online=True)
             prepared = prepare(
-                source, target, self._keys.all, options, self._clock, lambda _: (), shown=shown
+                source,
+                target,
+                self._keys.all,
+                options,
+                self._clock,
+                lambda _: (),
+                shown=shown,
+                find_ends=self._find_stored_ends,
             )
             if options.dry_run:
                 return self._show(prepared.plan)
@@ -268,7 +278,13 @@ class Lifecycle:
             self._probe,
             sorted(config.raft.peers.values()),
             shown=shown,
+            find_ends=self._find_stored_ends,
         )
+
+    def _find_stored_ends(self) -> StoredEnds:
+        from ..recovery.stored_ends import find_stored_ends
+
+        return find_stored_ends(self._reloaded(), self._keys.backup)
 
     def _completed(self, options: RestoreOptions) -> RestoreOptions:
         """The operator's words with what this node knows, and without what a plan need not keep."""

@@ -26,9 +26,9 @@ from ..raft.folder.data_folder import DataFolder
 from ..raft.folder.identity import FILE
 from ..raft.folder.stored_state import StoredState, Unapplied, read_applicable
 from ..recovery.execution import PreparedRestore
-from ..recovery.facts import RestoreOptions
+from ..recovery.facts import RestoreOptions, StoredEnds
 from ..recovery.onto_folder import FolderTarget
-from ..recovery.restore import Probe, from_archive, prepare
+from ..recovery.restore import FindEnds, Probe, from_archive, prepare
 from ..snapshot.archive import Wrapper, open_archive
 from ..snapshot.manifest import ManifestHeader
 from .keys import CLUSTER_KEY
@@ -38,7 +38,8 @@ from .keys import CLUSTER_KEY
 class Local:
     """What this machine says about its node. `keys` are the given backup keys, the first encrypts,
     and `recipients` can decrypt too; `wrapping` is the key of secrets.key_file. Names and address
-    are those of the configuration, None where there is none: the folder's count then."""
+    are those of the configuration, None where there is none: the folder's count then.
+    `find_ends` lists the destinations of the configuration."""
 
     data_dir: Path
     keys: Sequence[BackupKey] = ()
@@ -48,6 +49,7 @@ class Local:
     cluster_name: str | None = None
     address: str | None = None
     peers: Mapping[str, str] = field(default_factory=dict)  # name: address
+    find_ends: FindEnds = field(default=StoredEnds, compare=False)
 
     @property
     def wrappers(self) -> list[Wrapper]:
@@ -210,6 +212,7 @@ def open_restore(
             probe,
             tuple(local.peers.values()),
             thorough=thorough,
+            find_ends=local.find_ends,
         )
 
 
@@ -234,6 +237,7 @@ def open_undo(
             clock or SystemClock(),
             probe,
             tuple(local.peers.values()),
+            find_ends=local.find_ends,
         )
 
 

@@ -162,6 +162,7 @@ def _confirmed(name: object) -> str:
 def _local(config: Config, *, alone: bool) -> Local:
     """The stopped node as node/keys.py will open it."""
     from ..crypto.recipients import Recipient
+    from ..recovery.stored_ends import find_stored_ends
     from .offline import Local
 
     keys = [load_key_file(path) for path in config.backup.encryption_key_file]
@@ -175,4 +176,5 @@ def _local(config: Config, *, alone: bool) -> Local:
         cluster_name=config.cluster.name,
         address=None if alone else config.raft.advertised,
         peers=config.raft.peers,
+        find_ends=lambda: find_stored_ends(config, keys),
     )

@@ -100,6 +100,23 @@ class Peer:
     lineage: Lineage = ()
 
 
+@dataclass(frozen=True, slots=True, order=True)
+class TimelineEnd:
+    """The newest object of one timeline at a destination."""
+
+    generation: int
+    revision: int
+    time_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class StoredEnds:
+    """What a listing of the destinations found. `warnings` name those that were not checked."""
+
+    ends: tuple[TimelineEnd, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+
 @dataclass(frozen=True, slots=True)
 class RestoreOptions:
     """What the operator said. `archive_name` is theirs for the archive, where what is read is only

@@ -163,7 +163,7 @@ class RunningCluster:
         expected = None if view is None else seen(view.tables)
         self._replicator.machine.await_restore(self._name)
         try:
-            self._commit(head.revision, head.time_ms, paused=plan.options.paused, over=expected)
+            self._commit(plan.revision, head.time_ms, paused=plan.options.paused, over=expected)
         except OutcomeUnknown as error:
             done = f"epoch {plan.present.epoch + 1} is what heroctl status shows"
             error.hint = f"it is done if {done}; else run it again"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import datetime
 from typing import Any, Final
 
 from ..clock import is_misdated, rfc3339
@@ -17,10 +18,11 @@ from ..raft.network.handshake import Lineage, contains
 from ..snapshot.manifest import ManifestHeader
 from ..state.extensions import SETTINGS, is_extension
 from ..words import age
-from .facts import METRICS, ArchiveFacts, Loss, Peer, Present, Refusal, RestoreOptions
+from .facts import METRICS, ArchiveFacts, Loss, Peer, Present, Refusal, RestoreOptions, StoredEnds
 from .refusals import is_finishing, is_foreign, refusals_of, start_and_stop, warnings_of
+from .revisions import choose_revision
 
-REVISIONS_PER_MS: Final = 100  # more than any cluster makes
+_NOT_LISTED: Final = StoredEnds()
 COPY_PREFIX: Final = "before-restore-"  # of the names of safety copies
 NOT_IN_ARCHIVE: Final = (
     "server.yaml",
@@ -60,6 +62,7 @@ class RestorePlan:
     nodes: Mapping[str, str]  # name → what becomes of it
     next_steps: tuple[str, ...]
     was_shown: bool = False  # to who said yes: nothing may be lost that it does not say
+    stored: StoredEnds = _NOT_LISTED
 
     @property
     def generation(self) -> int:
@@ -132,6 +135,7 @@ def make_plan(
     losses: tuple[Loss, ...] = (),
     revived_tokens: int = 0,
     warnings: tuple[str, ...] = (),
+    stored: StoredEnds = _NOT_LISTED,
 ) -> RestorePlan:
     """The plan for these facts; `refusals` is empty when it may be executed."""
     head = archive.header
@@ -146,16 +150,17 @@ def make_plan(
         options=options,
         restore_id=restore_id,
         now_ms=now_ms,
-        lineage=(*parent_lineage, (_next_number(archive, present, ours), restore_id)),
+        lineage=(*parent_lineage, (_next_number(archive, present, ours, stored), restore_id)),
         cluster_id=head.cluster_id,
         cluster_name=present.cluster_name or head.cluster_name,
         parent=parent,
-        revision=_revision_of(head, present, options, now_ms),
+        revision=_revision_of(archive, present, stored, options, now_ms),
+        stored=stored,
         epoch=max(head.epoch, present.epoch) + 1,
         time_ms=time_ms,
         losses=losses,
         revived_tokens=0 if options.revoke_tokens else revived_tokens,
-        warnings=(*warnings, *warnings_of(archive, present), *told),
+        warnings=(*warnings, *warnings_of(archive, present), *stored.warnings, *told),
         refusals=refusals_of(archive, present, ours, options),
         nodes=_fates(present, parent, foreign=foreign),
         next_steps=_next_steps(
@@ -165,15 +170,31 @@ def make_plan(
     return _online(plan) if options.online else plan
 
 
+def stays_in_timeline(archive: ArchiveFacts, present: Present, options: RestoreOptions) -> bool:
+    """Return whether a running cluster restores an archive of its own current timeline."""
+    is_same = archive.header.cluster_id == present.cluster_id
+    return options.online and is_same and archive.lineage[-1:] == present.lineage[-1:]
+
+
 def _revision_of(
-    head: ManifestHeader, present: Present, options: RestoreOptions, now_ms: int
+    archive: ArchiveFacts,
+    present: Present,
+    stored: StoredEnds,
+    options: RestoreOptions,
+    now_ms: int,
 ) -> int:
-    """The revision from which the state goes on: above whatever the cluster may have reached since
-    the archive was made, for fencing tokens only rise, and what was expected of a row then must not
-    fit another one. Only a cluster that runs knows how far it came."""
-    known = max(head.revision, present.revision)
-    since_ms = 0 if options.online else max(0, now_ms - head.created_ms)
-    return known + REVISIONS_PER_MS * since_ms
+    """Return the revision at which the state continues. Only a running cluster knows how far its
+    own timeline got; every other restore has to jump."""
+    head = archive.header
+    if stays_in_timeline(archive, present, options):
+        return max(head.revision, present.revision)
+    # A restored directory that has not been started still has the time of its archive.
+    restored_at = present.receipt.get("restored_at") if present.untouched else None
+    present_ms = present.time_ms
+    if restored_at is not None:
+        present_ms = max(present_ms, int(datetime.fromisoformat(restored_at).timestamp()) * 1000)
+    known = [(head.revision, head.created_ms), (present.revision, present_ms)]
+    return choose_revision(now_ms, [*known, *((e.revision, e.time_ms) for e in stored.ends)])
 
 
 def _time_of(
@@ -211,10 +232,13 @@ def _online(plan: RestorePlan) -> RestorePlan:
     )
 
 
-def _next_number(archive: ArchiveFacts, present: Present, peers: Sequence[Peer]) -> int:
-    """One above everything seen, also above what only a peer or the receipt says."""
+def _next_number(
+    archive: ArchiveFacts, present: Present, peers: Sequence[Peer], stored: StoredEnds
+) -> int:
+    """Return a generation above all that the archive, directory, peers and destinations show."""
     lineages = [present.lineage, archive.lineage, *(peer.lineage for peer in peers)]
     numbers = [number for lineage in lineages for number, _ in lineage]
+    numbers += [end.generation for end in stored.ends]
     return max(*numbers, int(present.receipt.get("generation", 0)), 0) + 1
 
 

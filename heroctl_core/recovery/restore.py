@@ -25,12 +25,13 @@ from ..state.machine import View
 from ..words import in_command
 from .content import Content, read_content, revived_tokens, without
 from .execution import PreparedRestore, header_of, losses_of
-from .facts import METRICS, ArchiveFacts, Peer, Present, RestoreOptions
-from .plan import RestorePlan, make_plan, refuse_other_plan
+from .facts import METRICS, ArchiveFacts, Peer, Present, RestoreOptions, StoredEnds
+from .plan import RestorePlan, make_plan, refuse_other_plan, stays_in_timeline
 from .port import RestoreTarget, Stored
 
 Probe = Callable[[Sequence[str]], Sequence[Peer]]  # addresses → the nodes that answer there
 Source = Callable[[Stored], tuple[ArchiveFacts, Content]]  # what the folder holds → what comes
+FindEnds = Callable[[], StoredEnds]
 _WARNINGS_MAX: Final = 5
 
 
@@ -66,6 +67,7 @@ def prepare(
     *,
     thorough: bool = False,
     shown: RestorePlan | None = None,
+    find_ends: FindEnds = StoredEnds,
 ) -> PreparedRestore:
     """Reads and verifies everything and asks the peers; changes nothing. ArchiveError, NoKey,
     WrongKey when the archive cannot be used. `keys` open the folder; `peers` are addresses to ask
@@ -73,7 +75,7 @@ def prepare(
 
     `thorough` also looks for rows that a sound state would not have, which takes as long as all the
     rest: for a dry run. `shown` is the plan that the operator said yes to, CommandRejected conflict
-    when it does not hold any more."""
+    when it does not hold any more. `find_ends` lists the destinations."""
     stored = target.stored()
     facts, content = _without(*source(stored), options.without)
     now_ms, restored = clock.time_ms() if shown is None else shown.now_ms, content.view
@@ -87,6 +89,10 @@ def prepare(
         present = replace(stored.facts, unreadable=describe_error(error), unapplied=None)
         stored = replace(stored, facts=present, view=None)
         losses, revived = (), revived_tokens(None, restored, now_ms)
+    if shown is not None:
+        ends = shown.stored
+    else:
+        ends = StoredEnds() if stays_in_timeline(facts, stored.facts, options) else find_ends()
     plan = make_plan(
         facts,
         stored.facts,
@@ -97,6 +103,7 @@ def prepare(
         losses=losses,
         revived_tokens=revived,
         warnings=tuple(violations(restored)[:_WARNINGS_MAX]) if thorough else (),
+        stored=ends,
     )
     if shown is not None and not plan.refusals:  # those say why themselves
         refuse_other_plan(shown, plan)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from heroctl_core.errors import HeroctlError
 from heroctl_core.raft.port import Renewal, Waiter
-from heroctl_core.recovery.plan import REVISIONS_PER_MS
+from heroctl_core.recovery.revisions import ORIGIN_MS, choose_revision
 from heroctl_core.state.cluster_commands import CommitRestore, StageRows
 from heroctl_core.state.commands import Command
 from heroctl_core.state.envelope import SCHEMA, Envelope, encode
@@ -310,8 +310,9 @@ def run_world(seed: int, rules: Rules, voters: int, seconds: float) -> tuple[Wor
                 if world.nodes and world.now_s > due_s:
                     view, due_s = world.nodes[0].machine.view(), math.inf
                     made_ms = int(world.now_s * 1000)
-            since_ms = int(world.now_s * 1000) - made_ms
-            revision = view.revision + REVISIONS_PER_MS * since_ms * rules.raises_revision
+            revision, now_ms = view.revision, ORIGIN_MS + int(world.now_s * 1000)
+            if rules.raises_revision:
+                revision = choose_revision(now_ms, [(revision, ORIGIN_MS + made_ms)])
             before = world
             world = LockWorld(
                 seed + 1_000_000, voters, parts=rules.parts, now_s=before.now_s,

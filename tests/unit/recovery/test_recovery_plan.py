@@ -9,6 +9,7 @@ import pytest
 from heroctl_core.raft.members.membership import EMPTY, Configuration, MemberSpec
 from heroctl_core.recovery.facts import ArchiveFacts, Peer, Present, RestoreOptions
 from heroctl_core.recovery.plan import RestorePlan, make_plan
+from heroctl_core.recovery.revisions import ORIGIN_MS
 from heroctl_core.snapshot.manifest import ManifestHeader
 
 NOW = 1_780_000_000_000
@@ -86,16 +87,27 @@ def test_archive_that_is_ahead_of_the_folder() -> None:
 
 @pytest.mark.parametrize("present", [PRESENT, NEW_DISK])
 def test_the_revision_is_above_all_that_was_ever_reached(present: Present) -> None:
-    """Also by nodes of which nobody here knows: a hundred for each millisecond since the archive
-    was made. So fencing tokens rise into an empty folder too. A cluster that runs knows its own."""
-    hour = 100 * 3_600_000
-    assert plan(present=present).revision == max(present.revision, HEAD.revision) + hour
-    ahead = replace(ARCHIVE, header=replace(HEAD, revision=500))
-    assert plan(ahead, present).revision == 500 + hour
-    later = replace(ARCHIVE, header=replace(HEAD, created_ms=NOW + 1))
-    assert plan(later, present).revision == max(present.revision, HEAD.revision)
-    online = plan(present=present, options=RestoreOptions(online=True))
-    assert online.revision == max(present.revision, HEAD.revision)
+    """Normally it is the clock, whichever archive is restored. A state that is ahead of the clock
+    counts with one write for each millisecond since its time."""
+    clock, high = NOW - ORIGIN_MS, 10**11
+    assert plan(present=present).revision == 1 + clock
+    ahead = replace(ARCHIVE, header=replace(HEAD, revision=high))
+    assert plan(ahead, present).revision == 1 + high + 3_600_000
+    later = replace(ARCHIVE, header=replace(ahead.header, created_ms=NOW + 1))
+    assert plan(later, present).revision == 1 + high
+    assert plan(present=replace(PRESENT, revision=high)).revision == 1 + high + 1000
+
+
+def test_repeated_restore_without_a_start_stays_at_the_clock() -> None:
+    first = plan()
+    restored = replace(PRESENT, revision=first.revision, time_ms=HEAD.time_ms, untouched=True)
+    assert plan(present=replace(restored, receipt=first.receipt())).revision == first.revision + 1
+
+
+def test_online_restore_jumps_only_between_timelines() -> None:
+    online = RestoreOptions(online=True)
+    assert plan(options=online).revision == PRESENT.revision
+    assert plan(FOREIGN, options=online).revision == 1 + NOW - ORIGIN_MS
 
 
 def test_a_state_whose_time_was_ahead_begins_at_the_real_one() -> None:

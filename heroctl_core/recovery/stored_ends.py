@@ -1,0 +1,52 @@
+"""Look up where each stored timeline ends, so that a restore can continue above all of them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from ..backup.catalog import Catalog, Location, open_locations
+from ..backup.stored_archives import ask_all
+from ..backup.timelines import group_timelines
+from ..config.model import Config
+from ..crypto.keys import BackupKey
+from ..errors import HeroctlError
+from .facts import StoredEnds, TimelineEnd
+
+_TIMEOUT_S: Final = 5.0
+# Listings are not authenticated. Continuing above these would give names that cannot be parsed.
+_GENERATION_MAX, _REVISION_MAX = 10**9, 2**53
+
+
+def find_stored_ends(config: Config, keys: Sequence[BackupKey]) -> StoredEnds:
+    """Return the end of each timeline at the configured destinations, within five seconds.
+
+    A destination that cannot be listed gives a warning, because it must not block a restore.
+    """
+    if not config.backup.storage:
+        return StoredEnds()
+    cluster, locations = config.cluster.name, open_locations(config)
+    calls = {each.name: partial(_list_ends, each, cluster, keys) for each in locations}
+    ends, warnings = set[TimelineEnd](), []
+    for name, answer in ask_all(calls, _TIMEOUT_S).items():
+        if isinstance(answer, HeroctlError):
+            reason = str(answer).removeprefix(f"{name}: ")
+            warnings.append(f"{name} was not checked for higher revisions: {reason}")
+            continue
+        sane = {e for e in answer if e.generation < _GENERATION_MAX and e.revision < _REVISION_MAX}
+        if sane != answer:
+            warnings.append(f"{name} has a backup with an impossible revision; it is ignored")
+        ends |= sane
+    return StoredEnds(tuple(sorted(ends)), tuple(warnings))
+
+
+def _list_ends(location: Location, cluster: str, keys: Sequence[BackupKey]) -> set[TimelineEnd]:
+    catalog = Catalog([location], cluster, keys)
+    timelines = group_timelines(catalog.points)
+    for error in (*catalog.errors.values(), *catalog.segments.errors):
+        raise error
+    ends = {TimelineEnd(t.generation, t.last.revision, t.last.wall_ms) for t in timelines}
+    # The name of a snapshot proves its revision even if its manifest cannot be read.
+    unread = (each.parsed for each in catalog.snapshots.values() if each.header is None)
+    return ends | {TimelineEnd(name.generation, name.revision, name.created_ms) for name in unread}
