@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from .catalogue.access import OPERATOR, Actor
     from .catalogue.acl import Acl
     from .catalogue.audit import AuditLog, AuditRecord
-    from .catalogue.backup_records import Acknowledgement, Check, RestoreTest
+    from .catalogue.backup_records import Acknowledgement, Check, RestoreTest, RetentionHold
     from .catalogue.backup_records import Archive as BackupArchive
     from .catalogue.backup_records import Copy as BackupCopy
     from .catalogue.backup_records import CopyState as BackupCopyState
@@ -54,6 +54,8 @@ if TYPE_CHECKING:
     from .client.wire import Answer
     from .cluster import Cluster
     from .config.model import Config
+    from .config.model import Keep as RetentionPeriods
+    from .config.retention_policy import Policy as RetentionPolicy
     from .control_plane import ControlPlane
     from .copies.async_copy import AsyncLocalCopy
     from .copies.local_copy import LocalCopy
@@ -141,7 +143,7 @@ _HOMES: Final = {
         "backup.planned": "Planned",
         "catalogue.backup_records": (
             "Acknowledgement BackupArchive BackupCopy BackupCopyState BackupRun BackupRunState "
-            "Check PrunedArchive RestoreTest RestoreTestVerdict"
+            "Check PrunedArchive RestoreTest RestoreTestVerdict RetentionHold"
         ),
         "backup.save": "Snapshot",
         "backup.stored_archives": "StoredBackups",
@@ -171,7 +173,8 @@ _HOMES: Final = {
         "client.documents": "Part",
         "client.wire": "Answer",
         "cluster": "Cluster",
-        "config.model": "Config",
+        "config.model": "Config RetentionPeriods",
+        "config.retention_policy": "RetentionPolicy",
         "control_plane": "ControlPlane",
         "copies.async_copy": "AsyncLocalCopy",
         "copies.local_copy": "LocalCopy",
@@ -227,6 +230,8 @@ _THERE: Final = {
     "PrunedArchive": "Pruned",
     "RestoreRefusal": "Refusal",
     "RestoreTestVerdict": "Verdict",
+    "RetentionPeriods": "Keep",
+    "RetentionPolicy": "Policy",
     "RotationProgress": "Progress",
 }
 
@@ -247,7 +252,8 @@ __all__ = [
     "Overloaded", "Part", "Planned", "Policies", "Policy", "PrunedArchive", "RaftStatus",
     "ReadOnly", "RecoveryError", "Refusal", "Rejected", "RestoreOptions", "RestorePlan",
     "RestoreRefusal", "RestoreReport", "RestoreReportJson", "RestoreTest", "RestoreTestVerdict",
-    "RestoreTests", "RightsChanged", "Role", "Roles", "Rotation", "RotationProgress", "Rule",
+    "RestoreTests", "RetentionHold", "RetentionPeriods", "RetentionPolicy",
+    "RightsChanged", "Role", "Roles", "Rotation", "RotationProgress", "Rule",
     "Sample", "Secret", "Secrets", "Setting", "Settings", "Severity", "SlowConsumer", "Snapshot",
     "Snapshots", "Status", "StorageError", "StoredBackups", "TableView", "Task", "TaskRun",
     "TaskRunState", "Tasks", "TlsStatus", "Token", "TokenWritten", "Tokens", "Truncated",
