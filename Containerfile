@@ -1,5 +1,6 @@
 # The image of a node: Python, HeroCtl and no shell. How to run it: docs/install.md, In containers.
-#   podman build -t heroctl .        docker build -t heroctl -f Containerfile .
+#   podman build --format docker -t heroctl .        docker build -t heroctl -f Containerfile .
+# Podman's default format has no HEALTHCHECK.
 # Both stages have the same Python, since the second one gets what was compiled for the first.
 ARG BUILD=docker.io/library/python:3.13-trixie
 ARG RUN=gcr.io/distroless/python3-debian13:nonroot

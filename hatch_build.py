@@ -59,23 +59,31 @@ def version() -> str:
     """`0.2.0` for the commit that names this release, `0.2.1.dev7+g1a2b3c4` seven commits later.
 
     An unpacked sdist has no git: there hatchling takes the version from PKG-INFO. A source tree
-    without either is told apart from the release as well.
+    without either, or a checkout that git cannot read, is told apart from the release as well.
     """
     text = (ROOT / VERSION_FILE).read_text(encoding="utf-8")
     release = re.search(r'^RELEASE\b.*"(\d+\.\d+\.)(\d+)"', text, re.MULTILINE)
     assert release, f"{VERSION_FILE} names no release"
     following = f"{release[1]}{int(release[2]) + 1}"
+    unknown = f"{following}.dev0+unknown"
     if not (ROOT / ".git").exists():
-        return f"{following}.dev0+unknown"
-    named = _git("log", "-1", "--format=%H", "-G^RELEASE", "--", VERSION_FILE)
-    later = _git("rev-list", "--count", f"{named}..HEAD") if named else "0"
-    if later == "0" and _git("rev-parse", "--is-shallow-repository") == "false":
-        return release[1] + release[2]
-    return f"{following}.dev{later}+g{_git('rev-parse', '--short=7', 'HEAD')}"
+        return unknown
+    try:
+        named = _git("log", "-1", "--format=%H", "-G^RELEASE", "--", VERSION_FILE)
+        later = _git("rev-list", "--count", f"{named}..HEAD") if named else "0"
+        if later == "0" and _git("rev-parse", "--is-shallow-repository") == "false":
+            return release[1] + release[2]
+        return f"{following}.dev{later}+g{_git('rev-parse', '--short=7', 'HEAD')}"
+    except (OSError, subprocess.CalledProcessError) as error:
+        # Git is missing, or it refuses the checkout, for example one that another user owns.
+        reason = (getattr(error, "stderr", None) or str(error)).partition("\n")[0]
+        print(f"warning: git failed, so the version is {unknown}: {reason}", file=sys.stderr)
+        return unknown
 
 
 def _git(*words: str) -> str:
-    return subprocess.check_output(["git", "-C", str(ROOT), *words], text=True).strip()
+    command = ["git", "-C", str(ROOT), *words]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
 
 class WheelHook(BuildHookInterface):  # type: ignore[type-arg]

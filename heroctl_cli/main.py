@@ -226,6 +226,7 @@ def _hide_arguments(message: str, *, takes_secrets: bool) -> str:
 def _plain(message: str) -> str:
     if extra := re.fullmatch(r"Got unexpected extra arguments? \((.*)\)", message, re.DOTALL):
         return extra[1] + _TOO_MANY
+    message = re.sub(r"^No such option: (\S+)", r"No such option '\1'", message)  # older click
     return message[:1].lower() + message[1:].rstrip(".")
 
 

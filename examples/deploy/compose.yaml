@@ -33,20 +33,7 @@ services:
     ports: ["127.0.0.1:7300:7100"]
 
 configs:
-  server.yaml:
-    # $$ is compose's way to write $: the node itself puts its name there.
-    content: |
-      cluster: {name: shop}
-      node: {name: "$${HEROCTL_NODE}"}
-      raft:
-        listen: 0.0.0.0:7101
-        peers: {node-1: "node-1:7101", node-2: "node-2:7101", node-3: "node-3:7101"}
-      api: {listen: "0.0.0.0:7100"}
-      tls:
-        ca_file: /run/secrets/ca.crt
-        cert_file: /run/secrets/$${HEROCTL_NODE}.crt
-        key_file: /run/secrets/$${HEROCTL_NODE}.key
-      backup: {encryption_key_file: /run/secrets/backup.key}
+  server.yaml: {file: compose-server.yaml}  # Compose refuses inline `content` in a read-only service
 
 secrets:
   backup.key: {file: secrets/backup.key}

@@ -14,8 +14,28 @@ data:
       ca_file: /run/secrets/ca.crt
       cert_file: /run/secrets/${HEROCTL_NODE}.crt
       key_file: /run/secrets/${HEROCTL_NODE}.key
-    backup: {encryption_key_file: /run/secrets/backup.key}
+    backup:
+      enabled: true
+      encryption_key_file: /run/secrets/backup.key
+      storage:
+        type: s3
+        name: far
+        bucket: heroctl-backups  # yours, outside this Kubernetes cluster
+        region: us-east-2
+        prefix: shop/
+        offsite: true
+        access_key_id_file: /run/secrets/s3.id
+        secret_access_key_file: /run/secrets/s3.secret
 ---
+# For clients: it leads only to nodes that are ready.
+apiVersion: v1
+kind: Service
+metadata: {name: heroctl-api, labels: {app: heroctl}}
+spec:
+  selector: {app: heroctl}
+  ports: [{name: api, port: 7100}]
+---
+# For the nodes: it gives each pod a name.
 apiVersion: v1
 kind: Service
 metadata: {name: heroctl, labels: {app: heroctl}}

@@ -7,11 +7,14 @@ works where there is no systemd and no right to raise limits, as in many a build
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+from install_page import read_commands
 
 ROOT = Path(__file__).resolve().parents[2]
 PYTHON = Path(os.path.realpath("/usr/bin/python3")).name
@@ -117,8 +120,8 @@ def containers(folder: Path) -> Iterator[Containers]:
             os.chown("/dev/null", 0, 0)  # crun gives standard streams to the user of a container
 
 
-def build_image(engine: Containers, checkout: Path) -> str:
-    """The image of a node, from the Containerfile as it is."""
+def build_image(engine: Containers, checkout: Path) -> None:
+    """Build the image `heroctl` from the unchanged Containerfile with the manual's command."""
     runtime, tools = engine.folder / "runtime", engine.folder / "tools"
     _fill(runtime)
     _link(tools)
@@ -137,7 +140,9 @@ def build_image(engine: Containers, checkout: Path) -> str:
     cache = Path.home() / ".cache"
     cache.mkdir(exist_ok=True)
     mounts = ("/usr:/usr:ro", "/etc:/etc:ro", f"{pip}:/etc/pip.conf:ro", f"{cache}:/.cache")
-    return engine.build(checkout, *arguments, *(f"--volume={mount}" for mount in mounts))
+    *command, _context = shlex.split(read_commands("podman build")[0], comments=True)
+    volumes = [f"--volume={mount}" for mount in mounts]
+    engine.must(*command, "--isolation=chroot", *arguments, *volumes, checkout)
 
 
 def _fill(root: Path) -> None:

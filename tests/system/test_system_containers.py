@@ -10,11 +10,12 @@ from typing import Any
 
 import pytest
 import yaml
+from compose import resolve_project
 from containers import Containers, build_image, containers
+from install_page import prepare_deployment
 from namespaces import Namespaces
 
 from heroctl_core.crypto.keys import generate_key_file
-from heroctl_core.crypto.pki import issue, make_authority
 from tests.harness.checkouts import make_checkout
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -40,7 +41,7 @@ def engine(tmp_path_factory: pytest.TempPathFactory, network: Namespaces) -> Ite
     folder = tmp_path_factory.mktemp("containers")
     checkout = make_checkout(folder / "checkout")
     with containers(folder / "engine") as started:
-        started.must("podman", "tag", build_image(started, checkout), "heroctl")
+        build_image(started, checkout)
         yield started
 
 
@@ -85,37 +86,24 @@ def test_a_node_outlives_its_container(engine: Containers, tmp_path: Path) -> No
     assert "first" in jobs and "second" in jobs
 
 
-def make_secrets(folder: Path) -> None:
-    """What the manual says to type."""
-    generate_key_file(folder / "backup.key")
-    make_authority(folder, "shop")
-    for node in COMPOSE["services"]:
-        issue(folder, node, addresses=[node])
-    for path in folder.iterdir():
-        path.chmod(0o444)
-
-
 def test_the_three_nodes_of_the_compose_file(
     engine: Containers, network: Namespaces, tmp_path: Path
 ) -> None:
     """They find each other by name, over TLS, and know each other as voters."""
-    make_secrets(tmp_path)
-    files = {name: tmp_path / Path(it["file"]).name for name, it in COMPOSE["secrets"].items()}
-    config = tmp_path / "server.yaml"
-    config.write_text(COMPOSE["configs"]["server.yaml"]["content"].replace("$$", "$"))
+    project = resolve_project(prepare_deployment("docker compose", tmp_path))
     hosts = [f"--add-host={name}:{ip}" for name, ip in network.ips.items()]
-    for name, service in COMPOSE["services"].items():
-        (target,) = (one["target"] for one in service["configs"])
+    for name, service in project["services"].items():
         run(
             engine,
             *("--detach", f"--name={name}", f"--network=ns:/run/netns/{network.ids[name]}", *hosts),
             *(f"--env={key}={value}" for key, value in service["environment"].items()),
             *(
-                f"--volume={files[secret]}:/run/secrets/{secret}:ro"
-                for secret in service["secrets"]
+                f"--volume={project[kind][mount['source']]['file']}:{mount['target']}:ro"
+                for kind in ("configs", "secrets")
+                for mount in service[kind]
             ),
-            *(f"--volume={volume}" for volume in service["volumes"]),
-            *(f"--volume={config}:{target}:ro", service["image"]),
+            *(f"--volume={volume['source']}:{volume['target']}" for volume in service["volumes"]),
+            service["image"],
         )
     for name in COMPOSE["services"]:
         status = wait_for(engine, name)

@@ -13,8 +13,12 @@ from typing import Any
 import jsonschema_rs
 import pytest
 import yaml
+from compose import resolve_project
+from cryptography import x509
+from install_page import prepare_deployment
 
-from heroctl_core.config.load import load
+from heroctl_core.config.load import load, load_with_origins
+from heroctl_core.config.values import leaves
 
 DEPLOY = Path(__file__).resolve().parents[2] / "examples" / "deploy"
 KUBERNETES = [*yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text(encoding="utf-8"))]
@@ -76,7 +80,7 @@ def test_compose_takes_it(tmp_path: Path) -> None:
     ("text", "node"),
     [
         (KUBERNETES[0]["data"]["server.yaml"], "heroctl-1"),
-        (COMPOSE["configs"]["server.yaml"]["content"].replace("$$", "$"), "node-2"),
+        ((DEPLOY / "compose-server.yaml").read_text(encoding="utf-8"), "node-2"),
         ((DEPLOY / "container.yaml").read_text(encoding="utf-8"), "node-1"),
     ],
     ids=["kubernetes", "compose", "image"],
@@ -89,3 +93,58 @@ def test_a_node_takes_its_configuration(
     (tmp_path / "server.yaml").write_text(text, encoding="utf-8")
     config = load(tmp_path / "server.yaml")
     assert config.node.name == node and node not in config.raft.peers
+
+
+def test_compose_mounts_only_files_into_read_only_services(tmp_path: Path) -> None:
+    """`docker compose up` refuses every other source there, but only an engine gets that far."""
+    project = resolve_project(prepare_deployment("docker compose", tmp_path))
+    assert len(project["services"]) == 3
+    for service in project["services"].values():
+        assert service["read_only"]
+        for kind in ("configs", "secrets"):
+            for mount in service[kind]:
+                assert Path(project[kind][mount["source"]].get("file", "")).is_file(), mount
+
+
+@pytest.fixture(scope="module")
+def kubernetes_secret(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the directory from which the manual creates the Secret."""
+    return prepare_deployment("kubectl", tmp_path_factory.mktemp("secret")) / "secrets"
+
+
+def test_kubernetes_has_a_service_of_ready_nodes() -> None:
+    (spec,) = (each["spec"] for each in KUBERNETES if each["metadata"]["name"] == "heroctl-api")
+    assert spec["selector"] == KUBERNETES[-1]["spec"]["template"]["metadata"]["labels"]
+    assert [port["port"] for port in spec["ports"]] == [7100]
+    assert not spec.get("publishNotReadyAddresses")
+
+
+@pytest.mark.parametrize("pod", ["heroctl-0", "heroctl-2"])
+def test_kubernetes_certificates_are_valid_in_other_namespaces(
+    kubernetes_secret: Path, pod: str
+) -> None:
+    certificate = x509.load_pem_x509_certificate((kubernetes_secret / f"{pod}.crt").read_bytes())
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    hosts = [
+        f"{pod}.{each['metadata']['name']}"
+        if "clusterIP" in each["spec"]
+        else each["metadata"]["name"]
+        for each in KUBERNETES
+        if each["kind"] == "Service"
+    ]
+    domains = ("", ".shop", ".shop.svc", ".shop.svc.cluster.local")
+    expected = {host + domain for host in hosts for domain in domains}
+    assert expected == set(names.get_values_for_type(x509.DNSName))
+
+
+def test_kubernetes_backs_up_with_files_of_its_secret(
+    kubernetes_secret: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HEROCTL_NODE", "heroctl-1")
+    (tmp_path / "server.yaml").write_text(KUBERNETES[0]["data"]["server.yaml"], encoding="utf-8")
+    loaded = load_with_origins(tmp_path / "server.yaml")
+    assert loaded.config.backup.enabled and loaded.config.backup.storage and not loaded.warnings
+    paths = [value for _, value in leaves(loaded.config) if isinstance(value, Path)]
+    needed = {path.name for path in paths if path.parent == Path("/run/secrets")}
+    present = {path.name for path in kubernetes_secret.iterdir()}
+    assert len(needed) == 6 and needed <= present and "ca.key" not in present

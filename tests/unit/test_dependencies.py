@@ -6,6 +6,7 @@ import re
 import subprocess
 import sys
 import tomllib
+from importlib.metadata import version
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -16,6 +17,12 @@ with ControlPlane.open(data_dir="state") as cp:
     cp.jobs.put("web", {"image": "app:2"})
 print(*{name.partition(".")[0] for name in sys.modules})
 """
+
+
+def test_pysyncobj_is_pinned_to_the_tested_version() -> None:
+    """The engine uses private names, which any other release may change."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    assert f"pysyncobj=={version('pysyncobj')}" in project["dependencies"]
 
 
 def dependencies() -> list[str]:

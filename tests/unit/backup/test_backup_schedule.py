@@ -33,7 +33,7 @@ def until(line: str, zone: str, end: str, count: int) -> list[str]:
 
 def test_time_zones_need_nothing_of_the_system() -> None:
     """Small images have no files of time zones, so they come with HeroCtl."""
-    assert "tzdata" in (requires("heroctl") or ())
+    assert any(line.startswith("tzdata>=") for line in requires("heroctl") or ())
     reset_tzpath(to=[])
     ZoneInfo.clear_cache()
     try:

@@ -1,0 +1,94 @@
+"""HeroCtl works with the lowest version of each dependency that pyproject.toml allows."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import tomllib
+from importlib.metadata import distributions
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+from packaging.version import Version
+
+from tests.harness.checkouts import ROOT, run
+
+UV = Path(sys.executable).with_name("uv")
+PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+REQUIREMENTS = [
+    Requirement(line)
+    for group in (
+        PYPROJECT["project"]["dependencies"],
+        *PYPROJECT["project"]["optional-dependencies"].values(),
+    )
+    for line in group
+]
+# The tests that exercise each dependency, below tests/.
+TESTS = {
+    "pysyncobj": ["contract/test_contract_pysyncobj_names.py"],
+    "msgpack": ["unit/test_codec.py", "vectors/test_vectors_dump.py"],
+    "cryptography": ["unit/crypto"],
+    "PyYAML": ["unit/config/test_config_yaml_mistakes.py", "unit/config/test_config_yaml_plain.py"],
+    "pydantic": ["unit/config/test_config_load.py", "unit/config/test_config_refused.py"],
+    "httptools": ["unit/server/test_server_http.py", "unit/client/test_client_wire.py"],
+    "click": [
+        f"unit/cli/test_cli_{name}.py" for name in ("start", "completion", "contexts", "resources")
+    ],
+    "zstandard": ["vectors/test_vectors_archive.py", "unit/snapshot/test_snapshot_archive.py"],
+    "croniter": ["unit/backup/test_backup_schedule.py"],
+    "tzdata": ["unit/backup/test_backup_schedule.py"],
+    "boto3": ["contract/test_contract_storage.py", "unit/backup/test_backup_s3_answers.py"],
+    "Jinja2": ["unit/console/test_console_pages.py"],
+    "apprise": ["unit/alerts/test_alerts_channels.py"],
+}
+
+pytestmark = pytest.mark.system
+
+
+def find_lower_bound(requirement: Requirement) -> Version:
+    """Return the lowest version that a requirement allows."""
+    bounds = [each.version for each in requirement.specifier if each.operator in (">=", "==")]
+    assert bounds, f"{requirement.name} has no lower bound"
+    return Version(bounds[0])
+
+
+def test_lowest_versions_pass_the_tests(tmp_path: Path) -> None:
+    """They come first on the path, and the test tools remain those of this environment."""
+    bounds = {canonicalize_name(each.name): find_lower_bound(each) for each in REQUIREMENTS}
+    assert set(bounds) == set(map(canonicalize_name, TESTS))
+    target = tmp_path / "lowest"
+    run(
+        *(UV, "pip", "install", "--quiet", "--python", sys.executable, "--target", target),
+        *("--resolution", "lowest-direct", "--requirements", "pyproject.toml", "--all-extras"),
+        f"botocore=={bounds['boto3']}",  # It comes with boto3, and we import it directly.
+        cwd=ROOT,
+    )
+    installed = {
+        canonicalize_name(each.name): Version(each.version)
+        for each in distributions(path=[str(target)])
+    }
+    assert {name: installed[name] for name in bounds} == bounds
+
+    path = os.pathsep.join(filter(None, [str(target), os.environ.get("PYTHONPATH")]))
+    env = {**os.environ, "PYTHONPATH": path, "PYTHONTZPATH": ""}  # Zones come only from tzdata.
+    files = dict.fromkeys(f"tests/{file}" for files in TESTS.values() for file in files)
+    options = ["-m", "not system and not ceph", "--tb=short", "-p", "no:cacheprovider"]
+    command = [sys.executable, "-m", "pytest", *options, *files]
+    done = subprocess.run(command, cwd=ROOT, env=env, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_lowest_build_backend_builds_a_wheel(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    requirements = map(Requirement, PYPROJECT["build-system"]["requires"])
+    constraints = tmp_path / "constraints.txt"
+    constraints.write_text(
+        "".join(f"{each.name}=={find_lower_bound(each)}\n" for each in requirements)
+    )
+    monkeypatch.setenv("HEROCTL_PURE", "1")
+    run(UV, "build", "--wheel", "--build-constraints", constraints, "--out-dir", tmp_path, cwd=ROOT)
+    assert len(list(tmp_path.glob("heroctl-*-py3-none-any.whl"))) == 1
