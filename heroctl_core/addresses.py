@@ -56,17 +56,21 @@ def parse_api_url(text: str) -> ApiUrl:
     return ApiUrl(authority, address, slash + path)
 
 
+def is_loopback(address: str) -> bool:
+    """Return whether only this machine can reach `HOST:PORT`."""
+    host, _ = split_address(address)
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
 def check_loopback(address: str) -> str:
     """`address`, when only this machine can reach it; ValueError otherwise.
 
     Without TLS a listener that others can reach would give the whole state away.
     """
-    host, _ = split_address(address)
-    try:
-        loopback = ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        loopback = host == "localhost"
-    if not loopback:
+    if not is_loopback(address):
         raise ValueError(
             f"{address!r} can be reached from other machines, which needs TLS;"
             " allowed: a loopback address, as in 127.0.0.1:7101"

@@ -54,9 +54,12 @@ CONFIGURATION_HEAD: Final = f"""\
 [examples/deploy/server.yaml](../../examples/deploy/server.yaml) has all keys in one file.
 `heroctl config check` names every mistake, `heroctl config show --origin` says where each value
 comes from, and `heroctl config schema` prints a JSON Schema for editors. `${{NAME}}` anywhere is
-the environment's value, also for a number or for true and false. `tls`, `limits` and `log` are read
-again by `systemctl reload heroctl-server`; every other key needs a restart, and the server's log
-says so.
+the environment's value, also for a number or for true and false.
+
+`systemctl reload heroctl-server` applies most changes to a running server. These need a restart:
+`cluster`, `node`, `raft`, `api`, `secrets`, `backup.encryption_key_file` and
+`backup.encryption_recipients`. So does adding or removing `tls` as a whole. The server logs each
+changed key, and whether it needs a restart.
 """
 
 API_HEAD: Final = f"""\

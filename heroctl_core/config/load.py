@@ -15,6 +15,7 @@ from typing import Any, Final, get_args, get_type_hints
 
 from pydantic import ValidationError
 
+from ..addresses import is_loopback
 from ..errors import ConfigError
 from ..json_text import HIDDEN
 from ..json_text import Path as KeyPath
@@ -73,7 +74,7 @@ def load_with_origins(path: str | os.PathLike[str]) -> Loaded:
         for path, _ in leaves(document.value)
         if path
     }
-    warnings = [*_other_port(block, config), *_warnings(config)]
+    warnings = [*_other_port(block, config), *_check_api_listen(block, config), *_warnings(config)]
     return Loaded(config, tuple(warnings), origins)
 
 
@@ -270,6 +271,16 @@ def _other_port(block: schema.Config, config: model.Config) -> Iterator[str]:
             f"raft.listen has port {listens}, but this node's own entry in raft.peers, where the "
             f"others look for it, is {config.raft.advertised}: correct one of them, or say with "
             "raft.advertise that the port is mapped"
+        )
+
+
+def _check_api_listen(block: schema.Config, config: model.Config) -> Iterator[str]:
+    """Warn if other machines can reach the Raft port while the API has its loopback default."""
+    if "listen" not in block.api.model_fields_set and not is_loopback(config.raft.advertised):
+        host = config.raft.advertised.rpartition(":")[0]
+        yield (
+            "api.listen is not set, so clients on other machines cannot connect: set it to "
+            f"{host}:{model.API_PORT}, or to {config.api.listen} if only local clients should"
         )
 
 

@@ -1,13 +1,13 @@
 """The adapter of pysyncobj: its Raft core, driven and watched from outside.
 
-What stays pysyncobj's: elections, nextIndex and matchIndex, the commit rule, the order of applying.
-Everything else – time, transport, durability, membership, snapshots, proposals – is ours and
+What stays pysyncobj's: elections, a follower's appends, nextIndex and matchIndex, the commit rule.
+Everything else – time, transport, durability, membership, snapshots, applying – is ours and
 reaches the core through this module. Nothing global is patched, so any number of cores live in one
 process: the core never asks its clock for anything that matters, because
 
 - its election deadline is always infinity or 0 (`_SyncObj__generateRaftTimeout`),
-- it sends AppendEntries only when told (`_SyncObj__newAppendEntriesTime` is infinity),
-- its fallback timeout never strikes; the node steps down through `step_down`.
+- it never sends AppendEntries itself (`_SyncObj__newAppendEntriesTime` is infinity),
+- its fallback timeout never strikes; the node steps down through `stop_leading`.
 
 tests/contract/test_contract_pysyncobj_*.py hold what this relies on. "Row 8" and the like, here and
 in the rest of raft/, is a defect of pysyncobj and its cure: docs/pysyncobj.md has the numbers.

@@ -35,8 +35,6 @@ from heroctl_core.raft import engine
 
 OVERRIDDEN = (
     "_SyncObj__applyLogEntries",
-    "_SyncObj__changeCluster",
-    "_SyncObj__doApplyCommand",
     "_SyncObj__generateRaftTimeout",
     "_SyncObj__onBecomeLeader",
     "_SyncObj__sendAppendEntries",
@@ -103,7 +101,7 @@ def test_an_override_is_called(bench: Bench, name: str) -> None:
 def test_the_engine_overrides_nothing_else() -> None:
     """An override that is not in this file's list would be an untested one."""
     ours = {name for name in vars(engine.RaftCore) if hasattr(SyncObj, name)}
-    assert {name for name in ours if not name.endswith("__")} <= set(OVERRIDDEN)
+    assert {name for name in ours if not name.endswith("__")} == set(OVERRIDDEN)
 
 
 @pytest.mark.parametrize("name", USED)

@@ -73,6 +73,26 @@ def test_values_that_do_not_go_together_are_refused(tmp_path: Path, text: str, s
     assert said in line, line
 
 
+@pytest.mark.parametrize(
+    ("blocks", "is_expected"),
+    [
+        ("raft: {listen: '10.0.0.1:7101', peers: {b: '10.0.0.2:7101'}}", True),
+        ("raft: {listen: '0.0.0.0:7101', advertise: 'a.example.org:7101'}", True),
+        ("raft: {listen: '10.0.0.1:7101'}\napi: {socket: /run/a.sock}", True),
+        ("raft: {listen: '10.0.0.1:7101'}\napi: {listen: '10.0.0.1:7100'}", False),
+        ("raft: {listen: '10.0.0.1:7101'}\napi: {listen: '127.0.0.1:7100'}", False),
+        ("raft: {listen: '127.0.0.1:7101', peers: {b: 'localhost:7102'}}", False),
+    ],
+)
+def test_missing_api_listen_on_several_machines_is_a_warning(
+    tmp_path: Path, blocks: str, is_expected: bool
+) -> None:
+    """Clients of other machines could not connect. An explicit loopback address is deliberate."""
+    tls = "tls: {ca_file: /ca.crt, cert_file: /a.crt, key_file: /a.key}"
+    loaded = load.load_with_origins(write(tmp_path, f"node: {{name: a}}\n{tls}\n{blocks}"))
+    assert any("api.listen is not set" in line for line in loaded.warnings) is is_expected
+
+
 def test_a_port_that_the_others_do_not_try_is_told(tmp_path: Path) -> None:
     """The own entry in raft.peers was forgotten when raft.listen was changed. Who maps the port
     says so with raft.advertise."""

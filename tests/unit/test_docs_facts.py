@@ -1,0 +1,119 @@
+"""Statements of the manual that can be compared with the code: names, keys and what reloads."""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from pysyncobj import SyncObj
+
+from heroctl_core.config import model
+from heroctl_core.config.keys import KEYS
+from heroctl_core.config.load import load_with_origins
+from heroctl_core.config.values import reloaded
+from heroctl_core.raft import engine
+
+ROOT = Path(__file__).parents[2]
+PACKAGE = ROOT / "heroctl_core"
+PAGES = [
+    ROOT / "README.md",
+    ROOT / "CONTRIBUTING.md",
+    ROOT / "benchmarks" / "README.md",
+    *sorted((ROOT / "docs").glob("*.md")),
+]
+# These look like configuration keys, but are file names or fields of an archive's manifest.
+NOT_KEYS = {
+    "backup.key",
+    "cluster.key",
+    "secrets.key",
+    "node.json",
+    "cluster.id",
+    "raft.index",
+    "raft.term",
+}
+each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+
+
+def read_page(name: str) -> str:
+    """Return the text of a page in docs/."""
+    return (ROOT / "docs" / name).read_text(encoding="utf-8")
+
+
+def find_code_spans(text: str) -> list[str]:
+    """Return the inline code of a text, without that in code blocks."""
+    return re.findall(r"`([^`\n]+)`", re.sub(r"(?s)```.*?```", "", text))
+
+
+def is_module_constant(name: str) -> bool:
+    """Return whether `name` is like `raft.port.WRITE_TIMEOUT_S`, and that constant exists."""
+    *module, constant = name.split(".")
+    path = PACKAGE.joinpath(*module).with_suffix(".py")
+    return path.exists() and f"\n{constant}:" in path.read_text(encoding="utf-8")
+
+
+@each_page
+def test_named_configuration_keys_exist(page: Path) -> None:
+    spans = find_code_spans(page.read_text(encoding="utf-8"))
+    names = {match[1] for span in spans if (match := re.match(r"(\w+(?:\.\w+)+)($|: )", span))}
+    keys = {name for name in names if name.split(".")[0] in KEYS and not name.endswith(".py")}
+    assert [key for key in keys - NOT_KEYS - set(KEYS) if not is_module_constant(key)] == []
+
+
+@each_page
+def test_named_source_files_exist(page: Path) -> None:
+    spans = find_code_spans(page.read_text(encoding="utf-8"))
+    paths = [span for span in spans if re.fullmatch(r"([a-z_]+/)+[a-z_0-9]+\.py", span)]
+    roots = (ROOT, PACKAGE, ROOT / "heroctl_cli", ROOT / "tests")
+    assert [path for path in paths if not any((root / path).exists() for root in roots)] == []
+
+
+def test_engine_page_lists_exactly_the_overrides() -> None:
+    section = read_page("engine.md").partition("## Overrides")[2].partition("\n## ")[0]
+    listed = re.findall(r"^\| `(\w+)` \|", section, re.MULTILINE)
+    overrides = [name for name in vars(engine.RaftCore) if hasattr(SyncObj, name)]
+    assert sorted(listed) == sorted(
+        name.removeprefix("_SyncObj") for name in overrides if not name.endswith("__")
+    )
+
+
+def test_cures_name_only_private_names_that_the_engine_uses() -> None:
+    rows = re.findall(r"^\| \d+ \|.*\| (.*) \|$", read_page("pysyncobj.md"), re.MULTILINE)
+    names = re.findall(r"(?<!\w)_\w+", " ".join(rows))
+    source = Path(engine.__file__).read_text(encoding="utf-8")
+    assert names and [name for name in names if name not in source] == []
+
+
+def test_reference_lists_exactly_the_keys_that_need_a_restart() -> None:
+    """Every block is a new object in the changed file, so identity shows what a reload took."""
+    tls = model.Tls(Path("/ca.crt"), Path("/node.crt"), Path("/node.key"))
+    running = model.Config(tls=tls)
+    backup: Any = {field.name: object() for field in fields(model.Backup)}
+    backup["storage"] = (model.Storage("local", "near", path=Path("/backups")),)
+    alerts = (model.AlertChannel("webhook", "chat"),)
+    file = model.Config(tls=replace(tls), backup=model.Backup(**backup), alerts=alerts)
+    result = reloaded(running, file)
+    ignored = [
+        f"{prefix}{field.name}"
+        for prefix, taken, wanted in (("", result, file), ("backup.", result.backup, file.backup))
+        for field in fields(wanted)
+        if field.name != "backup" and getattr(taken, field.name) is not getattr(wanted, field.name)
+    ]
+    sentence = re.search(
+        r"(?s)These need a restart:(.*?)\.\s", read_page("reference/configuration.md")
+    )
+    assert sentence is not None and find_code_spans(sentence[1]) == ignored
+
+
+def test_runbook_configuration_has_no_warning(tmp_path: Path) -> None:
+    """It is the manual's example for several machines."""
+    blocks = re.findall(r"(?s)```yaml\n(.*?)```", read_page("runbooks.md"))
+    (block,) = (block for block in blocks if "peers:" in block)
+    path = tmp_path / "server.yaml"
+    path.write_text(textwrap.dedent(block), encoding="utf-8")
+    path.chmod(0o600)
+    loaded = load_with_origins(path)
+    assert loaded.warnings == () and loaded.config.api.listen.startswith("10.")
