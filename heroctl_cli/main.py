@@ -56,7 +56,9 @@ _TOO_MANY: Final = ": this is more than the command takes"
 _HARMLESS_ARGUMENT: Final = re.compile(r"-[A-Za-z0-9]|-{0,2}[a-z0-9./_-]{1,24}")
 _QUOTED_ARGUMENT: Final = re.compile(r"""['"].*['"]""", re.DOTALL)
 _UNKNOWN_WORD: Final = re.compile(
-    r"(?P<what>no such (?:command|option)):? (?P<word>.*?)(?:\.? \(?Did you mean.*)?\Z", re.DOTALL
+    r"(?P<what>no such (?:command|option)):? (?P<word>.*?)"
+    r"(?:\.? \(?(?:Did you mean|Possible options).*)?\Z",
+    re.DOTALL,
 )
 
 
@@ -185,6 +187,9 @@ def told_mistake(error: click.ClickException) -> UsageError:
     """The same error with what is allowed, and with a command that goes on."""
     context: click.Context | None = getattr(error, "ctx", None)
     message = error.format_message()
+    if isinstance(error, click.NoSuchOption):  # Older versions of click word this differently.
+        name = error.option_name
+        message = message.replace(f"option: {name}", f"option {name!r}.", 1)
     if context is None:
         return UsageError(_plain(message))
     path, command = context.command_path, context.command
@@ -226,7 +231,6 @@ def _hide_arguments(message: str, *, takes_secrets: bool) -> str:
 def _plain(message: str) -> str:
     if extra := re.fullmatch(r"Got unexpected extra arguments? \((.*)\)", message, re.DOTALL):
         return extra[1] + _TOO_MANY
-    message = re.sub(r"^No such option: (\S+)", r"No such option '\1'", message)  # older click
     return message[:1].lower() + message[1:].rstrip(".")
 
 

@@ -35,7 +35,8 @@ TESTS = {
     "pydantic": ["unit/config/test_config_load.py", "unit/config/test_config_refused.py"],
     "httptools": ["unit/server/test_server_http.py", "unit/client/test_client_wire.py"],
     "click": [
-        f"unit/cli/test_cli_{name}.py" for name in ("start", "completion", "contexts", "resources")
+        f"unit/cli/test_cli_{name}.py"
+        for name in ("start", "completion", "contexts", "resources", "secrets_in_errors")
     ],
     "zstandard": ["vectors/test_vectors_archive.py", "unit/snapshot/test_snapshot_archive.py"],
     "croniter": ["unit/backup/test_backup_schedule.py"],
