@@ -211,6 +211,7 @@ class ControlPlane(Coordination):
     @cached_property
     def doctor(self) -> Doctor:
         """Examines what the backups of this node need."""
+        from .backup.rehearsal import refuse_in_rehearsal
         from .node.doctor import Doctor
 
         key_ids = [wrapper.key_id for wrapper in self._keys.wrappers]
@@ -223,6 +224,7 @@ class ControlPlane(Coordination):
             lambda: {n: d.problem for n, d in self.alerts.deliveries.items() if d.problem},
             lambda: self._runtime.status().cluster_id,
             lambda: [member.name for member in self._runtime.status().members],
+            lambda: refuse_in_rehearsal(self._runtime),
         )
 
     # -- what a node is asked
@@ -287,6 +289,7 @@ class ControlPlane(Coordination):
             tls=tls_status(self._credentials),
             exposed=self.acl.warnings(),
             is_paused=machine.is_paused,
+            is_rehearsal=machine.is_rehearsal,
             backup=self._backing_up.warnings(),
             backup_failures=self._backing_up.failures,
             backup_seconds=self._backing_up.seconds,

@@ -50,6 +50,11 @@ if TYPE_CHECKING:
     help="No backups, retention, alerts or expiry until: heroctl cluster resume.",
 )
 @click.option(
+    "--rehearsal",
+    is_flag=True,
+    help="Practice in an empty directory: that cluster never writes backups or sends alerts.",
+)
+@click.option(
     "--without",
     metavar="SECTION",
     multiple=True,
@@ -78,6 +83,7 @@ def restore(
     yes: bool,
     revoke_tokens: bool,
     paused: bool,
+    rehearsal: bool,
     unencrypted: bool,
 ) -> None:
     from heroctl_core.recovery.facts import RestoreOptions  # loads half of the library
@@ -96,6 +102,7 @@ def restore(
             expect_sha256=expect_sha256,
             revoke_tokens=revoke_tokens,
             paused=paused,
+            rehearsal=rehearsal,
             online=True,
             without=without,
         )
@@ -114,6 +121,7 @@ def restore(
             encrypted=not unencrypted,
             revoke_tokens=revoke_tokens,
             paused=paused,
+            rehearsal=rehearsal,
             online=online,
             archive_name=name,
             has_unit=has_unit(),

@@ -45,6 +45,9 @@ def verdict(
     restore takes."""
     if not status["has_quorum"]:
         return Verdict(State("bad", "Nothing can be written"), _who_is_away(status, now_ms))
+    if status.get("is_rehearsal"):
+        text = "This cluster makes no backups and sends no alerts. Do not use it in production."
+        return Verdict(State("warn", "This is a rehearsal"), (Part(text),))
     if status["is_paused"]:
         told = "No backups, no alerts, and nothing expires, until you type heroctl cluster resume."
         return Verdict(State("warn", "Paused since the restore"), (Part(told),))

@@ -17,6 +17,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from ..backup.rehearsal import refuse_in_rehearsal
 from ..catalogue.access import OPERATOR, Actor, check_right
 from ..clock import Clock
 from ..deprecation import warn_renamed
@@ -175,6 +176,7 @@ class Alerts:
         """Sends a message over every channel of this node at once; what went wrong with each, None
         for nothing. Waits at most 25 s for the channels. CommandRejected denied."""
         check_right(actor, "write", "operator", "alerts")
+        refuse_in_rehearsal(self._replicator)
         now_ms = self._replicator.clock_ms()
         until_s = self._clock.monotonic_s() + TEST_TIMEOUT_S
         threads = {
@@ -194,7 +196,7 @@ class Alerts:
 
     def _telling(self, teller: Teller) -> Duty:
         def tell() -> None:
-            if self._newest.now_ms:
+            if self._newest.now_ms and not self._replicator.machine.is_rehearsal:
                 teller.tell(self._newest)
 
         return tell

@@ -105,6 +105,8 @@ class Observer:
         return {name: now_s - at_s for name, at_s in since.items()}
 
     def _backups(self) -> Backups | None:
+        if self.replicator.machine.is_rehearsal:  # It is not meant to make any.
+            return None
         plan, records = self.plan(), self.records
         hours, archives = plan.max_age_hours, tuple(records.archives())
         if not plan.enabled and not archives:  # who had backups once misses them
@@ -134,6 +136,8 @@ class Observer:
         )
 
     def _tests(self) -> RestoreTests | None:
+        if self.replicator.machine.is_rehearsal:
+            return None
         plan, ended = self.plan().test_restore, tuple(self.records.restore_tests())
         destinations = (storage.name for storage in self.plan().storage)
         readable = filter_readable(destinations, self.records.archives())

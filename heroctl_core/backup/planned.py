@@ -21,6 +21,7 @@ from ..schedule import Schedule
 from ..state.envelope import request_stamp_ms
 from ..state.outcome import Applied
 from .agenda import stranded, times_ahead
+from .rehearsal import refuse_in_rehearsal
 from .run import ERROR_CHARACTERS, store_here
 from .storage.base import Storage
 
@@ -159,8 +160,9 @@ class Planned:
 
     def check(self, actor: Actor) -> None:
         """Nothing when the actor may make a backup here; CommandRejected denied, and UsageError
-        where backups are off."""
+        where backups are off, RecoveryError in a rehearsal."""
         check_right(actor, "write", "backup", RUNS)
+        refuse_in_rehearsal(self._replicator)
         if not self._block.enabled:
             raise UsageError(
                 "backup.enabled is false on this node",

@@ -96,7 +96,7 @@ class Retention:
         in the folder of a node it is enough that the run's is verified anywhere: each node cleans
         up its own, also one that leads no more. Costs nothing while the records are as before, and
         no old pieces are left."""
-        if self._replicator.machine.is_paused:
+        if self._replicator.machine.is_paused or self._replicator.machine.is_rehearsal:
             return
         if self._old_pieces and (warning := self._delete_pieces(self._old_pieces).warning):
             self._old_pieces.clear()

@@ -123,10 +123,11 @@ class RunPlanner:
 
 def may_lead(replicator: Replicator) -> bool:
     """Whether this node does now what a leader does on its own: not without a quorum, nor in a
-    generation that is not confirmed, nor in a cluster that rests."""
+    generation that is not confirmed, nor in a cluster that rests or is a rehearsal."""
     status = replicator.status()
     is_whole = status.mode in (Mode.NORMAL, Mode.DEGRADED) and status.fencing == "serving"
-    return status.role == "leader" and is_whole and not replicator.machine.is_paused
+    machine = replicator.machine
+    return status.role == "leader" and is_whole and not (machine.is_paused or machine.is_rehearsal)
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,6 +50,7 @@ from .destination_contents import (
 )
 from .names import VERSION
 from .prune import Deleted, Retention
+from .rehearsal import refuse_in_rehearsal
 from .retention import Plan
 from .storage.sources import fetch
 
@@ -309,6 +310,8 @@ class StoredBackups:
                 raise actor.denied(
                     f"{action} backup {name if is_known else 'at every destination'}"
                 )
+        if action == "delete":
+            refuse_in_rehearsal(self._replicator)
         if place is not None and place not in self._retentions:
             known = ", ".join(name for name in self._retentions if actor.may_see("backup", name))
             raise CommandRejected("not_found", f"no destination is called {place}; known: {known}")

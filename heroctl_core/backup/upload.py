@@ -85,6 +85,8 @@ class Uploads:
     def store_due(self) -> None:
         """Tries everything that is pending, unless it failed a short time ago. A new archive does
         not wait because others failed."""
+        if self._replicator.machine.is_rehearsal:
+            return
         archives, pruned = self._backups.archives(), self._backups.pruned()
         waiting = to_store(archives, self._node, self.name, pruned)
         is_new = bool(waiting) and waiting[0].copies[self.name].error is None

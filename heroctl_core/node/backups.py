@@ -130,6 +130,8 @@ class NodeBackups:
     def begin_restore_test(self) -> None:
         """Begins the restore test that is due; a duty of the leader."""
         block = self._config.backup
+        if self._replicator.machine.is_rehearsal:  # A test would wipe the real staging cluster.
+            return
         if block.test_restore.enabled or (block.enabled and self._backups.restore_tests()):
             self.restore_tests.begin_due()
 
@@ -258,7 +260,7 @@ class Agreement:
     def publish(self) -> None:
         """Writes this node's digest when the cluster knows another one, or none."""
         machine = self._replicator.machine
-        left_by_restore = machine.get(BACKUPS, HOLD) is not None
+        left_by_restore = (machine.get(BACKUPS, HOLD) is not None) + machine.is_rehearsal
         if self._is_default and machine.count(BACKUPS) <= left_by_restore:
             return
         name = BLOCKS + self._node

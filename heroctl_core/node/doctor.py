@@ -141,10 +141,13 @@ class Doctor:
         failing: Callable[[], Mapping[str, str]] = dict,
         cluster_id: Callable[[], str | None] = lambda: None,
         members: Callable[[], Sequence[str]] = tuple,
+        check_may_write: Callable[[], None] = lambda: None,
     ) -> None:
         """`key_ids`: of which one opens a new backup; `next_ms`: when the next one begins;
         `failing`: channels that took no message, and why; `cluster_id`: that of its cluster;
-        `members`: the names of the cluster's nodes."""
+        `members`: the names of the cluster's nodes; `check_may_write` raises if this cluster must
+        not store the probe objects."""
+        self._check_may_write = check_may_write
         self._members = members
         self._config = config
         self._backups = backups
@@ -157,6 +160,7 @@ class Doctor:
     def examine(self, *, actor: Actor) -> list[Finding]:
         """Stores and deletes an object at each destination."""
         check_right(actor, "write", "backup", "*")
+        self._check_may_write()
         kept = self._backups.records(KEYS).items()
         copied = {name.removeprefix(KEYS): str(record["copied_at"]) for name, record in kept}
         next_ms, failing = self._next_ms(), self._failing()

@@ -113,12 +113,14 @@ def restore(
     paused: bool = False,
     without: Sequence[str] = (),
     force_bootstrap: bool = False,
+    rehearsal: bool = False,
 ) -> RestoreReport:
     """Puts the archive at `source` into a data folder that is not open, or not there yet. The next
     `ControlPlane.open` with the same `config`, or `data_dir` and `key_file`, serves it.
 
     The other arguments are those of `cp.snapshot.restore`; `force_bootstrap` goes on although other
-    nodes run, when none of them has a quorum. Returns what was lost and where the safety copy is.
+    nodes run, when none of them has a quorum. With `rehearsal`, the restored cluster never writes
+    to a backup destination or sends alerts. Returns what was lost and where the safety copy is.
     Raises Busy while somebody has the folder, RecoveryError when a guard refuses, and ArchiveError
     for a file that cannot be used.
     """
@@ -137,6 +139,7 @@ def restore(
         revoke_tokens=revoke_tokens,
         paused=paused,
         in_service=True,
+        rehearsal=rehearsal,
         without=tuple(without),
     )
     name, keys, clock = found.cluster.name, local.all_keys(), SystemClock()

@@ -71,6 +71,7 @@ class Present:
     unfinished: Mapping[str, Any] = field(default_factory=dict)
     untouched: bool = False
     runs: bool = False
+    is_rehearsal: bool = False
 
     @property
     def is_empty(self) -> bool:
@@ -147,8 +148,15 @@ class RestoreOptions:
     plan: str | None = field(default=None, compare=False)
     file_key: bytes | None = field(default=None, compare=False, repr=False)
     present_epoch: int | None = field(default=None, compare=False)
+    rehearsal: bool = False  # the cluster never writes to a destination or sends alerts
 
     def __post_init__(self) -> None:
+        if self.rehearsal and (self.online or self.force_bootstrap):
+            raise UsageError(
+                "--rehearsal excludes --online and --force-bootstrap",
+                hint="restore the rehearsal into an empty data directory; it stays a rehearsal "
+                "when you practice those two on it",
+            )
         for section in self.without:
             if section != METRICS and not is_extension(section):
                 raise UsageError(

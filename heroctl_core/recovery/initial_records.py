@@ -5,6 +5,7 @@ from __future__ import annotations
 from ..catalogue.backup_records import RetentionHold, to_json
 from ..catalogue.backups import HOLD
 from ..codec import unpack
+from ..state.backups import REHEARSAL
 from ..state.machine import View
 from ..state.rows import BACKUPS
 from .plan import RestorePlan
@@ -15,8 +16,12 @@ def initial_records(plan: RestorePlan, replaced: View | None) -> dict[str, objec
     or None if it is empty or unreadable."""
     if plan.options.online or plan.options.undo:  # Both keep the records that the state has.
         return {}
+    records: dict[str, object] = {}
+    if plan.is_rehearsal:
+        records[REHEARSAL] = {"since_ms": plan.now_ms}
     if replaced is None or plan.is_foreign:
         policy = plan.archive.header.retention
-        return {HOLD: to_json(RetentionHold(plan.generation, plan.revision, plan.now_ms, policy))}
-    row = replaced.get(BACKUPS, HOLD)
-    return {} if row is None else {HOLD: unpack(unpack(row)["record"])}
+        records[HOLD] = to_json(RetentionHold(plan.generation, plan.revision, plan.now_ms, policy))
+    elif (row := replaced.get(BACKUPS, HOLD)) is not None:
+        records[HOLD] = unpack(unpack(row)["record"])
+    return records

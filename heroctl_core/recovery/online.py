@@ -120,6 +120,7 @@ class RunningCluster:
             time_ms=view.time_ms,
             counts=_counts(view),
             runs=True,
+            is_rehearsal=self._replicator.machine.is_rehearsal,
         )
         return Stored(facts, view, status.applied_index, status.term, audit)
 

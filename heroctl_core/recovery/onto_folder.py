@@ -139,7 +139,8 @@ class FolderTarget:
             unfinished=_unfinished(folder, receipt),
         )
         if state is None:
-            return facts
+            link = receipt.get("generation"), receipt.get("restore_id")
+            return replace(facts, is_rehearsal=link in facts.lineage and "rehearsal" in receipt)
         view = state.machine.view()
         return replace(
             facts,
@@ -150,6 +151,7 @@ class FolderTarget:
             time_ms=view.time_ms,
             counts={kind: view.count(kind) for kind in view.kinds},
             untouched=_is_untouched(header, state),
+            is_rehearsal=state.machine.is_rehearsal,
         )
 
     # -- writing

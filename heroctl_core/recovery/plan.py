@@ -79,6 +79,11 @@ class RestorePlan:
         return is_foreign(self.archive, self.present)
 
     @property
+    def is_rehearsal(self) -> bool:
+        """Whether the restored cluster is a rehearsal. One that was stays one."""
+        return self.options.rehearsal or self.present.is_rehearsal
+
+    @property
     def is_finishing(self) -> bool:
         """Whether an earlier run did all of this, or all but the receipt."""
         return is_finishing(self.archive, self.present, self.options)
@@ -106,6 +111,7 @@ class RestorePlan:
             "former": self._former,
             "generation": self.generation,
             "paused": self.options.paused,
+            **({"rehearsal": True} if self.is_rehearsal else {}),
             "restore_id": self.restore_id,
             "restored_at": rfc3339(self.now_ms),
             "revision": self.revision,
@@ -294,7 +300,9 @@ def _next_steps(
         others.append(f"on each other node, then: {start}")
     if others and present.unapplied is not None:
         others.append("if one stops at the same log entry: move its data directory away first")
-    steps += [*others, OTHERS_GONE] if others else []
+    steps += others
+    if others and not options.rehearsal:
+        steps.append(OTHERS_GONE)
     if options.paused:
         steps.append(f"on {here}, when all is as it should be: heroctl cluster resume")
     return tuple(steps)

@@ -76,6 +76,7 @@ class PlanJson(TypedDict):
     without: dict[str, int]
     revived_tokens: int
     paused: bool
+    rehearsal: bool
     undo: bool
     not_in_archive: list[str]
     warnings: list[str]
@@ -126,6 +127,7 @@ def shown_plan(plan: RestorePlan) -> PlanJson:
         "without": dict(plan.archive.left_out),
         "revived_tokens": plan.revived_tokens,
         "paused": plan.options.paused,
+        "rehearsal": plan.is_rehearsal,
         "undo": plan.options.undo,
         "not_in_archive": list(NOT_IN_ARCHIVE),
         "warnings": list(plan.warnings),

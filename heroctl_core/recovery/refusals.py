@@ -49,6 +49,7 @@ def refusals_of(
 ) -> tuple[Refusal, ...]:
     found = [_refuse_digest(archive, options), _refuse_name(archive, present, options)]
     found += [_refuse_sections(archive, options), _refuse_versions(archive, options)]
+    found += [_refuse_rehearsal_change(present, options)]
     start, stop = start_and_stop(archive, present, options)
     if not is_finishing(archive, present, options):
         found += [_refuse_peers(peers, options, stop)]
@@ -69,6 +70,22 @@ def is_finishing(archive: ArchiveFacts, present: Present, options: RestoreOption
         and receipt.get("paused", False) == options.paused
         and receipt.get("without", []) == sorted(archive.left_out)
     )
+
+
+def _refuse_rehearsal_change(present: Present, options: RestoreOptions) -> Refusal | None:
+    """Refuse to turn a real cluster into a rehearsal, or to mistake a rehearsal for a real one."""
+    if options.rehearsal and not (present.is_empty or present.is_rehearsal):
+        return Refusal(
+            "a rehearsal needs an empty data directory, and this one belongs to a real cluster",
+            "give the rehearsal its own server.yaml and data directory",
+        )
+    is_plain = not (options.online or options.force_bootstrap or options.undo)
+    if present.is_rehearsal and is_plain and not options.rehearsal:
+        return Refusal(
+            "this data directory belongs to a rehearsal",
+            "add --rehearsal; for a real recovery, restore into an empty data directory",
+        )
+    return None
 
 
 def _refuse_digest(archive: ArchiveFacts, options: RestoreOptions) -> Refusal | None:

@@ -24,6 +24,9 @@ from ..version import __version__
 from ..words import counted
 
 STALLED_AFTER_S: Final = 10.0
+_REHEARSAL: Final = (
+    "REHEARSAL: this cluster makes no backups and sends no alerts. Do not use it in production"
+)
 _PAUSED: Final = (
     "PAUSED since the restore: no backups, no retention, no alerts, no scheduled tasks, nothing "
     "expires. When all is as it should be: heroctl cluster resume"
@@ -71,6 +74,7 @@ class Status:
     has_unit: bool = True  # systemd runs this node, as heroctl-server
     dropped_log_lines: int = 0  # since the process started
     process_warnings: tuple[str, ...] = ()  # listeners and periodic tasks that fail
+    is_rehearsal: bool = False  # see StateMachine.is_rehearsal
 
     @property
     def mode(self) -> Mode:
@@ -153,6 +157,7 @@ class Status:
             "restore_id": raft.lineage[-1].restore_id if raft.lineage else None,
             "fencing": raft.fencing,
             "is_paused": self.is_paused,
+            "is_rehearsal": self.is_rehearsal,
             "has_unit": self.has_unit,
             "revision": self.revision,
             "epoch": self.epoch,
@@ -174,6 +179,7 @@ class Status:
             "exposure": self._backup_lag(actor),
             "alerts": [told_of(alert) for alert in visible_alerts(self.alerts, actor)],
             "warnings": [
+                *([_REHEARSAL] if self.is_rehearsal else ()),
                 *([_PAUSED] if self.is_paused else ()),
                 *filter(None, [self.stall]),
                 *self.process_warnings,

@@ -10,6 +10,7 @@ from ..codec import unpack
 from .rows import BACKUPS, Refused, Rows, check_name, check_size, checked_bytes
 
 PAUSED: Final = "paused"  # a record while a restored cluster rests: see StateMachine.is_paused
+REHEARSAL: Final = "rehearsal"  # a record that is never deleted: see StateMachine.is_rehearsal
 NOUN: Final = "backup record"
 
 

@@ -157,6 +157,12 @@ class StateMachine:
         return self.get(BACKUPS, backups.PAUSED) is not None
 
     @property
+    def is_rehearsal(self) -> bool:
+        """Whether this cluster was restored as a rehearsal, and so must never write to a backup
+        destination or send an alert. Any thread may ask."""
+        return self.get(BACKUPS, backups.REHEARSAL) is not None
+
+    @property
     def series(self) -> list[str]:
         """What the keys of each metric series begin with; from any thread."""
         return list(self._rows.series_blocks)

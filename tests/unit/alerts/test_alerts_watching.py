@@ -22,7 +22,7 @@ from heroctl_core.config.model import AlertChannel, Secret
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected
 from heroctl_core.node.alerts import open_channel
-from heroctl_core.state.backups import PAUSED
+from heroctl_core.state.backups import PAUSED, REHEARSAL
 from tests.harness.alerts import acknowledged
 from tests.harness.clock import ManualClock
 from tests.harness.hook import Hook, hook
@@ -200,3 +200,19 @@ def test_others_hear_of_an_answer_that_does_not_end(tmp_path: Path) -> None:
     end.set()
     sending.join()
     assert seen == [{"hook": "its answer does not end"}]
+
+
+def test_rehearsal_lists_its_alerts_but_sends_none(tmp_path: Path) -> None:
+    with hook() as receiver:
+        watching = alerts(tmp_path, {"chat": receiver})
+        keyring = Keyring.create()
+        backups = Catalogue(watching._replicator, lambda: keyring).backups
+        backups.change(REHEARSAL, lambda _: {})
+        send = watching._telling(watching._tellers[0])
+        watching.evaluate()
+        send()
+        assert [alert.name for alert in watching.current] == ["state_differs"]
+        assert not receiver.bodies
+        backups.change(REHEARSAL, lambda _: None)
+        send()
+        assert len(receiver.bodies) == 1

@@ -1,0 +1,34 @@
+"""No periodic backup task of a rehearsal touches a destination."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from sending import Sending, put, started
+from shop_backups import Shop, names_at
+
+from heroctl_core.state.backups import REHEARSAL
+from tests.harness.memory_storage import MemoryStorage
+
+
+def test_rehearsal_stores_neither_snapshots_nor_segments(tmp_path: Path) -> None:
+    node = Sending(tmp_path)
+    started(node)
+    node.node.planned.ask()
+    assert node.planner.run_due() is not None, "this leaves an upload pending"
+    storages = [*node.stores.values(), *node.changes.values()]
+    before = [names_at(storage) for storage in storages]
+    node.backups.change(REHEARSAL, lambda _: {})
+    put(node, "practice")
+    node.go(2 * 86_400)
+    assert not node.save()
+    assert [names_at(storage) for storage in storages] == before
+
+
+def test_rehearsal_deletes_nothing(tmp_path: Path) -> None:
+    shop, far = Shop(tmp_path), MemoryStorage("far")
+    names = shop.fill(far, range(7))
+    shop.backups.change(REHEARSAL, lambda _: {})
+    assert shop.retention(far).plan().deletes
+    shop.retention(far).prune_due()
+    assert names_at(far) == set(names)
