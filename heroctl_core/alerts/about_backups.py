@@ -15,6 +15,16 @@ from .facts import HOUR_MS, Backups, Facts
 
 COPY_LATE_MS: Final = HOUR_MS  # a short failure of a provider takes less
 EXPOSED_S: Final = 900  # a provider's short failure takes less
+UNCONFIRMED_MS: Final = 300_000  # time to start the other nodes after a restore
+
+
+def backup_blocked(facts: Facts) -> Found:
+    """Report a restored generation that makes no backups because it is still unconfirmed."""
+    since_ms = facts.backups.unconfirmed_ms if facts.backups else None
+    if since_ms is None or facts.now_ms - since_ms < UNCONFIRMED_MS:
+        return {}
+    text = "no backups are made, because the restored generation is not confirmed"
+    return {"": Fault(text, since_ms=since_ms)}
 
 
 def backup_overdue(facts: Facts) -> Found:

@@ -31,6 +31,7 @@ class Backups:
     are_off: bool = False  # `archives` is the only other field with a value then
     destinations: tuple[str, ...] = ()  # every snapshot has to reach them
     has_key: bool = True
+    unconfirmed_ms: int | None = None  # since when the generation has waited for confirmation
     uncopied_key: str | None = None  # id of a key that may exist on the nodes only
     runs: tuple[Run, ...] = ()
     archives: tuple[Archive, ...] = ()

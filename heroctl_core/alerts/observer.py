@@ -122,6 +122,7 @@ class Observer:
             max_age_ms=max_age_ms,
             destinations=destinations,
             has_key=bool(plan.encryption_key_file or plan.encryption_recipients),
+            unconfirmed_ms=self._unconfirmed_since_ms(),
             uncopied_key=self.uncopied_key(),
             runs=tuple(records.runs()),
             archives=tuple(within_reach(archives, places)),
@@ -134,6 +135,14 @@ class Observer:
             },
             kept={n: last.warning for n, last in pruned.items() if last.warning is not None},
         )
+
+    def _unconfirmed_since_ms(self) -> int | None:
+        """Return since when the generation is unconfirmed, at the earliest this node's start."""
+        if self.replicator.status().fencing != "unconfirmed":
+            return None
+        now_ms = self.replicator.clock_ms()
+        started_ms, began_ms = now_ms - int(self.uptime_s() * 1000), self.since_ms() or 0
+        return max(started_ms, began_ms) if began_ms <= now_ms else started_ms
 
     def _tests(self) -> RestoreTests | None:
         if self.replicator.machine.is_rehearsal:

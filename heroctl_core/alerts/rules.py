@@ -87,6 +87,13 @@ RULES: Final = (
         (_DOCTOR, "heroctl backup run"),
     ),
     Rule(
+        "backup_blocked",
+        _CRITICAL,
+        backups.backup_blocked,
+        "start the other nodes; if most of their disks are lost, confirm the generation yourself",
+        (_START, "heroctl cluster resume --others-destroyed"),
+    ),
+    Rule(
         "backup_failed",
         _WARNING,
         backups.backup_failed,

@@ -25,6 +25,7 @@ from heroctl_core.config.model import Backup, Continuous, Storage
 from heroctl_core.config.model import RestoreTest as Monthly
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.raft.port import Member, Mode, RaftStatus
+from heroctl_core.state.backups import REHEARSAL
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
 
@@ -264,3 +265,29 @@ def test_failed_restore_test_alerts_until_that_destination_passes(
     assert text.endswith("from far failed")
     assert alerts_after("near", Verdict.PASSED) == [text]
     assert alerts_after("far", Verdict.PASSED) == []
+
+
+def test_unconfirmed_generation_alerts_after_five_minutes(
+    watched: Watched, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The time counts from the node's start, since the restore itself may be much older."""
+    status = watched.replicator.status()
+    watched.began_ms = NOW_MS - DAY_MS
+    watched.observer = replace(
+        watched.observer, uptime_s=lambda: (watched.clock.time_ms() - NOW_MS) / 1000
+    )
+    monkeypatch.setattr(
+        watched.replicator, "status", lambda: replace(status, fencing="unconfirmed")
+    )
+    assert watched.names_after(299_000) == set()
+    assert watched.names_after(1000) == {"backup_blocked"}
+    watched.plan = replace(PLAN, enabled=False)
+    assert watched.names_after(0) == set()
+    watched.plan = PLAN
+    monkeypatch.undo()
+    assert watched.names_after(0) == set()
+
+
+def test_rehearsal_has_no_backup_alerts(watched: Watched) -> None:
+    watched.backups.change(REHEARSAL, lambda _: {})
+    assert watched.names_after(100 * DAY_MS) == set()
