@@ -13,9 +13,11 @@ if TYPE_CHECKING:
     from .alerts.alert import Alert, Severity
     from .alerts.alerts import Alerts
     from .alerts.teller import Delivery
+    from .backup.changes.flush import ContinuousBackup
     from .backup.destination_doctor import Finding
     from .backup.destination_doctor import Level as FindingLevel
     from .backup.planned import Planned
+    from .backup.position import ClusterPosition
     from .backup.save import Snapshot
     from .backup.stored_archives import StoredBackups
     from .catalogue.access import OPERATOR, Actor
@@ -104,6 +106,7 @@ if TYPE_CHECKING:
     from .recovery.facts import Refusal as RestoreRefusal
     from .recovery.plan import RestorePlan
     from .recovery.plan_json import RestoreReport, RestoreReportJson
+    from .recovery.repository import BackupRepository, RecoveredState, RecoveryRequest
     from .recovery.restore_tests import RestoreTests
     from .server.status import Status, TlsStatus
     from .snapshot.archive import Outline, outline
@@ -145,6 +148,9 @@ _HOMES: Final = {
             "Acknowledgement BackupArchive BackupCopy BackupCopyState BackupRun BackupRunState "
             "Check PrunedArchive RestoreTest RestoreTestVerdict RetentionHold"
         ),
+        "backup.changes.flush": "ContinuousBackup",
+        "backup.position": "ClusterPosition",
+        "recovery.repository": "BackupRepository RecoveredState RecoveryRequest",
         "backup.save": "Snapshot",
         "backup.stored_archives": "StoredBackups",
         "catalogue.access": "OPERATOR Actor",
@@ -239,18 +245,19 @@ _THERE: Final = {
 __all__ = [
     "OPERATOR", "Acknowledgement", "Acl", "ActiveRun", "Actor", "Alert", "Alerts", "Answer",
     "Applied", "ArchiveError", "ArchiveFacts", "AsyncClient", "AsyncLocalCopy", "AuditLog",
-    "AuditRecord", "BackupArchive", "BackupCopy", "BackupCopyState", "BackupKey", "BackupRun",
-    "BackupRunState", "Backups", "Busy", "CallStamp", "Change", "Check", "Client", "Cluster",
-    "Command", "CommandRejected", "CommitTimes", "Compacted", "Config", "ConfigError",
-    "Consistency", "ControlPlane", "Damaged", "Decision", "Delivery", "Doctor", "DrillHost",
-    "Election", "EpochChanged", "Evidence", "Expectation", "Extension", "ExtensionRow",
-    "ExtensionTable", "FileFault", "Finding", "FindingLevel", "HeldLock", "HeroctlError", "Ingress",
-    "IngressRoute", "Job", "Jobs", "Leases", "Lifecycle", "LocalCopy", "Lock", "LockLost", "Locks",
-    "Loss", "MadeOf", "Manifest", "ManifestHeader", "Member", "Members", "MetricSeries", "Metrics",
-    "Mode", "NoKey", "NoLeader", "Node", "NodeFault", "NodeStatus", "Nodes",
-    "NonBlockingLogHandler", "NotAnArchive", "NotApplied", "Outcome", "OutcomeUnknown", "Outline",
-    "Overloaded", "Part", "Planned", "Policies", "Policy", "PrunedArchive", "RaftStatus",
-    "ReadOnly", "RecoveryError", "Refusal", "Rejected", "RestoreOptions", "RestorePlan",
+    "AuditRecord", "BackupArchive", "BackupCopy", "BackupCopyState", "BackupKey",
+    "BackupRepository", "BackupRun", "BackupRunState", "Backups", "Busy", "CallStamp", "Change",
+    "Check", "Client", "Cluster", "ClusterPosition", "Command", "CommandRejected", "CommitTimes",
+    "Compacted", "Config", "ConfigError", "Consistency", "ContinuousBackup", "ControlPlane",
+    "Damaged", "Decision", "Delivery", "Doctor", "DrillHost", "Election", "EpochChanged",
+    "Evidence", "Expectation", "Extension", "ExtensionRow", "ExtensionTable", "FileFault",
+    "Finding", "FindingLevel", "HeldLock", "HeroctlError", "Ingress", "IngressRoute", "Job", "Jobs",
+    "Leases", "Lifecycle", "LocalCopy", "Lock", "LockLost", "Locks", "Loss", "MadeOf", "Manifest",
+    "ManifestHeader", "Member", "Members", "MetricSeries", "Metrics", "Mode", "NoKey", "NoLeader",
+    "Node", "NodeFault", "NodeStatus", "Nodes", "NonBlockingLogHandler", "NotAnArchive",
+    "NotApplied", "Outcome", "OutcomeUnknown", "Outline", "Overloaded", "Part", "Planned",
+    "Policies", "Policy", "PrunedArchive", "RaftStatus", "ReadOnly", "RecoveredState",
+    "RecoveryError", "RecoveryRequest", "Refusal", "Rejected", "RestoreOptions", "RestorePlan",
     "RestoreRefusal", "RestoreReport", "RestoreReportJson", "RestoreTest", "RestoreTestVerdict",
     "RestoreTests", "RetentionHold", "RetentionPeriods", "RetentionPolicy",
     "RightsChanged", "Role", "Roles", "Rotation", "RotationProgress", "Rule",

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from .alerts.alerts import Alerts
+    from .backup.changes.flush import ContinuousBackup
     from .backup.planned import Planned
     from .backup.save import Snapshots as Saving
     from .backup.stored_archives import StoredBackups
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from .node.doctor import Doctor
     from .node.drill_host import DrillHost
     from .node.snapshots import Snapshots
+    from .recovery.repository import BackupRepository
     from .recovery.restore_tests import RestoreTests
     from .server.status import Status
     from .state.extensions import Extension
@@ -192,6 +194,23 @@ class ControlPlane(Coordination):
 
         backups, keys = self._catalogue.backups, self._keys.all
         return open_stored(self.config, self._runtime, backups, self._folder, keys)
+
+    @cached_property
+    def continuous_backup(self) -> ContinuousBackup:
+        """Flush pending changes to the destinations, and see how far those are."""
+        return self._backing_up.open_continuous_backup()
+
+    @property
+    def repository(self) -> BackupRepository:
+        """The stored backups, from which `recover` builds the state of any moment."""
+        from .recovery.repository import BackupRepository
+
+        return BackupRepository.open(
+            self.config,
+            keys=self._keys.backup,
+            locate=self.continuous_backup.locate,
+            spool_dir=self._folder.spool,
+        )
 
     @property
     def planned(self) -> Planned:

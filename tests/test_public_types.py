@@ -20,7 +20,7 @@ from heroctl_core.state.command_kinds import KINDS
 
 ROOT = Path(__file__).parents[1]
 # Of these a program needs no more than the name: they are there for the server.
-SERVERS = {"DrillHost", "Leases", "Lifecycle", "Planned", "StoredBackups"}
+SERVERS = {"BackupRepository", "DrillHost", "Leases", "Lifecycle", "Planned", "StoredBackups"}
 # Inside a plan of a restore, for who looks at what it was made of.
 NOT_NAMED = {"Configuration", "MemberSpec", "Options", "Present", "StoredEnds"}
 PYTHON = re.compile(r"^```python(?: run| title=\S+)?\n(.*?)^```$", re.DOTALL | re.MULTILINE)

@@ -7,13 +7,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from heroctl_core.client.http_client import Client, path_of, with_query
-from heroctl_core.clock import rfc3339
-from heroctl_core.errors import Interrupted, ObjectMissing, WrongKey
+from heroctl_core.errors import Interrupted, WrongKey
 from heroctl_core.files import faults
 
-from ..cluster import local
 from ..terminal import output, progress
-from . import restores, states, stored_names
+from . import restores
 
 if TYPE_CHECKING:
     from heroctl_core.recovery.facts import RestoreOptions
@@ -48,27 +46,6 @@ def _without_key(error: WrongKey, *, has_key: bool) -> WrongKey:
             "heroctl snapshot rewrap FILE --key-file NEW --key-file OLD"
         )
     return WrongKey(error.message, hint=hint)
-
-
-def has_to_fetch(file: str | None, here: local.Here) -> bool:
-    """Whether the archive comes from where the node finds it: a stored one by its name, or that of
-    a moment where no server.yaml says which destinations there are."""
-    return here.config is None if file is None else stored_names.is_stored(file)
-
-
-def newest(client: Client, moment: states.Moment) -> str:
-    """The name of the newest backup of that moment that somebody has read back. What changed after
-    it is not in it: only a machine with server.yaml adds that."""
-    states.refuse_both(None, moment)
-    until_ms, before = moment.until_ms(), moment.before
-    for each in client.get(path_of("backup", "status")).body["snapshots"]:
-        copies = each["copies"]
-        there = copies.values() if moment.dest is None else [copies.get(moment.dest)]
-        is_early = until_ms is None or each["created_at"] <= rfc3339(until_ms)
-        if "ok" in there and is_early and (before is None or each["revision"] < before):
-            output.say(f"the newest backup until then is {each['name']}")
-            return str(each["name"])
-    raise ObjectMissing(f"there is no such archive: {moment}", hint="see heroctl backup status")
 
 
 def fetching(client: Client, name: str) -> Ask:

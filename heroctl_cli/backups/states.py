@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial, wraps
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client
 from heroctl_core.clock import SystemClock, rfc3339
-from heroctl_core.errors import UsageError
+from heroctl_core.errors import Unreachable, UsageError
+from heroctl_core.snapshot.archive import FileKeys, called
 
-from ..cluster import local
+from ..cluster import connection, local
 from ..terminal import output
-from . import archives, stored_names
+from . import archives, running, stored_names
+
+if TYPE_CHECKING:
+    from heroctl_core.recovery.repository import RecoveryRequest
 
 F = TypeVar("F", bound=Callable[..., Any])
 _SECOND_MS: Final = 1000
@@ -79,7 +85,7 @@ class Moment:
 def options(function: F) -> F:
     """Adds --latest, --at, --before, --dest and --timeline, which the function gets as `moment`."""
 
-    @functools.wraps(function)
+    @wraps(function)
     def call(
         *args: Any,
         latest: bool,
@@ -120,38 +126,98 @@ def refuse_both(file: str | None, moment: Moment) -> None:
         raise UsageError("--timeline goes with --latest, --at and --before")
 
 
-@contextmanager
-def as_file(
-    file: str | None,
-    moment: Moment,
-    here: local.Here,
-    confirmed: str | None = None,
-    *,
-    pinned: bool = False,
-) -> Iterator[tuple[str, Path]]:
-    """What a receipt calls the chosen archive, and its file. `confirmed` may say of which cluster;
-    `pinned`: only an archive as it was saved will do."""
-    refuse_both(file, moment)
-    if file is not None:
-        with archives.as_file(file) as path:
-            yield archives.name_of(file), path
-        return
+@dataclass(frozen=True, slots=True)
+class Chosen:
+    """The chosen archive. `name` is for plans and reports. `file_keys` open an archive that a node
+    built for a caller who has no backup key."""
+
+    name: str
+    path: Path
+    file_keys: FileKeys | None = None
+
+
+def build_request(
+    moment: Moment, here: local.Here, confirmed: str | None = None, *, pinned: bool = False
+) -> RecoveryRequest:
+    """Translate the options. `confirmed` is a cluster name or id, and `pinned` means that the
+    operator gave the digest of a stored snapshot."""
+    from heroctl_core.recovery.repository import RecoveryRequest  # loads half of the library
+
     until_ms, now_ms = moment.until_ms(), SystemClock().time_ms()
     if until_ms is not None and until_ms > now_ms + _SECOND_MS:
         output.warn(
             f"--at {rfc3339(until_ms)} is still to come, so this is the newest state; this "
             f"machine's clock shows {rfc3339(now_ms)}, and a time without a zone is of its zone"
         )
-    from heroctl_core.recovery.repository import BackupRepository, RecoveryRequest
-
-    from .reporter import TerminalReporter
-
-    if here.config is None:
-        raise UsageError("no server.yaml names a destination", hint="name it in HEROCTL_CONFIG")
-    cluster_id = "" if confirmed in (None, here.cluster) else str(confirmed)
-    request = RecoveryRequest(
+    # Without a server.yaml the cluster's name is unknown here, so the node tells it from an id.
+    is_name = confirmed is None or (here.config is not None and confirmed == here.cluster)
+    cluster_id = "" if is_name else str(confirmed)
+    return RecoveryRequest(
         until_ms, moment.before, moment.timeline, cluster_id, moment.dest, pinned
     )
-    repository = BackupRepository.open(here.config, keys=here.keys(), data_dir=here.data_dir)
-    with repository.recover(request, TerminalReporter()) as state:
-        yield state.name, state.path
+
+
+@contextmanager
+def as_file(
+    file: str | None,
+    moment: Moment,
+    here: local.Here,
+    addr: str | None,
+    data_dir: Path | None = None,
+) -> Iterator[Chosen]:
+    """Provide FILE or the state of a moment, for a command that reads its content."""
+    refuse_both(file, moment)
+    connect = partial(connection.connect, addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S)
+    wanted = build_request(moment, here) if file is None else file
+    with choose(wanted, here, connect, with_key=True) as chosen:
+        yield chosen
+
+
+@contextmanager
+def choose(
+    wanted: str | RecoveryRequest,
+    here: local.Here,
+    connect: running.Connect | None,
+    *,
+    with_key: bool = False,
+) -> Iterator[Chosen]:
+    """Provide a named archive, or build the requested state.
+
+    With a server.yaml this machine reads the destinations. Without one the node does, which
+    `connect` reaches. It is None for a restore into a node that has no quorum or is stopped.
+    """
+    if isinstance(wanted, str):
+        with archives.as_file(wanted) as path:
+            yield Chosen(archives.name_of(wanted), path)
+    elif here.config is not None:
+        from heroctl_core.recovery.repository import BackupRepository
+
+        from .reporter import TerminalReporter
+
+        repository = BackupRepository.open(
+            here.config,
+            keys=here.keys(),
+            data_dir=here.data_dir,
+            locate=None if connect is None else partial(running.locate, connect),
+        )
+        with repository.recover(wanted, TerminalReporter()) as state:
+            yield Chosen(state.name, state.path)
+    else:
+        with TemporaryDirectory(prefix="heroctl-") as directory:
+            path = Path(directory, "export")
+            with _connect_or_explain(connect) as client:
+                name, file_keys = running.export(client, wanted, path, with_key=with_key)
+            with called(name, path):
+                yield Chosen(name, path, file_keys)
+
+
+def _connect_or_explain(connect: running.Connect | None) -> Client:
+    error = UsageError("no server.yaml names a destination", hint="name it in HEROCTL_CONFIG")
+    if connect is None:
+        raise error
+    try:
+        return connect()
+    except Unreachable as unreachable:
+        if connection.is_elsewhere(click.get_current_context().params.get("addr")):
+            raise
+        raise error from unreachable

@@ -10,7 +10,7 @@ from typing import Any, Final
 import click
 
 from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client
-from heroctl_core.errors import DrillFailed, DrillNoVerdict, Unreachable, UsageError
+from heroctl_core.errors import DrillFailed, DrillNoVerdict, PartialCopy, Unreachable, UsageError
 
 from ..backups import restores, saves, stored_commands
 from ..cluster import connection, local
@@ -57,6 +57,26 @@ def _tell_findings(findings: list[dict[str, Any]]) -> None:
         output.line(f"{finding['level']:<4}  {finding['subject']:<{width}}  {finding['text']}")
         if finding["action"]:
             output.line(f"{'':<4}  {'':<{width}}  -> {finding['action']}")
+
+
+@click.command("flush", help="Store pending changes at every destination now.")
+@connection.online
+def flush(addr: str | None) -> None:
+    """Exit with code 10 if a destination is still missing changes."""
+    with connection.connect(addr, timeout_s=TRANSFER_TIMEOUT_S) as client:
+        position = client.write("POST", "/v1/backup/flush", {}, retry=False).body
+
+    def print_position() -> None:
+        for name, revision in position["stored"].items():
+            state = "behind" if name in position["behind"] else "up to date"
+            output.line(f"{name}: {state}, stored up to revision {revision}")
+
+    output.emit(position, text=print_position)
+    if position["behind"]:
+        raise PartialCopy(
+            f"not all changes are stored at {', '.join(position['behind'])}",
+            hint="see heroctl backup status; a paused cluster stores nothing",
+        )
 
 
 _POLL_S: Final = 0.25
@@ -133,6 +153,7 @@ command = click.Group(
     help="Backups by schedule, and how they are kept.",
     commands=[
         saves.run,
+        flush,
         saves.schedule,
         stored_commands.status,
         test,

@@ -61,10 +61,12 @@ def diff(
                 name = str(Path(folder, _LIVE))
                 saves.save(addr, name, data_dir, key_files)
             if name is None:
-                _, path = stack.enter_context(states.as_file(None, moment, here))
+                chosen = stack.enter_context(states.as_file(None, moment, here, addr, data_dir))
             else:
-                path = stack.enter_context(archives.as_file(name))
-            opened = open_archive(path, keys, allow_unencrypted=unencrypted)
+                chosen = states.Chosen(name, stack.enter_context(archives.as_file(name)))
+            opened = open_archive(
+                chosen.path, keys, allow_unencrypted=unencrypted, file_keys=chosen.file_keys
+            )
             return side_of(stack.enter_context(opened), keys)
 
         changes = list(differing(side(before), side(after)))

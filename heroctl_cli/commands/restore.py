@@ -6,6 +6,9 @@ undo-restore` goes back to what a stopped node held before its newest restore.""
 from __future__ import annotations
 
 from base64 import b64encode
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,13 +22,14 @@ from heroctl_core.interpreter import without_collections
 from heroctl_core.recovery.port import FILE_KEY_HEADER
 from heroctl_core.snapshot.archive import open_archive
 
-from ..backups import archives, by_node, restores, states, stored_names
+from ..backups import archives, by_node, restores, running, states, stored_names
 from ..cluster import connection, local
 from ..terminal import output, progress
 
 if TYPE_CHECKING:
     from heroctl_core.recovery.facts import RestoreOptions
     from heroctl_core.recovery.plan_json import PlanJson
+    from heroctl_core.recovery.repository import RecoveryRequest
 
 
 @click.command("restore", help=f"Bring the state in FILE back. {archives.FILE}")
@@ -96,48 +100,66 @@ def restore(
     if not online:
         connection.refuse_typed_cluster("to restore into that cluster while it runs: --online")
     here = local.resolve(data_dir, key_files)
-    if online and by_node.has_to_fetch(file, here):
-        stored = RestoreOptions(
-            confirm_cluster=confirm_cluster,
-            expect_sha256=expect_sha256,
-            revoke_tokens=revoke_tokens,
-            paused=paused,
-            rehearsal=rehearsal,
-            online=True,
-            without=without,
+    states.refuse_both(file, moment)
+    connect = partial(connection.connect, addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S)
+    wanted: str | RecoveryRequest
+    if file is None:
+        wanted = states.build_request(
+            moment, here, confirm_cluster, pinned=expect_sha256 is not None
         )
-        with connection.connect(addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S) as node:
-            ask = by_node.fetching(node, file or by_node.newest(node, moment))
-            done = by_node.restore(node, ask, stored, dry_run=dry_run, yes=yes)
-        restores.emit(done, report, dry_run=dry_run)
-        return
-    pinned = expect_sha256 is not None
-    with states.as_file(file, moment, here, confirm_cluster, pinned=pinned) as (name, archive):
-        options = RestoreOptions(
-            force_bootstrap=force_bootstrap,
-            newest=moment.latest,
-            confirm_cluster=confirm_cluster,
-            expect_sha256=expect_sha256,
-            encrypted=not unencrypted,
-            revoke_tokens=revoke_tokens,
-            paused=paused,
-            rehearsal=rehearsal,
-            online=online,
-            archive_name=name,
-            has_unit=has_unit(),
-            without=without,
-        )
-        client = _running_node(here) if force_bootstrap else None
-        if online:
-            client = connection.connect(addr, data_dir=data_dir)
-        if client is not None:
-            with client:
-                key = _key_of(archive, here)
-                ask = by_node.uploading(client, archive, key, online=online)
-                done = by_node.restore(client, ask, options, dry_run=dry_run, yes=yes)
+        wanted = replace(wanted, prefer_running=not moment.latest)
+    else:
+        wanted = file
+    options = RestoreOptions(
+        force_bootstrap=force_bootstrap,
+        newest=moment.latest,
+        confirm_cluster=confirm_cluster,
+        expect_sha256=expect_sha256,
+        encrypted=not unencrypted,
+        revoke_tokens=revoke_tokens,
+        paused=paused,
+        rehearsal=rehearsal,
+        online=online,
+        has_unit=has_unit(),
+        without=without,
+    )
+    with ExitStack() as stack:
+        source = _choose(stack, wanted, here, connect if online else None)
+        if isinstance(source, str):
+            with connect() as node:
+                ask = by_node.fetching(node, source)
+                done = by_node.restore(node, ask, options, dry_run=dry_run, yes=yes)
         else:
-            done = _offline(archive, here, options, dry_run=dry_run, yes=yes)
+            options, archive = replace(options, archive_name=source.name), source.path
+            client = _running_node(here) if force_bootstrap else None
+            if online:
+                client = connection.connect(addr, data_dir=data_dir)
+            if client is not None:
+                with client:
+                    key = _key_of(archive, here)
+                    ask = by_node.uploading(client, archive, key, online=online)
+                    done = by_node.restore(client, ask, options, dry_run=dry_run, yes=yes)
+            else:
+                done = _offline(archive, here, options, dry_run=dry_run, yes=yes)
     restores.emit(done, report, dry_run=dry_run)
+
+
+def _choose(
+    stack: ExitStack,
+    wanted: str | RecoveryRequest,
+    here: local.Here,
+    connect: running.Connect | None,
+) -> states.Chosen | str:
+    """Return the archive to restore, or the name of a snapshot that the node fetches itself."""
+    if isinstance(wanted, str) and connect is not None and stored_names.is_stored(wanted):
+        return wanted
+    try:
+        return stack.enter_context(states.choose(wanted, here, connect))
+    except running.ExportUnsupported:
+        if isinstance(wanted, str) or connect is None:
+            raise
+        with connect() as node:
+            return running.find_snapshot_on_old_node(node, wanted)
 
 
 @without_collections()

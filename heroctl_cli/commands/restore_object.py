@@ -45,7 +45,7 @@ def restore_object(
     from ..documents import applying
 
     file, objects = _named(moment, (file, object_, *more))
-    documents = _found(file, moment, objects, key_files, unencrypted=unencrypted)
+    documents = _found(addr, file, moment, objects, key_files, unencrypted=unencrypted)
     with connection.connect(addr) as client:
         steps = applying.plan_steps(client, documents)
         for step in steps:
@@ -80,6 +80,7 @@ def _named(moment: states.Moment, words: Iterable[str | None]) -> tuple[str | No
 
 
 def _found(
+    addr: str | None,
     file: str | None,
     moment: states.Moment,
     objects: Sequence[str],
@@ -100,19 +101,21 @@ def _found(
     keys = here.keys()
     found = []
     with (
-        states.as_file(file, moment, here) as (stored, path),
-        open_archive(path, keys, allow_unencrypted=unencrypted) as archive,
+        states.as_file(file, moment, here, addr) as chosen,
+        open_archive(
+            chosen.path, keys, allow_unencrypted=unencrypted, file_keys=chosen.file_keys
+        ) as archive,
     ):
         for kind, _, name in (each.partition("/") for each in objects):
             body = document_of(side_of(archive, keys), kind, name)
             if body is None:
                 raise CommandRejected(
                     "not_found",
-                    f"{file or stored} has no {kind} {name}",
+                    f"{file or chosen.name} has no {kind} {name}",
                     hint="what it has and the cluster has not: "
                     f"heroctl snapshot diff live {as_last_argument(file)}"
                     if file
                     else "heroctl snapshot diff shows what it has, with the same options and live",
                 )
-            found.append(Document(file or stored, kind, name, body))
+            found.append(Document(file or chosen.name, kind, name, body))
     return found

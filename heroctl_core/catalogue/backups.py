@@ -43,6 +43,7 @@ TESTS: Final = "test/"
 RETENTION: Final = "retention/"
 HOLD: Final = "hold"  # see RetentionHold
 CHANGES: Final = "changes/"  # followed by a destination: how far continuous backup is there
+FLUSH: Final = "flush"  # see backup/changes/flush.py
 TROUBLE: Final = "trouble/"  # the same: what is wrong with the changes that are there
 KEYS: Final = "key/"  # followed by the id of a backup key of which somebody has shown a copy
 ALERTS: Final = "alert/"  # who is on one

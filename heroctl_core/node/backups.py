@@ -24,6 +24,7 @@ from .keys import NodeKeys
 
 if TYPE_CHECKING:
     from ..backup.changes.continuous import Continuous
+    from ..backup.changes.flush import ContinuousBackup
     from ..backup.save import Snapshots
     from ..backup.scheduler import Scheduler
     from ..recovery.restore_tests import RestoreTests
@@ -126,6 +127,14 @@ class NodeBackups:
                     self._config, self._replicator, self._backups, self._folder, self._clock
                 )
             return self._restore_tests
+
+    def open_continuous_backup(self) -> ContinuousBackup:
+        """Return the interface for flushing, which follows changes of the configuration."""
+        from ..backup.changes.flush import ContinuousBackup
+
+        return ContinuousBackup(
+            self._replicator, self._backups, lambda: self._continuous, self._clock
+        )
 
     def begin_restore_test(self) -> None:
         """Begins the restore test that is due; a duty of the leader."""

@@ -7,7 +7,7 @@ nodes are gone and the requested time lies after the last stored change, a warni
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -20,8 +20,8 @@ from ..backup.timelines import Point, Query, group_timelines, has_started
 from ..clock import rfc3339
 from ..config.model import Config
 from ..crypto.keys import BackupKey, load_key_file
-from ..errors import RecoveryError, UsageError
-from ..snapshot.archive import outline
+from ..errors import NoKey, RecoveryError, UsageError, WrongKey
+from ..snapshot.archive import open_archive, outline
 from ..words import counted
 from .chain import Target
 from .downloads import Download, Downloader, Reporter, temporary_directory
@@ -93,7 +93,7 @@ class BackupRepository:
         keys: Sequence[BackupKey],
         *,
         is_continuous: bool = False,
-        locate: Locate = lambda _: None,
+        locate: Locate | None = None,
         spool_dir: Path | None = None,
     ) -> None:
         self._locations = locations
@@ -110,7 +110,7 @@ class BackupRepository:
         *,
         keys: Sequence[BackupKey] | None = None,
         data_dir: Path | None = None,
-        locate: Locate = lambda _: None,
+        locate: Locate | None = None,
         spool_dir: Path | None = None,
     ) -> Self:
         """Open the destinations of a configuration. No request is sent yet.
@@ -136,12 +136,22 @@ class BackupRepository:
             spool_dir=spool_dir,
         )
 
+    @property
+    def cluster(self) -> str:
+        """The name of the cluster."""
+        return self._cluster
+
     def open_catalog(
         self, destination: str | None = None, reporter: Reporter | None = None
     ) -> Catalog:
         """Return a new catalog of one destination or of all. Raises UsageError for a wrong name."""
         locations = filter_locations(self._locations, destination)
         return Catalog(locations, self._cluster, self._keys, (reporter or Reporter()).warn)
+
+    def read_file_key(self, archive: Path) -> bytes | None:
+        """Return the key that opens only this archive, or None if it is not encrypted."""
+        with open_archive(archive, self._keys, allow_unencrypted=True) as opened:
+            return None if opened.file_keys is None else opened.file_keys.file_key
 
     @contextmanager
     def recover(
@@ -162,7 +172,9 @@ class BackupRepository:
         reporter = reporter or Reporter()
         catalog = self.open_catalog(request.destination, reporter)
         target = Target(request.before, request.at_ms)
-        position = self._locate(target.is_a_moment) if request.prefer_running else None
+        position = None
+        if self._locate is not None and request.prefer_running:
+            position = self._locate(target.is_a_moment)
         with ExitStack() as stack:
             downloader = Downloader(self._keys, reporter, stack, self._spool_dir)
             recovery = _Recovery(catalog, downloader, reporter, request, position, self._keys)
@@ -299,8 +311,9 @@ class _Recovery:
         if following is not None and following.epoch == epoch:
             download = self._selector.download(following)
             if download is not None:
-                later = load_state(download.path, self._keys)
-                return later.fingerprints() == replay.state.fingerprints()
+                with suppress(NoKey, WrongKey):  # the restore itself does not need that key
+                    later = load_state(download.path, self._keys)
+                    return later.fingerprints() == replay.state.fingerprints()
         if position is None or position.revision is None:
             return None
         if (self.timeline.id, epoch) == (position.ancestry[-1], position.epoch):

@@ -11,7 +11,7 @@ from ..clock import rfc3339
 from ..recovery.evidence import of_test
 from . import documents, shapes
 from .node_interface import Node
-from .route import Route
+from .route import Route, Stream
 from .wire import Call, Reply
 
 
@@ -50,6 +50,21 @@ def overview(node: Node, actor: Actor, _: Call) -> Reply:
     shown["keys"] = [*node.doctor.keys()]
     outlook = node.status().outlook
     return Reply(shown | {"exposure": None if outlook is None else outlook.to_json()})
+
+
+def flush(node: Node, actor: Actor, _: Call) -> Reply:
+    """Store pending changes at every destination now, and return how far each one is."""
+    return Reply(node.continuous_backup.flush(actor=actor).to_json())
+
+
+def position(node: Node, actor: Actor, _: Call) -> Reply:
+    """Return the cluster's timeline and the highest revision stored at each destination."""
+    return Reply(node.continuous_backup.position(actor=actor).to_json())
+
+
+_POSITION: Final = shapes.answer(
+    timeline=shapes.TEXT, stored=shapes.MAP, behind=shapes.listed(shapes.TEXT)
+)
 
 
 def archives(node: Node, actor: Actor, call: Call) -> Reply:
@@ -157,6 +172,15 @@ ROUTES: Final = (
         answer=_RUN,
     ),
     Route("GET", "/v1/backup/status", overview, answer=shapes.answer(holds=shapes.FLAG)),
+    Route("GET", "/v1/backup/position", position, answer=_POSITION),
+    Route("POST", "/v1/backup/flush", flush, answer=_POSITION),
+    Route(
+        "GET",
+        "/v1/backup/export",
+        Stream.EXPORT,
+        query="at_ms before_revision timeline confirm_cluster dest snapshot_only ignore_running "
+        "with_key",
+    ),
     Route("GET", "/v1/backup/archives", archives, query="dest", answer=shapes.items(shapes.MAP)),
     Route(
         "POST",

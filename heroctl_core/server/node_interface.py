@@ -32,6 +32,7 @@ from ..state.outcome import Outcome
 from .status import Status
 
 if TYPE_CHECKING:
+    from ..backup.changes.flush import ContinuousBackup
     from ..backup.destination_doctor import Finding
     from ..backup.planned import Planned  # loads croniter
     from ..backup.save import Snapshot
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
     from ..crypto.keys import BackupKey
     from ..recovery.facts import RestoreOptions
     from ..recovery.port import DrillResult
+    from ..recovery.repository import BackupRepository
     from ..recovery.restore_tests import RestoreTests  # loads croniter
 
 
@@ -149,6 +151,10 @@ class Node(Protocol):
     def planned(self) -> Planned: ...
     @property
     def stored(self) -> StoredBackups: ...
+    @property
+    def repository(self) -> BackupRepository: ...
+    @property
+    def continuous_backup(self) -> ContinuousBackup: ...
     @property
     def doctor(self) -> Doctor: ...
     @property

@@ -18,6 +18,7 @@ _BYTES: Final = {"type": "string", "format": "binary"}
 _CONTENT: Final[dict[object, str]] = {
     Stream.WATCH: wire.EVENTS_TYPE,
     Stream.SNAPSHOT: wire.SNAPSHOT_TYPE,
+    Stream.EXPORT: wire.SNAPSHOT_TYPE,
     "/metrics": PROMETHEUS,
 }
 _ABOUT: Final = (

@@ -45,6 +45,8 @@ _SPECIAL: Final = {
     "POST /v1/backup/archives": "reconcile_backup_archives",
     "POST /v1/backup/retention/{dest}": "prune_backups",
     "POST /v1/backup/tests": "start_restore_test",
+    "POST /v1/backup/flush": "flush_backup",
+    "GET /v1/backup/export": "export_backup",
     "POST /v1/backup/doctor": "examine_backups",
     "POST /v1/backup/key-copies": "confirm_backup_key",
     "GET /v1/extensions/{name}": "list_extension_rows",

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+import shutil
+from base64 import b64encode
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -13,6 +16,10 @@ from .node_interface import Node
 from .wire import Call, Reply
 
 _EPOCH_MAX: Final = 2**53
+_REVISION_MAX: Final = 10**18 - 1
+_TIME_MAX_MS: Final = 253_402_300_799_999  # the end of the year 9999
+_CLUSTER_ID: Final = re.compile(r"[0-9a-f]{8,}")
+_WARNINGS_MAX, _WARNING_LENGTH = 8, 400  # the summary travels in a header
 
 
 def options_of(actor: Actor, call: Call, file_key: bytes | None = None) -> RestoreOptions:
@@ -43,3 +50,40 @@ def restore_stored(node: Node, actor: Actor, call: Call) -> Reply:
     with folder as path:
         archive = node.stored.fetch(call.names["name"], Path(path))
         return Reply(node.lifecycle.restore_online(archive, options, actor).to_json())
+
+
+def export_state(node: Node, call: Call, file: Path) -> tuple[str, dict[str, object]]:
+    """Write the requested stored state to `file`. Return its digest and a summary for the caller.
+
+    The caller has checked the `restore` permission. With `with_key`, the summary has the key that
+    opens this one archive, so the backup key never leaves the node.
+    """
+    from ..recovery.downloads import Reporter  # these load the archive format
+    from ..recovery.repository import RecoveryRequest
+    from ..snapshot.archive import outline
+
+    repository, reporter = node.repository, Reporter()
+    confirmed = call.query.get("confirm_cluster", "")
+    # A mistyped name is for the restore to refuse. Only an id narrows the selection.
+    is_id = confirmed != repository.cluster and _CLUSTER_ID.fullmatch(confirmed)
+    request = RecoveryRequest(
+        call.number("at_ms", most=_TIME_MAX_MS),
+        call.number("before_revision", most=_REVISION_MAX),
+        call.query.get("timeline"),
+        confirmed if is_id else "",
+        call.query.get("dest"),
+        snapshot_only=call.flag("snapshot_only"),
+        prefer_running=not call.flag("ignore_running"),
+    )
+    with_key = call.flag("with_key")
+    with repository.recover(request, reporter) as state, faults(file):
+        shutil.move(state.path, file)
+    file_key = repository.read_file_key(file) if with_key else None
+    return outline(file).sha256, {
+        "name": state.name,
+        "timeline": state.timeline,
+        "revision": state.revision,
+        "notes": reporter.notes,
+        "warnings": [text[:_WARNING_LENGTH] for text in state.warnings[-_WARNINGS_MAX:]],
+        "file_key": None if file_key is None else b64encode(file_key).decode(),
+    }

@@ -25,6 +25,7 @@ class Stream(Enum):
 
     WATCH = "Changes as server-sent events, from a cursor or from now on."
     SNAPSHOT = "A verified snapshot, with its digest."
+    EXPORT = "Download the latest stored state, or that of a time or revision, as an archive."
     RESTORE_ONLINE = "Replaces the state of the whole cluster by the archive in the body."
     DRILL = "A restore test of the archive in the body, in a cluster that may be wiped."
     RESTORE = "Makes this node a cluster of its own, from the archive in the body."

@@ -242,6 +242,11 @@ QUERY: Final[Mapping[str, tuple[str, Schema]]] = {
     "aggregate": ("what one step shows of its samples: mean, min, max, last ...", TEXT),
     "archive_name": ("what the operator calls the file", TEXT),
     "before": ("the last ones in front of this name, instead of the first ones", TEXT),
+    "at_ms": (
+        "the state at this audit log time, in milliseconds since 1970",
+        {"type": "integer", "minimum": 1},
+    ),
+    "before_revision": ("the state just before this revision", {"type": "integer", "minimum": 1}),
     "changed_since": ("only what was written at this time or later", TEXT),
     "confirm_cluster": ("the cluster that is replaced", TEXT),
     "consistency": (
@@ -252,6 +257,7 @@ QUERY: Final[Mapping[str, tuple[str, Schema]]] = {
     "dest": ("the name of a destination; without it all", TEXT),
     "dry_run": ("1: tell, change nothing", _SWITCH),
     "expect_sha256": ("the digest that the archive must have", TEXT),
+    "ignore_running": ("1: do not flush, and do not prefer this cluster's timeline", _SWITCH),
     "key": ("of one row", TEXT),
     "label.KEY": (  # as OpenAPI has it: each property of an object is a parameter of its own
         "only what has that label; a parameter for each, as in label.team=shop",
@@ -279,11 +285,14 @@ QUERY: Final[Mapping[str, tuple[str, Schema]]] = {
     "rows": ("1: first all rows, unless `since` makes that needless", _SWITCH),
     "selector": ("only what has such labels, as in team in (shop, web),tier!=db", TEXT),
     "since": ("a time, or for a watch a cursor", TEXT),
+    "snapshot_only": ("1: a snapshot as it was saved, without later changes", _SWITCH),
     "step_s": ("one sample for so many seconds", {"type": "integer", "minimum": 1}),
+    "timeline": ("the id of a timeline, or the name of one of its snapshots", TEXT),
     "token": ("the name of a token", TEXT),
     "until": ("a time, not included", TEXT),
     "version": ("a former version, by its number", {"type": "integer", "minimum": 1}),
     "unencrypted": ("1: the archive is not encrypted", _SWITCH),
+    "with_key": ("1: include the key of this one archive in X-Heroctl-Snapshot", _SWITCH),
     "without": ("sections that do not come back, as in metrics,ext-notes", TEXT),
     "upload": ("1: also store it at all destinations; needs `write` on `backup`", _SWITCH),
 }

@@ -16,6 +16,8 @@ from typing import Any, Final
 from heroctl_cli.cluster.local_cluster import free_ports
 from heroctl_core.alerts.acknowledgements import Acknowledgements
 from heroctl_core.alerts.alerts import Alerts
+from heroctl_core.backup.catalog import Location
+from heroctl_core.backup.changes.flush import ContinuousBackup
 from heroctl_core.backup.changes.outlook import Outlook
 from heroctl_core.backup.destination_contents import Place
 from heroctl_core.backup.planned import Planned
@@ -39,6 +41,7 @@ from heroctl_core.node.doctor import Doctor
 from heroctl_core.recovery.drill import Drills
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.port import DrillResult
+from heroctl_core.recovery.repository import BackupRepository
 from heroctl_core.recovery.restore_tests import RestoreTests
 from heroctl_core.server.http.api_server import ApiServer
 from heroctl_core.server.status import Status
@@ -179,6 +182,16 @@ class MemoryNode(CatalogueParts):
         )
         places = {"near": Place("disk", False), "far": Place("object store", offsite=True)}
         self.stored = StoredBackups(self.replicator, self.backups, [retention], places)
+        self.continuous_backup = ContinuousBackup(
+            self.replicator, self.backups, lambda: None, clock
+        )
+        self.repository = BackupRepository(
+            [Location(self.far, self.changes)],
+            CLUSTER,
+            [KEY],
+            locate=self.continuous_backup.locate,
+            spool_dir=spool_dir,
+        )
 
     @property
     def revision(self) -> int:

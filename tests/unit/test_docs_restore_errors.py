@@ -26,7 +26,7 @@ CODE = [
     *(CORE / name for name in ("state/staging.py", "catalogue/restores.py", "raft/runtime.py")),
     CLI / "commands/restore.py",
     ROOT / "heroctl_cli/backups/restores.py",
-    *(CLI / "backups" / name for name in ("archives.py", "by_node.py")),
+    *(CLI / "backups" / name for name in ("archives.py", "by_node.py", "running.py")),
 ]
 RUNBOOKS = (ROOT / "docs" / "runbooks.md").read_text("utf-8")
 BY_REASON = re.sub(r"\s+", " ", (ROOT / "docs" / "errors.md").read_text("utf-8"))

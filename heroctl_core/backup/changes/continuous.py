@@ -43,6 +43,10 @@ class Continuous:
         """What each destination lacks, as of the last second."""
         return self._cutter.exposures
 
+    def wake(self) -> None:
+        """Check for a flush request and refresh `exposures` now."""
+        self._cutter.is_called.set()
+
     def start(self) -> None:
         """Begins to work."""
         for thread in self._threads:

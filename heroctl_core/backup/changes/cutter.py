@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 
 from ... import limits
 from ...catalogue.backup_records import Run, RunState, Sent, sent_of
-from ...catalogue.backups import CHANGES, Backups
+from ...catalogue.backups import CHANGES, FLUSH, Backups
 from ...catalogue.rotation import KeyringSource
 from ...clock import Clock
 from ...errors import UsageError, WrongKey
@@ -29,6 +29,7 @@ from ...state.secrets import KEYRING_KEY
 from ..names import parse_piece_name, piece_name
 from ..scheduler import may_lead
 from .exposure import Exposure, stored
+from .flush import FLUSH_TIMEOUT_S
 from .progress import ASKED_BY, Spooled, begins_after, may_ask, needs_snapshot, newest_at, reach
 from .sender import Sender
 from .spool import Spool
@@ -79,6 +80,7 @@ class Cutter:
         self._segment_count = 0  # since the snapshot of the revision `_counted_from`
         self._counted_from = 0
         self._next_cut_s = self._next_record_s = 0.0  # times of the monotonic clock
+        self._flush_until_s = 0.0  # until then another node may be waiting for the record
 
     def look(self, *, at_once: bool = False) -> bool:
         """Cuts the piece that is due, `at_once` also before the interval is over; True when there
@@ -91,9 +93,20 @@ class Cutter:
         if self._leads != term:
             self._take_over(status)
             self._leads, is_new = term, True
-        if at_once or self._is_full or self._clock.monotonic_s() >= self._next_cut_s:
+        request = self._backups.record(FLUSH)
+        is_flush = request is not None and request["revision"] is None
+        if at_once or is_flush or self._is_full or self._clock.monotonic_s() >= self._next_cut_s:
             is_new |= self._cut_due()
+        if is_flush:
+            self._answer_flush(request)
         return is_new
+
+    def _answer_flush(self, request: object) -> None:
+        """Record the flushed revision, unless a newer request has replaced this one."""
+        self._flush_until_s = self._clock.monotonic_s() + FLUSH_TIMEOUT_S
+        self._backups.change(
+            FLUSH, lambda kept: kept and kept | ({"revision": self._cut} if kept == request else {})
+        )
 
     @property
     def wait_s(self) -> float:
@@ -189,7 +202,7 @@ class Cutter:
         self._trim()
         if self._leads is None:
             return
-        if self._clock.monotonic_s() >= self._next_record_s:
+        if not self._flush_until_s <= self._clock.monotonic_s() < self._next_record_s:
             self._note()
         reason, now_ms = self._find_snapshot_reason(), self._replicator.clock_ms()
         if reason is not None and may_ask(self._backups.runs(), now_ms):

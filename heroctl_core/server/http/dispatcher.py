@@ -94,6 +94,7 @@ class Dispatcher:
         self._streams: dict[Stream, Conversation] = {
             Stream.WATCH: self._watching,
             Stream.SNAPSHOT: self._transfers.snapshot,
+            Stream.EXPORT: self._transfers.export,
             Stream.DRILL: self._transfers.drill,
             Stream.RESTORE: self._transfers.restore,
             Stream.RESTORE_ONLINE: self._transfers.restore_online,

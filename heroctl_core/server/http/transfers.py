@@ -23,6 +23,7 @@ from ...recovery.port import FILE_KEY_HEADER, KEY_HEADER
 from .. import routes, wire
 from ..documents import invalid
 from ..node_interface import Node
+from ..restores import export_state
 from .callers import NOBODY, Callers, unknown
 from .exchange import Exchange
 from .pool import Pool
@@ -46,28 +47,46 @@ class Transfers:
 
     async def snapshot(self, exchange: Exchange, call: wire.Call) -> wire.Reply | None:
         """A snapshot: written to the spool and verified there, then streamed with its digest."""
-        if self._kept >= _SPOOLED_MAX and not exchange.actor.operator:
-            raise Overloaded(f"{_SPOOLED_MAX} archives are on their way already")
+        self._refuse_overload(exchange)
         async with self._spool() as folder:
             path, saved, summary = await self._pool.run(
                 lambda: routes.save_snapshot(self._node, exchange.actor, call, folder)
             )
-            request = exchange.request
-            await request.begin(
-                {
-                    **exchange.headers(stale=saved.stale),
-                    "Content-Type": wire.SNAPSHOT_TYPE,
-                    "Content-Length": str(saved.size_bytes),
-                    "Repr-Digest": repr_digest(bytes.fromhex(saved.sha256)),
-                    "X-Heroctl-Snapshot": json.dumps(summary),
-                }
-            )
-            with path.open("rb") as file:
-                while chunk := await self._pool.finish(lambda: file.read(limits.MIB)):
-                    await request.write(chunk)
-            request.finish()
-            exchange.log()
+            await self._send(exchange, path, saved.sha256, summary, stale=saved.stale)
             return None
+
+    async def export(self, exchange: Exchange, call: wire.Call) -> wire.Reply | None:
+        """Build a stored state in the spool, then stream it with its digest."""
+        exchange.actor.check("restore", "snapshot", "*")
+        self._refuse_overload(exchange)
+        async with self._spool() as folder:
+            path = folder / "export"
+            sha256, summary = await self._pool.run(lambda: export_state(self._node, call, path))
+            await self._send(exchange, path, sha256, summary)
+            return None
+
+    def _refuse_overload(self, exchange: Exchange) -> None:
+        if self._kept >= _SPOOLED_MAX and not exchange.actor.operator:
+            raise Overloaded(f"{_SPOOLED_MAX} archives are on their way already")
+
+    async def _send(
+        self, exchange: Exchange, path: Path, sha256: str, summary: object, *, stale: bool = False
+    ) -> None:
+        request = exchange.request
+        await request.begin(
+            {
+                **exchange.headers(stale=stale),
+                "Content-Type": wire.SNAPSHOT_TYPE,
+                "Content-Length": str(path.stat().st_size),
+                "Repr-Digest": repr_digest(bytes.fromhex(sha256)),
+                "X-Heroctl-Snapshot": json.dumps(summary),
+            }
+        )
+        with path.open("rb") as file:
+            while chunk := await self._pool.finish(lambda: file.read(limits.MIB)):
+                await request.write(chunk)
+        request.finish()
+        exchange.log()
 
     async def restore(self, exchange: Exchange, call: wire.Call) -> wire.Reply | None:
         """A forced bootstrap from the archive in the body, which goes through the spool."""

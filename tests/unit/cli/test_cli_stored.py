@@ -17,10 +17,11 @@ import click
 import pytest
 from click.shell_completion import ShellComplete
 
-from heroctl_cli.backups import stored_commands
+from heroctl_cli.backups import running, stored_commands
 from heroctl_cli.main import heroctl
 from heroctl_cli.terminal import output
 from heroctl_cli.terminal.output import Settings
+from heroctl_core.backup.changes.outlook import Outlook
 from heroctl_core.backup.facts import archive_of, metadata_of
 from heroctl_core.backup.names import archive_name, parse_name, piece_name
 from heroctl_core.backup.planned import Planned
@@ -36,7 +37,7 @@ from heroctl_core.catalogue.backup_records import (
 )
 from heroctl_core.catalogue.backups import HOLD, TESTS
 from heroctl_core.client import tries
-from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S
+from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, path_of
 from heroctl_core.clock import rfc3339
 from heroctl_core.config.model import Backup
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable
@@ -398,10 +399,11 @@ def test_the_node_fetches_what_it_restores(served: ServedNode, tmp_path: Path) -
         served.client().write("POST", where, {})
 
 
-def test_a_moment_is_looked_up_by_the_node(
+def test_old_node_restores_a_snapshot_only_without_continuous_backup(
     cli: Cli, served: ServedNode, names: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Where no server.yaml names the destinations. The newest verified backup until then counts."""
+    """A 0.5.0 node has no export route. The newest verified backup until then counts."""
+    monkeypatch.setattr(running, "path_of", lambda *parts: path_of(*parts).replace("export", "x"))
     asked: list[str] = []
 
     def fetch(name: str, _: Path) -> Path:
@@ -418,7 +420,11 @@ def test_a_moment_is_looked_up_by_the_node(
         assert "enough" in cli("snapshot", "restore", "--online", "--dry-run", *words).err
         assert asked.pop() == found
     refused = cli("snapshot", "restore", "--online", "--dry-run", "--before", 1)
-    assert refused.code == 6 and "no such archive: --before 1" in refused.err
+    assert refused.code == 6 and "no such archive" in refused.err
+    served.node.outlook = Outlook((), (), 0, leads=True, has_leader=True)
+    refused = cli("snapshot", "restore", "--online", "--dry-run", "--latest")
+    assert refused.code == 9 and "too old for point-in-time recovery" in refused.err
+    assert not asked
 
 
 def test_a_request_of_a_prune_has_the_node_open_one_backup_at_most() -> None:

@@ -50,11 +50,12 @@ MORE_BODIES: Final[dict[str, Any]] = {
 # What a lone node in memory refuses: there is nobody else, nothing to go back to, and no operator
 # behind a token.
 REFUSED: Final = {
+    400: "flush_backup",
     403: "bootstrap_acl reset_acl drill force_bootstrap join_cluster resume_cluster "
     "yield_generation",
     404: "pause_task revert_job revert_secret revert_setting restore_backup acknowledge_alerts "
     "prune_backups run_task end_task get_backup_run get_task delete_task delete_cluster_member "
-    "delete_backup_archive",
+    "delete_backup_archive export_backup",
     409: "transfer_leader delete_job",
     422: "confirm_backup_key",
 }

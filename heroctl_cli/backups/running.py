@@ -1,0 +1,116 @@
+"""Ask the running cluster for its position, or for a stored state that the node builds itself."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from heroctl_core.client.http_client import Client, path_of
+from heroctl_core.clock import rfc3339
+from heroctl_core.errors import (
+    CommandRejected,
+    NotApplied,
+    ObjectMissing,
+    OutcomeUnknown,
+    RecoveryError,
+    Unreachable,
+    UsageError,
+)
+from heroctl_core.files import faults
+from heroctl_core.snapshot.archive import FileKeys
+
+from ..terminal import output, progress
+
+if TYPE_CHECKING:
+    from heroctl_core.backup.position import ClusterPosition
+    from heroctl_core.recovery.repository import RecoveryRequest
+
+Connect = Callable[[], Client]
+
+
+class ExportUnsupported(UsageError):
+    """The node runs release 0.5.0 or older, which cannot select a stored state."""
+
+
+def locate(connect: Connect, flush: bool) -> ClusterPosition | None:
+    """Return the position of the running cluster, or None if no node can report it."""
+    from heroctl_core.backup.position import ClusterPosition
+
+    try:
+        with connect() as client:
+            position = ClusterPosition.from_json(client.get(path_of("backup", "position")).body)
+            if not flush or position.revision is None:
+                return position
+            try:
+                flushed = client.write("POST", path_of("backup", "flush"), {}, retry=False)
+            except (CommandRejected, NotApplied, OutcomeUnknown) as error:
+                output.warn(f"pending changes were not flushed: {error.message}")
+                return position
+            return ClusterPosition.from_json(flushed.body)
+    except Unreachable:
+        return None
+    except (CommandRejected, NotApplied) as error:
+        if error.reason != "not_found":  # an older node has no such route
+            output.warn(f"the backups are read without asking the cluster: {error.message}")
+        return None
+
+
+def export(
+    client: Client, request: RecoveryRequest, file: Path, *, with_key: bool
+) -> tuple[str, FileKeys | None]:
+    """Download the requested state to `file`. Return its name and, if wanted, its file key."""
+    query = {
+        "at_ms": request.at_ms,
+        "before_revision": request.before,
+        "timeline": request.timeline,
+        "confirm_cluster": request.cluster_id or None,
+        "dest": request.destination,
+        "snapshot_only": request.snapshot_only or None,
+        "ignore_running": not request.prefer_running or None,
+        "with_key": with_key or None,
+    }
+    try:
+        with faults(file), file.open("xb") as sink, progress.shown("download") as bar:
+            path = path_of("backup", "export")
+            summary = client.download(path, query, bar.counted(sink), bar.expect).summary
+    except CommandRejected as error:
+        if error.reason != "not_found":
+            raise
+        raise ExportUnsupported(
+            "no server.yaml names a destination, and the node is too old to read the backups",
+            hint="name it in HEROCTL_CONFIG, or upgrade the node",
+        ) from error
+    for warning in summary["warnings"]:
+        output.warn(warning)
+    for note in summary["notes"]:
+        output.say(note)
+    key = summary["file_key"]
+    return summary["name"], None if key is None else FileKeys.of(b64decode(key))
+
+
+def find_snapshot_on_old_node(client: Client, request: RecoveryRequest) -> str:
+    """Return the name of the snapshot that a node without `export` should restore.
+
+    With continuous backup a snapshot is not the requested state, so that is refused.
+    """
+    status = client.get(path_of("backup", "status")).body
+    if status.get("exposure") is not None or request.timeline is not None:
+        raise RecoveryError(
+            "this node is too old for point-in-time recovery by token",
+            hint="run the command where server.yaml and the backup key are, upgrade the node, or "
+            "name a snapshot from heroctl snapshot list",
+        )
+    for each in status["snapshots"]:
+        copies, at_ms, before = each["copies"], request.at_ms, request.before
+        states = (
+            copies.values() if request.destination is None else [copies.get(request.destination)]
+        )
+        is_early = at_ms is None or each["created_at"] <= rfc3339(at_ms)
+        if "ok" in states and is_early and (before is None or each["revision"] < before):
+            output.say(f"the newest backup until then is {each['name']}")
+            return str(each["name"])
+    raise ObjectMissing(
+        "there is no such archive among the verified snapshots", hint="see heroctl backup status"
+    )

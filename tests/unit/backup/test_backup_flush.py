@@ -1,0 +1,88 @@
+"""A flush stores pending changes before the interval is over, and reports what is still behind."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from sending import Sending, put, started
+
+from heroctl_core.backup.changes import flush
+from heroctl_core.backup.changes.exposure import Exposure
+from heroctl_core.backup.changes.flush import ContinuousBackup
+from heroctl_core.backup.position import ClusterPosition
+from heroctl_core.errors import StorageUnavailable, UsageError
+
+
+@dataclass
+class Threads:
+    """Run the node's threads once whenever they are woken. A 0.5.0 leader does not react."""
+
+    node: Sending
+    reacts: bool = True
+
+    @property
+    def exposures(self) -> Sequence[Exposure]:
+        return self.node.cutter.exposures
+
+    def wake(self) -> None:
+        self.node.clock.advance(1)
+        if self.reacts:
+            self.node.go(0)
+        self.node.cutter.expose()
+
+
+@pytest.fixture
+def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Sending:
+    """A node with a change that is not due for another interval."""
+    monkeypatch.setattr(flush, "_POLL_S", 0)
+    node = Sending(tmp_path)
+    started(node)
+    put(node, "sent")
+    node.go()
+    put(node, "pending")
+    return node
+
+
+def open_backup(node: Sending, *, reacts: bool = True) -> ContinuousBackup:
+    threads = Threads(node, reacts)
+    return ContinuousBackup(node.node.replicator, node.backups, lambda: threads, node.clock)
+
+
+def test_flush_stores_and_records_pending_changes_before_they_are_due(node: Sending) -> None:
+    pending, started_s = node.node.revision, node.clock.monotonic_s()
+    position = open_backup(node).flush()
+    assert node.clock.monotonic_s() - started_s == 1
+    assert position.revision == node.ranges("far")[-1][1] >= pending
+    assert position.behind == []
+    # Followers learn the progress from this record, which is otherwise up to a minute old.
+    assert (node.backups.record("changes/far") or {})["revision"] == position.revision
+    assert ClusterPosition.from_json(position.to_json()) == position
+
+
+def test_flush_of_an_idle_cluster_stores_nothing(node: Sending) -> None:
+    first = open_backup(node).flush()
+    stored = node.ranges()
+    assert open_backup(node).flush() == first
+    assert node.ranges() == stored
+
+
+def test_destination_that_does_not_answer_stays_behind(node: Sending) -> None:
+    node.changes["far"].failures["put"] = StorageUnavailable("far: no answer")
+    assert open_backup(node).flush().behind == ["far"]
+
+
+def test_leader_that_ignores_the_request_leaves_the_position_unreached(node: Sending) -> None:
+    pending = node.node.revision
+    position = open_backup(node, reacts=False).locate(True)
+    assert position.revision is not None and position.revision >= pending
+    assert position.behind == ["near", "far"]
+
+
+def test_flush_without_continuous_backup_is_refused(node: Sending) -> None:
+    backup = node.node.continuous_backup
+    with pytest.raises(UsageError, match="continuous backup is off"):
+        backup.flush()
+    assert backup.locate(True).revision is None

@@ -1,0 +1,127 @@
+"""Point-in-time recovery against a real node whose next segment is ten minutes away."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_core import ControlPlane, RecoveryRequest, Rule, generate_key_file
+from tests.harness.polling import wait
+
+Cli = Callable[..., Any]
+CONFIRMED = ("--online", "--yes", "--confirm-cluster", "prod")
+
+
+@dataclass
+class Production:
+    """A node, and a token that may do everything."""
+
+    plane: ControlPlane
+    config: Path
+    address: str
+    token: str
+
+    def put(self, name: str) -> int:
+        return self.plane.settings.put(name, 1).revision
+
+    def find_time(self, name: str) -> str:
+        """Return the time at which a setting was written, and wait until it is in the past."""
+        time_ms = self.plane.settings.get(name).modified_ms
+        time_ms += time_ms % 1000 == 0  # a whole second would stand for all of that second
+        wait(lambda: self.plane.settings.put("tick", 1) and self.plane.view().time_ms > time_ms)
+        return datetime.fromtimestamp((time_ms + 0.5) / 1000, UTC).isoformat()
+
+    def settings(self) -> set[str]:
+        return {setting.name for setting in self.plane.settings.list()} - {"tick"}
+
+
+@pytest.fixture
+def production(tmp_path: Path) -> Iterator[Production]:
+    generate_key_file(tmp_path / "key")
+    (far := tmp_path / "far").mkdir()
+    raft, api = (f"127.0.0.1:{port}" for port in free_ports(2))
+    (config := tmp_path / "server.yaml").write_text(
+        f"cluster: {{name: prod}}\nnode: {{name: n1, data_dir: {tmp_path / 'data'}}}\n"
+        f"raft: {{listen: '{raft}'}}\napi: {{listen: '{api}'}}\n"
+        f"backup: {{enabled: true, continuous: {{every_s: 600}}, "
+        f"encryption_key_file: {tmp_path / 'key'}, "
+        f"storage: {{type: local, name: far, path: {far}}}}}"
+    )
+    with ControlPlane.open(config, bootstrap=True) as plane:
+        token = str(plane.acl.bootstrap().text)
+        wait(lambda: not plane.continuous_backup.flush().behind and [*far.glob("*.tar.gz")])
+        yield Production(plane, config, f"http://{api}", token)
+
+
+@pytest.fixture
+def by_token(production: Production, monkeypatch: pytest.MonkeyPatch) -> Production:
+    monkeypatch.setenv("HEROCTL_ADDR", production.address)
+    monkeypatch.setenv("HEROCTL_TOKEN", production.token)
+    monkeypatch.delenv("HEROCTL_DATA_DIR")
+    return production
+
+
+def test_token_alone_reaches_the_exact_revision(cli: Cli, by_token: Production) -> None:
+    plane = by_token.plane
+    plane.secrets.put("db", b"s3cret")
+    by_token.put("kept")
+    mistake = plane.secrets.delete("db").revision
+    by_token.put("later")
+
+    latest = cli("snapshot", "restore", "--latest", "--online", "--dry-run", "-o", "json")
+    assert json.loads(latest.out)["archive_revision"] < mistake, "--latest must not flush"
+
+    done = cli("snapshot", "restore-object", "--before", mistake, "secret/db")
+    assert done.code == 0, done.err
+    assert plane.secrets.get("db").value == b"s3cret"
+
+    refused = cli("snapshot", "restore", "--before", 10**6, *CONFIRMED)
+    assert refused.code == 9 and "revision 999999 is not stored" in refused.err
+    done = cli("snapshot", "restore", "--before", mistake, *CONFIRMED)
+    assert done.code == 0, done.err
+    assert by_token.settings() == {"kept"}
+    assert [*plane.spool_dir.glob("heroctl-*")] == []
+
+
+def test_reading_backups_by_token_needs_the_restore_permission(
+    cli: Cli, by_token: Production, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    acl = by_token.plane.acl
+    acl.put_policy("most", [Rule("*", "*", ("*",)), Rule("snapshot", "*", ("restore",), "deny")])
+    monkeypatch.setenv("HEROCTL_TOKEN", str(acl.put_token("most", ["most"]).text))
+    refused = cli("snapshot", "restore-object", "--latest", "secret/db")
+    assert refused.code == 5 and "restore" in refused.err
+
+    written = by_token.put("pending")
+    flushed = cli("backup", "flush")
+    assert flushed.code == 0 and flushed.out.startswith("far: up to date, stored up to revision")
+    with by_token.plane.repository.recover(RecoveryRequest()) as state:
+        assert state.revision >= written
+
+
+def test_time_that_is_not_stored_yet_is_flushed_or_refused(
+    cli: Cli, by_token: Production, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With a server.yaml the command reads the destination itself, and asks the node to flush."""
+    monkeypatch.setenv("HEROCTL_CONFIG", str(by_token.config))
+    by_token.put("good")
+    moment = by_token.find_time("good")
+    by_token.put("mistake")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(type(by_token.plane.continuous_backup), "_flush", lambda *_: None)
+        wait(lambda: by_token.plane.continuous_backup.position().behind)
+        refused = cli("snapshot", "restore", "--at", moment, *CONFIRMED)
+        assert refused.code == 9 and "are not stored" in refused.err
+        assert cli("backup", "flush").code == 10
+
+    done = cli("snapshot", "restore", "--at", moment, *CONFIRMED)
+    assert done.code == 0, done.err
+    assert by_token.settings() == {"good"}
