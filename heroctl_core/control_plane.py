@@ -100,6 +100,7 @@ class ControlPlane(Coordination):
             self._keys,
             self._folder,
             clock,
+            self.lifecycle.advance_epoch,
         )
         self._duties = self._new_duties()
         # Sealing every secret anew takes long: other duties cannot wait for it.

@@ -140,6 +140,12 @@ def changes_wrong(facts: Facts) -> Found:
     return {name: Fault(f"{name}: {text}") for name, text in troubles.items()}
 
 
+def timeline_conflict(facts: Facts) -> Found:
+    """Report that the leader's last check found another timeline that was not given up."""
+    conflict = facts.backups.conflict if facts.backups else None
+    return {} if conflict is None else {"": Fault(conflict)}
+
+
 def copy_missing(facts: Facts) -> Found:
     """Destinations that had copies which are gone."""
     archives = facts.backups.archives if facts.backups else ()

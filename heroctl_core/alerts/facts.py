@@ -37,6 +37,7 @@ class Backups:
     archives: tuple[Archive, ...] = ()
     exposed: Mapping[str, float] = field(default_factory=dict)  # destination: for how many seconds
     troubles: Mapping[str, str] = field(default_factory=dict)  # the same: what is wrong there
+    conflict: str | None = None  # why `restore --latest` would not select this cluster
     kept: Mapping[str, str] = field(default_factory=dict)  # destination: why it keeps what is old
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ..backup.restore_test_history import filter_readable, find_failures
 from ..catalogue.backup_records import places_in_use, within_reach
-from ..catalogue.backups import TROUBLE
+from ..catalogue.backups import CONFLICT, TROUBLE
 from ..catalogue.backups import Backups as Records
 from ..catalogue.tasks import Tasks
 from ..clock import is_misdated
@@ -133,6 +133,7 @@ class Observer:
                 # Without continuous backup nobody looks whether it is over.
                 if plan.continuous and (found := records.record(TROUBLE + name)) is not None
             },
+            conflict=(records.record(CONFLICT) or {}).get("text"),
             kept={n: last.warning for n, last in pruned.items() if last.warning is not None},
         )
 

@@ -129,6 +129,13 @@ RULES: Final = (
         ("heroctl backup run --accept-older",),
     ),
     Rule(
+        "timeline_conflict",
+        _CRITICAL,
+        backups.timeline_conflict,
+        "stop the other cluster that writes to the destination; then, if this one is the real one",
+        ("heroctl backup run --accept-older",),
+    ),
+    Rule(
         "copy_missing",
         _WARNING,
         backups.copy_missing,

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from ..catalogue.access import LEADER, Actor
 from ..catalogue.backup_records import LOCAL, Archive, CopyState, Pruned, RetentionHold, Run
-from ..catalogue.backups import HOLD, RETENTION, Backups
+from ..catalogue.backups import CONFLICT, HOLD, RETENTION, Backups
 from ..clock import is_misdated, rfc3339
 from ..config.retention_policy import Policy
 from ..crypto.keys import BackupKey
@@ -140,6 +140,7 @@ class Retention:
             readable=filter_readable(self._destinations, self._backups.archives()),
             stored_elsewhere=self._stored_elsewhere(),
             hold=None if manual else hold,
+            has_conflict=bool((self._backups.record(CONFLICT) or {}).get("holds_retention")),
         )
         # A blocked plan shows no deletions, so confirming it must not release any.
         return replace(plan, ends_hold=manual and hold is not None and not plan.blocked)

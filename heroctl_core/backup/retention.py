@@ -105,6 +105,7 @@ def plan_retention(
     readable: Collection[str] = (),
     stored_elsewhere: Container[str] = (),
     hold: RetentionHold | None = None,
+    has_conflict: bool = False,
 ) -> Plan:
     """What becomes of each object at one destination.
 
@@ -113,7 +114,8 @@ def plan_retention(
     time because one machine's clock is. `hold` protects the backups from before a restore.
 
     `readable` are the destinations that restore tests can read. A failed test does not protect the
-    archives that are `stored_elsewhere`.
+    archives that are `stored_elsewhere`. Nothing is deleted while the cluster `has_conflict`
+    between timelines, because the policy would count the snapshots of both.
     """
     ours: list[_Ours] = []
     others: list[Verdict] = []
@@ -141,6 +143,8 @@ def plan_retention(
     verdicts = [Verdict(a.name, a.name not in kept, kept.get(a.name, age)) for a in ours]
     going = [archive for archive in ours if archive.name not in kept]
     wrong = _blocked(ours, now_ms, verified, last_run) if ours else "there is no backup"
+    if has_conflict:
+        wrong = "timelines of this cluster conflict"
     unsure = None if wrong else _dates(ours) or _share(present, going)
     waits = wrong or unsure
     if base is None and not waits:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import logging
 import tempfile
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import product
@@ -81,8 +81,11 @@ class Runner:
         spool_dir: Path,
         local: Storage,
         destinations: Sequence[str],
+        prepare: Callable[[Run], None] = lambda _: None,
     ) -> None:
-        """`local` keeps the archives of this node, `destinations` are the names of the others."""
+        """`local` keeps the archives of this node, `destinations` are the names of the others.
+        `prepare` is called before each snapshot."""
+        self._prepare = prepare
         self._replicator = replicator
         self._backups = backups
         self._snapshots = snapshots
@@ -132,6 +135,7 @@ class Runner:
 
     def _save(self, run: Run) -> tuple[Archive, str | None]:
         """The archive, and what it had to leave out."""
+        self._prepare(run)
         path = self._spool_dir / f"backup-{run.name}"
         try:
             actor = replace(LEADER, name=run.by) if run.by else LEADER  # for the audit log

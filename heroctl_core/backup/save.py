@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from ..catalogue.access import OPERATOR, Actor, check_right
+from ..catalogue.backups import REPLACES
 from ..catalogue.reads import between_entries
 from ..catalogue.writes import Writer
 from ..codec import pack, unpack
@@ -33,8 +34,10 @@ from ..state.cluster_commands import SaveSnapshot
 from ..state.extensions import Extension, is_extension
 from ..state.machine import View
 from ..state.rights import POLICY_PREFIX
+from ..state.rows import BACKUPS
 from ..state.secrets import KEYRING_KEY, sealed_texts
 from ..state.versions import HISTORY
+from .timelines import format_timeline_id, read_replaces
 
 _CALL_S: Final = 5.0
 
@@ -132,7 +135,7 @@ class Snapshots:
         saved, left_out = write_view(
             target,
             view,
-            replace(header, retention=self._retention()),
+            replace(header, retention=self._retention(), replaces=_find_replaces(view, header)),
             self._wrappers if encrypted else (),
             keyring,
             self._spool_dir,
@@ -169,6 +172,14 @@ class Snapshots:
         except (NotApplied, TimeoutError):
             return False
         return True
+
+
+def _find_replaces(view: View, header: ManifestHeader) -> tuple[tuple[str, int], ...]:
+    row = view.get(BACKUPS, REPLACES)
+    if row is None:
+        return ()
+    timeline_id = format_timeline_id(header.cluster_id, *header.lineage[-1])
+    return read_replaces(unpack(unpack(row)["record"]), timeline_id)
 
 
 def header_of(

@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
-from typing import Final
+from typing import Any, Final
 
 # After a forced bootstrap, the old partition may keep writing until it notices.
 TAKEOVER_GRACE_MS: Final = 5 * 60_000
@@ -28,6 +28,18 @@ def format_timeline_id(cluster_id: str, generation: int, restore_id: str) -> str
 def list_ancestry(cluster_id: str, lineage: Lineage) -> tuple[str, ...]:
     """Return the timeline ids of a lineage, oldest first. The last is the cluster's own."""
     return tuple(format_timeline_id(cluster_id, *entry) for entry in lineage)
+
+
+def read_replaces(
+    record: Mapping[str, Any] | None, timeline_id: str
+) -> tuple[tuple[str, int], ...]:
+    """Return the manifest field `replaces` from the cluster's record of it.
+
+    An undone restore brings back the record of an earlier timeline, which does not count.
+    """
+    if record is None or record["timeline"] != timeline_id:
+        return ()
+    return tuple(sorted(record["replaces"].items()))
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,6 +35,7 @@ from ..files import faults
 from ..raft.port import Replicator
 from ..snapshot.archive import open_archive, outline
 from .agenda import is_to_be_opened, newer_state, past_of, retry_after_ms, to_store
+from .catalog import read_header
 from .destination_contents import archive_at
 from .facts import metadata_of
 from .names import parse_name
@@ -187,16 +188,20 @@ class Uploads:
         return copy.error is None or archive.name in self._unanswered
 
     def _refuse_older(self, archive: Archive) -> None:
-        """RecoveryError when the destination has a backup of this cluster that its state does not
-        come from: this one would take its place, and retention would then drop the good ones."""
+        """RecoveryError when the destination has a backup of this timeline that its state does not
+        come from: this one would take its place, and retention would then drop the good ones.
+        Backups of other timelines are the concern of timeline_monitor.py."""
         if archive.accepts_older:
             return
         try:
             names = {listed.name for listed in self._storage.list()}
         except StorageDenied:  # credentials that may only write
             return
+        names = {n for n in names if (p := parse_name(n)) and p.generation == archive.generation}
         past = past_of(self._backups.runs(), self._backups.archives())
-        while (name := newer_state(archive.name, names, past)) and not self._is_archive(name):
+        while (name := newer_state(archive.name, names, past)) and (
+            not self._is_archive(name) or self._is_other_timeline(name, archive)
+        ):
             names.remove(name)
         lost = parse_name(name) if name else None
         if lost is not None:
@@ -214,6 +219,14 @@ class Uploads:
             return archive_at(self._storage, name) is not None
         except StorageDenied:
             return True  # nobody here can know better
+
+    def _is_other_timeline(self, name: str, archive: Archive) -> bool:
+        """Return whether a snapshot of the same generation comes from another restore."""
+        try:
+            theirs = read_header(self._storage, name).lineage
+        except (ArchiveError, ObjectMissing, StorageDenied):
+            return False
+        return theirs[-1:] != outline(self._path(archive)).manifest.header.lineage[-1:]
 
     def _open(self, archive: Archive) -> None:
         """Fetches the copy, decrypts it and checks every record; an ArchiveError for a bad one."""

@@ -8,16 +8,19 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from ..backup.catalog import Location
 from ..backup.changes.continuous import Continuous
 from ..backup.changes.cutter import Cutter
 from ..backup.changes.sender import Sender
 from ..backup.changes.spool import Spool
+from ..backup.prune import Retention
 from ..backup.run import Runner, Tally
 from ..backup.save import Snapshots
 from ..backup.scheduler import Destination, RunPlanner, Scheduler
 from ..backup.shared_directory import publish_visibility
 from ..backup.storage.base import Storage
 from ..backup.storage.factory import open_changes, open_storage
+from ..backup.timeline_monitor import Advance, TimelineMonitor
 from ..backup.upload import Uploads
 from ..catalogue.backup_records import RestoreTest
 from ..catalogue.backups import Backups
@@ -47,6 +50,7 @@ def open_scheduler(
     keys: Sequence[BackupKey],
     folder: DataFolder,
     clock: Clock,
+    advance: Advance,
 ) -> Scheduler:
     """What makes the backups that `config` describes, not started yet."""
     block, node, closing, tally = config.backup, config.node.name, threading.Event(), Tally()
@@ -54,6 +58,11 @@ def open_scheduler(
         folder.backups.mkdir(mode=0o700, exist_ok=True)
     local = own_folder(config, folder)
     storages = [open_storage(each) for each in block.storage]
+    locations = [Location(local)]
+    locations += map(Location, storages, map(open_changes, block.storage))
+    monitor = TimelineMonitor(
+        replicator, backups, locations, keys, clock, advance, cluster=config.cluster.name, node=node
+    )
     runner = Runner(
         replicator,
         backups,
@@ -64,9 +73,14 @@ def open_scheduler(
         spool_dir=folder.spool,
         local=local,
         destinations=[each.name for each in storages],
+        prepare=monitor.prepare_snapshot,
     )
     schedule = Schedule(block.schedule, block.timezone)
     planner = RunPlanner(replicator, backups, runner, schedule, block.jitter_s)
+
+    def prune_after_check(retention: Retention) -> None:
+        monitor.check_due()
+        retention.prune_due()
 
     def destination(storage: Storage) -> Destination:
         uploads = Uploads(
@@ -82,7 +96,10 @@ def open_scheduler(
             is_closing=closing.is_set,
         )
         retention = open_retention(config, replicator, backups, storage)
-        duties: list[Callable[[], object]] = [uploads.store_due, retention.prune_due]
+        duties: list[Callable[[], object]] = [
+            uploads.store_due,
+            partial(prune_after_check, retention),
+        ]
         if any(each.name == storage.name and each.type == "local" for each in block.storage):
             duties.append(partial(publish_visibility, replicator, backups, storage, node))
         return Destination(storage.name, duties)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from ..backup.changes.outlook import Outlook
 from ..backup.recovery_point import RecoveryPoint, find_conditions, recovery_point_of
 from ..catalogue.backup_records import LOCAL, Archive
-from ..catalogue.backups import HOLD, KEYS, Backups
+from ..catalogue.backups import HOLD, KEYS, ORIGIN, Backups
 from ..catalogue.rotation import KeyringSource
 from ..clock import Clock
 from ..config.model import Backup, Config
@@ -19,6 +19,7 @@ from ..config.values import digest
 from ..errors import NotApplied
 from ..raft.folder.data_folder import DataFolder
 from ..raft.port import Replicator
+from ..state.backups import REHEARSAL
 from ..state.rows import BACKUPS
 from .keys import NodeKeys
 
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from ..backup.changes.flush import ContinuousBackup
     from ..backup.save import Snapshots
     from ..backup.scheduler import Scheduler
+    from ..backup.timeline_monitor import Advance
     from ..recovery.restore_tests import RestoreTests
 
 
@@ -47,6 +49,7 @@ class NodeBackups:
         keys: NodeKeys,
         folder: DataFolder,
         clock: Clock,
+        advance: Advance,
     ) -> None:
         """To be made before the engine's thread starts: what it takes out of the log then may still
         have to be sent."""
@@ -57,6 +60,7 @@ class NodeBackups:
         self._keys = keys
         self._folder = folder
         self._clock = clock
+        self._advance = advance
         self._scheduler: Scheduler | None = None
         self._continuous: Continuous | None = None
         self._restore_tests: RestoreTests | None = None
@@ -88,6 +92,7 @@ class NodeBackups:
             self._keys.backup,
             self._folder,
             self._clock,
+            self._advance,
         )
         self._scheduler.start()
         if self._sends_changes:
@@ -269,7 +274,9 @@ class Agreement:
     def publish(self) -> None:
         """Writes this node's digest when the cluster knows another one, or none."""
         machine = self._replicator.machine
-        left_by_restore = (machine.get(BACKUPS, HOLD) is not None) + machine.is_rehearsal
+        left_by_restore = sum(
+            machine.get(BACKUPS, name) is not None for name in (HOLD, ORIGIN, REHEARSAL)
+        )
         if self._is_default and machine.count(BACKUPS) <= left_by_restore:
             return
         name = BLOCKS + self._node

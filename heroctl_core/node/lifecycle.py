@@ -16,7 +16,8 @@ from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from ..catalogue.access import OPERATOR, Actor, check_right
+from ..catalogue.access import LEADER, OPERATOR, Actor, check_right
+from ..catalogue.backups import ORIGIN
 from ..catalogue.catalogue import Catalogue
 from ..clock import Clock
 from ..config.model import Config
@@ -43,6 +44,7 @@ T = TypeVar("T")
 
 _CALL_S: Final = 30.0
 _SERVES_S: Final = 20.0
+_ADVANCE_ATTEMPTS: Final = 10
 _PENDING_PLANS_MAX: Final = 8
 
 
@@ -143,10 +145,36 @@ class Lifecycle:
             )
             if options.dry_run:
                 return self._show(prepared.plan)
+            plan = prepared.plan
+            if plan.is_foreign and not plan.refusals and self._reloaded().backup.enabled:
+                # Before the commit, because the leader takes a snapshot right after it.
+                origin = {"epoch": plan.present.epoch + 1, "source": plan.archive.header.cluster_id}
+                self._catalogue.backups.change(ORIGIN, lambda _: origin)
             try:
                 return prepared.execute()
             finally:
                 target.abort()
+
+    def advance_epoch(self, stored: Sequence[tuple[int, int]]) -> None:
+        """Start a new epoch with the same rows, above every stored pair of revision and time.
+
+        Raises CommandRejected if the rows keep changing, and the errors of a write.
+        """
+        from ..recovery.revisions import choose_revision
+
+        for _ in range(_ADVANCE_ATTEMPTS):
+            now_ms, target = self._runtime.clock_ms(), self._running_cluster(LEADER)
+            revision = choose_revision(now_ms, [(self._runtime.machine.revision, now_ms), *stored])
+            try:
+                if target.renumber(revision):
+                    return
+            finally:
+                target.abort()
+        raise CommandRejected(
+            "conflict",
+            "the cluster is written faster than it can move to a new epoch",
+            hint="nothing was changed: stop the busiest writers, then run it again",
+        )
 
     def wipe(self, actor: Actor) -> None:
         """Empties the running cluster, which is not paused any more then."""

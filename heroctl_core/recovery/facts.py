@@ -108,6 +108,8 @@ class TimelineEnd:
     generation: int
     revision: int
     time_ms: int
+    timeline: str = field(default="", compare=False)  # empty if only the object's name is known
+    destination: str = field(default="", compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ..catalogue.backup_records import RetentionHold, to_json
-from ..catalogue.backups import HOLD
+from ..catalogue.backups import HOLD, ORIGIN
 from ..codec import unpack
 from ..state.backups import REHEARSAL
 from ..state.machine import View
@@ -17,6 +17,8 @@ def initial_records(plan: RestorePlan, replaced: View | None) -> dict[str, objec
     if plan.options.online or plan.options.undo:  # Both keep the records that the state has.
         return {}
     records: dict[str, object] = {}
+    if plan.options.force_bootstrap:
+        records[ORIGIN] = {"epoch": plan.epoch, "forced": True}
     if plan.is_rehearsal:
         records[REHEARSAL] = {"since_ms": plan.now_ms}
     if replaced is None or plan.is_foreign:

@@ -137,15 +137,15 @@ class RunningCluster:
     def stage(self, plan: RestorePlan, state: DumpState) -> None:
         """Sends the rows. CommandRejected conflict while another restore is under way."""
         try:
-            self._send(f"archive {plan.archive.sha256}", state)
+            self._send(f"archive {plan.archive.sha256}", state.view)
         except (NotApplied, OutcomeUnknown) as error:
             raise NotApplied(
                 f"the restore broke off before anything was changed: {error.message}",
                 hint=error.hint if isinstance(error, NotApplied) else _AGAIN,
             ) from error
 
-    def _send(self, what: str, state: DumpState) -> None:
-        self._name, view = self._restores.begin(what, self._actor), state.view
+    def _send(self, what: str, view: View) -> None:
+        self._name = self._restores.begin(what, self._actor)
         kinds = [kind for kind in view.kinds if view.count(kind) and kind not in NOT_ARCHIVED]
         self._versions = view.versions
         self._prints = {kind: view.fingerprint(kind).to_bytes(32) for kind in kinds}
@@ -197,6 +197,23 @@ class RunningCluster:
         )
         self._writer.write(command, self._actor)
 
+    def renumber(self, revision: int) -> bool:
+        """Restore the cluster's own rows at `revision`, which starts a new epoch.
+
+        Return False, and change nothing, if rows were written in the meantime.
+        """
+        self._restores.drop_abandoned()
+        view = self._reader.view("linearizable")
+        expected = seen(view.tables)
+        self._send("its own state", view)
+        try:
+            self._commit(revision, view.time_ms, paused=False, over=expected)
+        except CommandRejected as error:
+            if error.reason != "conflict":
+                raise
+            return False
+        return True
+
     def wipe(self) -> None:
         """Leaves nothing but the records of backups: the keyring is a new one, too."""
         nothing = Content(StateMachine().view(), Keyring.create(), b"")
@@ -210,7 +227,7 @@ class RunningCluster:
             paused=False,
             audit=Audit(),
         )
-        self._send("nothing", state)
+        self._send("nothing", state.view)
         self._commit(0, 0, paused=False)
 
     def write_receipt(self, receipt: Mapping[str, Any]) -> None:

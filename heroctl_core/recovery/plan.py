@@ -166,7 +166,13 @@ def make_plan(
         time_ms=time_ms,
         losses=losses,
         revived_tokens=0 if options.revoke_tokens else revived_tokens,
-        warnings=(*warnings, *warnings_of(archive, present), *stored.warnings, *told),
+        warnings=(
+            *warnings,
+            *warnings_of(archive, present),
+            *stored.warnings,
+            *_find_newer_state(head, stored, options),
+            *told,
+        ),
         refusals=refusals_of(archive, present, ours, options),
         nodes=_fates(present, parent, foreign=foreign),
         next_steps=_next_steps(
@@ -174,6 +180,25 @@ def make_plan(
         ),
     )
     return _online(plan) if options.online else plan
+
+
+def _find_newer_state(
+    head: ManifestHeader, stored: StoredEnds, options: RestoreOptions
+) -> list[str]:
+    """Return a warning if a destination has a later state of the archive's cluster."""
+    given_up, generation = dict(head.replaces), head.lineage[-1][0] if head.lineage else 0
+    newer = [
+        end
+        for end in stored.ends
+        if end.timeline.startswith(f"{head.cluster_id[:12]}-")
+        and (end.generation, end.revision) > (generation, head.revision)
+        and end.revision > given_up.get(end.timeline, 0)
+    ]
+    if not newer or options.newest or options.undo:
+        return []
+    end = max(newer)
+    text = f"{end.destination} has a newer state, revision {end.revision} of {rfc3339(end.time_ms)}"
+    return [f"{text}; --latest restores the newest one"]
 
 
 def stays_in_timeline(archive: ArchiveFacts, present: Present, options: RestoreOptions) -> bool:

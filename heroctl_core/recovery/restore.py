@@ -26,7 +26,7 @@ from ..words import in_command
 from .content import Content, read_content, revived_tokens, without
 from .execution import PreparedRestore, header_of, losses_of
 from .facts import METRICS, ArchiveFacts, Peer, Present, RestoreOptions, StoredEnds
-from .plan import RestorePlan, make_plan, refuse_other_plan, stays_in_timeline
+from .plan import RestorePlan, make_plan, refuse_other_plan
 from .port import RestoreTarget, Stored
 
 Probe = Callable[[Sequence[str]], Sequence[Peer]]  # addresses → the nodes that answer there
@@ -89,10 +89,7 @@ def prepare(
         present = replace(stored.facts, unreadable=describe_error(error), unapplied=None)
         stored = replace(stored, facts=present, view=None)
         losses, revived = (), revived_tokens(None, restored, now_ms)
-    if shown is not None:
-        ends = shown.stored
-    else:
-        ends = StoredEnds() if stays_in_timeline(facts, stored.facts, options) else find_ends()
+    ends = find_ends() if shown is None else shown.stored
     plan = make_plan(
         facts,
         stored.facts,

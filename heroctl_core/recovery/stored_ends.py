@@ -46,7 +46,10 @@ def _list_ends(location: Location, cluster: str, keys: Sequence[BackupKey]) -> s
     timelines = group_timelines(catalog.points)
     for error in (*catalog.errors.values(), *catalog.segments.errors):
         raise error
-    ends = {TimelineEnd(t.generation, t.last.revision, t.last.wall_ms) for t in timelines}
+    ends = {
+        TimelineEnd(t.generation, t.last.revision, t.last.wall_ms, t.id, location.name)
+        for t in timelines
+    }
     # The name of a snapshot proves its revision even if its manifest cannot be read.
     unread = (each.parsed for each in catalog.snapshots.values() if each.header is None)
     return ends | {TimelineEnd(name.generation, name.revision, name.created_ms) for name in unread}

@@ -19,6 +19,7 @@ from ...errors import NotApplied, OutcomeUnknown, ReadOnly, UsageError
 from ...raft.port import Replicator
 from ...state.audit import is_restore
 from ..position import ClusterPosition
+from ..rehearsal import refuse_in_rehearsal
 from .exposure import Exposure
 
 FLUSH_TIMEOUT_S: Final = 10.0
@@ -63,9 +64,11 @@ class ContinuousBackup:
         Raises:
             CommandRejected: The actor lacks `write` on `backup`.
             UsageError: Continuous backup is off.
+            RecoveryError: The cluster is a rehearsal.
             NotApplied: The cluster has no quorum.
         """
         check_right(actor, "write", "backup", "*")
+        refuse_in_rehearsal(self._replicator)
         if (threads := self._threads()) is None:
             raise UsageError(
                 "continuous backup is off on this node",
@@ -93,7 +96,7 @@ class ContinuousBackup:
 
     def _flush(self, threads: SegmentThreads) -> int | None:
         """Return the revision up to which the leader flushed, or None if it did not answer."""
-        if self._replicator.machine.is_paused:
+        if self._replicator.machine.is_paused or self._replicator.machine.is_rehearsal:
             return None
         self._replicator.read_barrier().result()
         requested = self._replicator.machine.revision

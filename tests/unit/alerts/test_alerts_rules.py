@@ -89,6 +89,12 @@ def test_changes_that_are_gone_or_of_another_cluster_are_an_alert() -> None:
     assert (found.subject, found.text) == ("far", f"far: {troubles['far']}")
 
 
+def test_timeline_conflict_is_an_alert() -> None:
+    facts = replace(CALM, backups=Backups(max_age_ms=MAX_AGE_MS, conflict="two timelines"))
+    [found] = [alert for alert in holding(facts) if alert.name == "timeline_conflict"]
+    assert found.text == "two timelines" and "--accept-older" in found.action
+
+
 @pytest.mark.parametrize("ahead_ms", [2 * HOUR_MS, 365 * DAY_MS])
 def test_what_a_wrong_clock_dated_ahead_is_no_success(ahead_ms: int) -> None:
     """Nobody knows how old it is, and it would silence the switch until its time has come."""

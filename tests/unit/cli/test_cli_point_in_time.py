@@ -125,3 +125,23 @@ def test_time_that_is_not_stored_yet_is_flushed_or_refused(
     done = cli("snapshot", "restore", "--at", moment, *CONFIRMED)
     assert done.code == 0, done.err
     assert by_token.settings() == {"good"}
+
+
+def test_plan_names_a_newer_state_and_a_new_epoch_keeps_the_rows(
+    cli: Cli, by_token: Production, tmp_path: Path
+) -> None:
+    plane = by_token.plane
+    plane.snapshot.save(tmp_path / "old")
+    plane.secrets.put("db", b"s3cret")
+    stored = plane.continuous_backup.flush().revision
+    plan = cli("snapshot", "restore", tmp_path / "old", "--online", "--dry-run", "-o", "json")
+    [warning] = [text for text in json.loads(plan.out)["warnings"] if "--latest" in text]
+    assert warning.startswith(f"far has a newer state, revision {stored} ")
+    assert "newer state" not in cli("snapshot", "restore", "--latest", "--online", "--dry-run").err
+
+    before = plane.view()
+    plane.lifecycle.advance_epoch([(10**11, before.time_ms)])
+    after = plane.view()
+    assert after.epoch == before.epoch + 1 and after.revision > 10**11
+    assert after.fingerprint("secrets") == before.fingerprint("secrets")
+    assert plane.secrets.get("db").value == b"s3cret"

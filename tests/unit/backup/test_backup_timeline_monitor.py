@@ -1,0 +1,162 @@
+"""The leader records the timelines that were given up, and notices those that were not."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from backed_up import BackedUp
+
+from heroctl_core.backup.catalog import Location, read_header
+from heroctl_core.backup.facts import archive_of, metadata_of
+from heroctl_core.backup.prune import Retention
+from heroctl_core.backup.timeline_monitor import CHECK_EVERY_S, REQUESTED_BY, TimelineMonitor
+from heroctl_core.backup.timelines import format_timeline_id
+from heroctl_core.catalogue.backups import CONFLICT, ORIGIN
+from heroctl_core.config.retention_policy import Policy
+from heroctl_core.errors import StorageDenied, StorageUnavailable
+from heroctl_core.raft.port import Generation
+from heroctl_core.snapshot.archive import outline
+from tests.harness.changing import ChangingCluster
+from tests.harness.memory_node import CLUSTER, KEY
+
+OTHER_ID = "fe" * 16
+
+
+class Leader(BackedUp):
+    """A leader with a monitor. `advances` has the calls that would start a new epoch."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        self.advances: list[Sequence[tuple[int, int]]] = []
+        locations = [Location(store) for store in (self.own, *self.stores.values())]
+        self.monitor = TimelineMonitor(
+            self.node.replicator,
+            self.backups,
+            locations,
+            [KEY],
+            self.clock,
+            self.advances.append,
+            cluster=CLUSTER,
+            node="memory",
+        )
+        self.runner._prepare = self.monitor.prepare_snapshot
+
+    def back_up(self, *, accept_older: bool = False) -> dict[str, int]:
+        """Store a snapshot, check the timelines, and return the snapshot's `replaces`."""
+        self.clock.advance(600)
+        self.node.planned.ask(accept_older=accept_older)
+        return self.work()
+
+    def work(self) -> dict[str, int]:
+        run = self.planner.run_due()
+        assert run is not None and run.archive is not None, run
+        self.store()
+        self.monitor.check_due()
+        return dict(read_header(self.own, run.archive).replaces)
+
+    def plant(self, lineage: tuple[tuple[int, str], ...], revision: int, cluster_id: str = "") -> str:
+        """Put another cluster's snapshot into `far`, and return its timeline id."""
+        cluster_id = cluster_id or self.node.replicator.status().cluster_id
+        other, file = ChangingCluster(), self.folder.parent / f"planted-{revision}"
+        view, now_ms = other.machine.view(), self.clock.time_ms()
+        other.machine.load(view.rows(), revision=revision, epoch=1, time_ms=now_ms)
+        other.name, other.cluster_id, other.lineage = CLUSTER, cluster_id, lineage
+        other.save(file)
+        found = outline(file)
+        self.stores["far"].put(archive_of(found).name, file, metadata_of(found))
+        return format_timeline_id(cluster_id, *lineage[-1])
+
+    @property
+    def lineage(self) -> tuple[tuple[int, str], ...]:
+        return tuple((g.number, g.restore_id) for g in self.node.replicator.status().lineage)
+
+    def restore(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Continue as the next generation."""
+        replicator = self.node.replicator
+        status = replicator.status()
+        restored = replace(status, lineage=(*status.lineage, Generation(2, "b" * 16)))
+        monkeypatch.setattr(replicator, "status", lambda: restored)
+        replicator.machine._rows.epoch += 1
+
+    def is_retention_blocked(self) -> bool:
+        policy, far = Policy(1, keep_at_least=1), self.stores["far"]
+        plan = Retention(self.node.replicator, self.backups, far, policy, node="memory").plan()
+        return plan.waits == "timelines of this cluster conflict"
+
+
+@pytest.fixture
+def leader(tmp_path: Path) -> Leader:
+    return Leader(tmp_path)
+
+
+def test_takeover_of_an_idle_cluster_becomes_a_conflict_until_it_is_accepted(leader: Leader) -> None:
+    assert leader.back_up() == {}
+    assert leader.backups.record(CONFLICT) is None
+    rehearsal = leader.plant((*leader.lineage, (2, "a" * 16)), 5000)
+    leader.monitor.check_due()
+    assert leader.backups.record(CONFLICT) is None, "nothing is listed before the hour is over"
+
+    leader.clock.advance(CHECK_EVERY_S)
+    leader.monitor.check_due()
+    assert rehearsal in (leader.backups.record(CONFLICT) or {})["text"]
+    assert leader.backups.runs()[0].by == REQUESTED_BY
+    assert leader.work() == {}
+    assert leader.copies()["far"] == "ok"
+    assert leader.is_retention_blocked()
+
+    assert leader.back_up(accept_older=True) == {rehearsal: 5000}
+    assert leader.backups.record(CONFLICT) is None and not leader.is_retention_blocked()
+    assert leader.back_up() == {rehearsal: 5000}
+    assert not leader.advances
+
+
+def test_other_cluster_id_is_a_conflict_that_does_not_hold_retention(leader: Leader) -> None:
+    leader.plant(((1, "a" * 16),), 50, OTHER_ID)
+    leader.back_up()
+    assert leader.backups.record(CONFLICT) is not None and not leader.is_retention_blocked()
+    leader.stores["far"].failures["list"] = StorageUnavailable("far: no answer")
+    leader.back_up()
+    assert leader.backups.record(CONFLICT) is not None, "an outage does not end it"
+
+
+@pytest.mark.parametrize(
+    ("origin", "recorded"),
+    [({}, {"parent"}), ({"forced": True}, set()), ({"source": OTHER_ID}, {"parent", "other"})],
+)
+def test_first_snapshot_after_a_restore_records_what_it_replaced(
+    leader: Leader, monkeypatch: pytest.MonkeyPatch, origin: dict[str, object], recorded: set[str]
+) -> None:
+    old = leader.lineage
+    ids = {"parent": leader.plant(old, 70), "other": leader.plant(old, 71, OTHER_ID)}
+    leader.restore(monkeypatch)
+    leader.backups.change(ORIGIN, lambda _: {"epoch": 2, **origin})
+    first = leader.back_up()
+    assert set(first) == {ids[name] for name in recorded}
+    leader.plant(old, 90)
+    assert leader.back_up() == first, "a timeline that keeps growing is not given up silently"
+
+
+def test_restore_records_nothing_if_a_destination_cannot_be_listed(
+    leader: Leader, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader.plant(leader.lineage, 70)
+    leader.restore(monkeypatch)
+    leader.stores["near"].failures["list"] = StorageDenied("near: write-only")
+    assert leader.back_up() == {}
+
+
+def test_accept_older_advances_past_a_reverted_disk_or_without_a_listing(leader: Leader) -> None:
+    leader.back_up()
+    leader.stores["near"].failures["list"] = StorageDenied("near: write-only")
+    leader.back_up(accept_older=True)
+    assert len(leader.advances) == 1
+    del leader.stores["near"].failures["list"]
+    leader.clock.advance(60)
+    leader.plant(leader.lineage, 900)
+    leader.back_up()
+    assert "two histories" in (leader.backups.record(CONFLICT) or {})["text"]
+    leader.back_up(accept_older=True)
+    assert [revision for revision, _ in leader.advances[1]] == [900]
