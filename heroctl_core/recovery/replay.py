@@ -129,7 +129,13 @@ class Replay:
         self.has_clock_offset |= bool(offset_ms)
         if not (offset_ms and self._by_wall_clock):
             return segment
-        steps = tuple(step._replace(time_ms=step.time_ms + offset_ms) for step in segment.steps)
+        # Only the segment's end has a wall-clock time. Audit log time approaches the wall clock at
+        # double speed from behind, and at half speed from ahead: see raft/clocks.py.
+        speed = 2.0 if offset_ms > 0 else 0.5
+        steps = tuple(
+            step._replace(time_ms=segment.real_ms - int((segment.time_ms - step.time_ms) / speed))
+            for step in segment.steps
+        )
         return replace(segment, time_ms=segment.real_ms, steps=steps)
 
     def _list_former(self) -> Segments:

@@ -62,6 +62,7 @@ class ChangingCluster:
     def __init__(self, seed: int = 0) -> None:
         self.random = Random(seed)
         self.key = KEY
+        self.name = "shop"
         self.cluster_id = CLUSTER_ID
         self.lineage = LINEAGE
         self.replaces: dict[str, int] = {}
@@ -187,7 +188,7 @@ class ChangingCluster:
         """A snapshot in a file, and what it says of itself."""
         view = self.machine.view()
         head = ManifestHeader(
-            cluster_name="shop",
+            cluster_name=self.name,
             cluster_id=self.cluster_id,
             lineage=self.lineage,
             epoch=view.epoch,

@@ -38,7 +38,7 @@ def first_run(folder: Path, block: str, now_ms: int) -> int:
     node = MemoryNode(folder, clock=clock)
     with closing(DataFolder.open(folder / "data", node_name="n1", cluster_name="heroctl")) as data:
         scheduler = open_scheduler(
-            config, node.replicator, node.backups, node.snapshot, [KEY], data, clock
+            config, node.replicator, node.backups, node.snapshot, [KEY], data, clock, lambda _: None
         )
         scheduler.start()
         run = wait_for_end(node.backups.runs)

@@ -57,7 +57,9 @@ class Leader(BackedUp):
         self.monitor.check_due()
         return dict(read_header(self.own, run.archive).replaces)
 
-    def plant(self, lineage: tuple[tuple[int, str], ...], revision: int, cluster_id: str = "") -> str:
+    def plant(
+        self, lineage: tuple[tuple[int, str], ...], revision: int, cluster_id: str = ""
+    ) -> str:
         """Put another cluster's snapshot into `far`, and return its timeline id."""
         cluster_id = cluster_id or self.node.replicator.status().cluster_id
         other, file = ChangingCluster(), self.folder.parent / f"planted-{revision}"
@@ -92,7 +94,9 @@ def leader(tmp_path: Path) -> Leader:
     return Leader(tmp_path)
 
 
-def test_takeover_of_an_idle_cluster_becomes_a_conflict_until_it_is_accepted(leader: Leader) -> None:
+def test_takeover_of_an_idle_cluster_becomes_a_conflict_until_it_is_accepted(
+    leader: Leader,
+) -> None:
     assert leader.back_up() == {}
     assert leader.backups.record(CONFLICT) is None
     rehearsal = leader.plant((*leader.lineage, (2, "a" * 16)), 5000)

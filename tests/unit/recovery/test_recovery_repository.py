@@ -281,6 +281,18 @@ def test_time_is_refused_where_audit_log_and_wall_clock_disagree(site: Site) -> 
     assert site.recover(at_ms=wall_ms + HOUR_MS) == {"a", "b", "c"}
 
 
+def test_wall_time_inside_a_segment_allows_for_the_audit_log_catching_up(site: Site) -> None:
+    """Twenty seconds of audit log time were ten on the wall clock."""
+    site.cluster.clock_offset_ms = 2 * HOUR_MS
+    put(site.cluster, "a")
+    revision = site.cluster.machine.revision
+    site.cluster.time_ms += 20_000
+    site.write("b")
+    with pytest.raises(RecoveryError, match="is ambiguous") as refused:
+        site.recover(at_ms=site.cluster.time_ms + 2 * HOUR_MS - 15_000)
+    assert str(refused.value.hint).endswith(f"by the wall clock: --before {revision}")
+
+
 @pytest.mark.parametrize("hidden", [(0, 1, 2, 3), (1,), (0, 2), (3,)])
 def test_former_versions_fill_the_gaps(site: Site, hidden: tuple[int, ...]) -> None:
     names = [site.write(name) for name in "abcd"]
