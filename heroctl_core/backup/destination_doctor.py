@@ -135,7 +135,7 @@ def _put(storage: Storage, name: str, data: bytes) -> float:
 def _unlisted(storage: Storage, name: str) -> list[Finding]:
     """A fault when no listing shows what was stored; without the right to list that was told."""
     try:
-        if name in (listed.name for listed in islice(storage.list(name[:-1]), 2)):
+        if _is_listed(storage, name):
             return []
     except StorageDenied:
         return []
@@ -304,7 +304,7 @@ def check_changes(storage: Storage, backup: Backup) -> Finding:
     try:
         storage.put_bytes(name, b"probe")
         try:
-            is_listed = any(listed.name == name for listed in storage.list())
+            is_listed = _is_listed(storage, name)
         except StorageDenied as error:
             is_listed, missing = True, refused(place, error).text
         [deleted] = delete_probe(storage, name)
@@ -346,6 +346,11 @@ def check_former_key(
         return [ok(snapshots.name, text)]
     action = "that key is not configured: add it to backup.encryption_key_file, after the new one"
     return [Finding(Level.WARN, snapshots.name, text, action)]
+
+
+def _is_listed(storage: Storage, name: str) -> bool:
+    """Return whether a listing shows `name`, without paging through the names before it."""
+    return name in (listed.name for listed in islice(storage.list(name[:-1]), 2))
 
 
 def days_to_keep(backup: Backup) -> int:

@@ -11,6 +11,7 @@ from heroctl_core.clock import SystemClock
 from heroctl_core.config.model import Backup, Config, Continuous, Node, Storage
 from heroctl_core.errors import StorageDenied
 from heroctl_core.node.doctor import examine
+from tests.harness.bucket import VersionedStorage
 from tests.harness.memory_storage import MemoryStorage
 
 WEEKLY = Backup(schedule="0 3 * * 0", continuous=Continuous(keep_days=3))
@@ -56,3 +57,11 @@ def test_only_destinations_of_continuous_backup_are_tried(tmp_path: Path) -> Non
         config = Config(node=Node(name="n1", data_dir=tmp_path), backup=backup)
         found = [each for each in examine(config, SystemClock()) if "changes can" in each.text]
         assert [each.subject for each in found] == ["near"] * count
+
+
+def test_doctor_does_not_list_the_stored_segments() -> None:
+    storage = VersionedStorage("far")
+    for number in range(50):
+        storage.put_bytes(f"heroctl-{'f' * 12}-r{number:012}.piece", b"x")
+    assert check_changes(storage, Backup()).level is Level.OK
+    assert storage.counts["listed"] == 1
