@@ -63,5 +63,5 @@ def test_doctor_does_not_list_the_stored_segments() -> None:
     storage = VersionedStorage("far")
     for number in range(50):
         storage.put_bytes(f"heroctl-{'f' * 12}-r{number:012}.piece", b"x")
-    assert check_changes(storage, Backup()).level is Level.OK
+    assert check_changes(storage, Backup()).level == "ok"
     assert storage.counts["listed"] == 1

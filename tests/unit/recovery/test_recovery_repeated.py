@@ -118,7 +118,7 @@ def test_receipt() -> None:
         "paused": False,
         "restore_id": "mine",
         "restored_at": "2026-05-28T20:26:40Z",
-        "revision": 360_000_117,
+        "revision": 12_774_400_001,
         "revoke_tokens": False,
         "undo": False,
         "without": [],
