@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import Final, Self
 
 from ..backup.catalog import Catalog, Location, filter_locations, open_locations
 from ..backup.names import PieceName
@@ -27,6 +27,8 @@ from .chain import Target
 from .downloads import Download, Downloader, Reporter, temporary_directory
 from .replay import Replay, Source, load_state, measure_clock_offset
 from .selection import Selector
+
+_SECOND_END_MS: Final = 999  # a time in whole seconds stands for the end of that second
 
 # Returns the position of the running cluster, if there is one. The argument requests a flush.
 Locate = Callable[[bool], ClusterPosition | None]
@@ -218,8 +220,12 @@ class _Recovery:
     def replay(self, *, is_continuous: bool) -> Replay:
         """Replay up to the target. Raises RecoveryError unless the result is the right state."""
         replay = self._replay_from(self._base, self.download)
-        replay.refuse_unreached()
         at_ms = self._request.at_ms
+        if at_ms == self._base.wall_ms + _SECOND_END_MS and not replay.applied:
+            # Listings and the console show a snapshot by this second. It stays restorable by that
+            # time after its change segments have expired, and the usual warning says where it ends.
+            replay.behind_gap, is_continuous = 0, False
+        replay.refuse_unreached()
         if at_ms is not None and not self._request.snapshot_only:
             self._refuse_ambiguous_time(replay, at_ms)
             if not replay.is_at_target:

@@ -236,12 +236,15 @@ def test_a_backup_is_worth_what_its_restore_shows(site: Site) -> None:
     and is stored again by the node that has the file."""
     name = json.loads(site.backup().stdout)["archive"]
     (copy,) = (path for path in site.objects() if path.name == name)
-    data = copy.read_bytes()
+    data, copies = copy.read_bytes(), {"bucket": copy, "far": site.far / name}
     for content, code, verdict in ((data, 0, "passed"), (data[:-1] + b"x", 11, "failed")):
-        copy.write_bytes(content)
+        for each in copies.values():  # restore tests rotate through the destinations
+            each.write_bytes(content)
         done = site.backup("--run", verb="test")
         test = json.loads(done.stdout)
         assert (done.returncode, test["verdict"], test["archive"]) == (code, verdict, name)
+    copy = copies.pop("far" if test["destination"] == "far" else "bucket")
+    copies.popitem()[1].write_bytes(data)
 
     def is_whole_again() -> bool:
         with suppress(FileNotFoundError):  # while the server puts the new one in its place

@@ -258,6 +258,17 @@ def test_next_snapshot_shows_that_changes_before_it_were_not_stored(site: Site) 
         site.recover(at_ms=at_ms)
 
 
+def test_snapshot_is_restorable_by_its_listed_time_after_its_segments_expired(site: Site) -> None:
+    second_ms = (site.cluster.machine.time_ms + site.cluster.clock_offset_ms) // 1000 * 1000
+    site.far.segments.delete(site.write("expired"))
+    site.far.save(site.cluster)
+    site.write("kept")
+    assert site.recover(at_ms=second_ms + 999) == set()
+    assert "stored changes end at" in site.warnings
+    with pytest.raises(RecoveryError, match="changes are missing"):
+        site.recover(at_ms=second_ms + 1000)
+
+
 def test_time_after_a_restore_that_has_stored_nothing_is_refused(site: Site) -> None:
     site.write("a")
     restored_ms = site.cluster.time_ms + HOUR_MS
