@@ -118,7 +118,15 @@ class Burned:
 
     def restore(self, cluster: LocalCluster) -> None:
         """The one command, with the times of its two halves."""
-        words = ["snapshot", "restore", "--latest", "--yes", "--confirm-cluster", CLUSTER]
+        words = [
+            "snapshot",
+            "restore",
+            "--latest",
+            "--verbose",
+            "--yes",
+            "--confirm-cluster",
+            CLUSTER,
+        ]
         typed(f"heroctl {' '.join(words)}")
         with subprocess.Popen(
             [HEROCTL, *words],

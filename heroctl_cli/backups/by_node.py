@@ -73,7 +73,8 @@ def restore(
         "without": ",".join(options.without) or None,
         "dry_run": None,
     }
-    output.say(f"the node at {client.target} runs: it does the work")
+    if restores.is_verbose():
+        output.say(f"the node at {client.target} runs: it does the work")
     plan = ask({**query, "dry_run": True})
     restores.decide(plan, options, dry_run=dry_run, yes=yes)
     if dry_run:

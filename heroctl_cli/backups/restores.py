@@ -5,8 +5,10 @@ What comes in is the plan or the report as JSON (recovery/restore.py), so both l
 
 from __future__ import annotations
 
+import re
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
@@ -34,11 +36,28 @@ _INCLUDED: Final = {  # the same words for each number: scripts read this line
     "nodes": "nodes",
 }
 _INCLUDED_IF_ANY: Final = {"ext-heroctl-settings": "setting", "ext-heroctl-tasks": "task"}
+_VERBOSE: Final = "heroctl.restore.verbose"
+_REHEARSAL: Final = "rehearsal: this cluster never writes to a destination or sends alerts"
+_BRIEF_FACTS: Final = ("archive", "saved", "state", "made of", "age", "brings back")
+_OTHER_NODE_STEP: Final = re.compile(r"on (\S+), (then: .*)")
 
 dry_run_option = click.option("--dry-run", is_flag=True, help="Print the plan, change nothing.")
 revoke_tokens_option = click.option(
     "--revoke-tokens", is_flag=True, help="End every token that comes back."
 )
+verbose_option = click.option(
+    "--verbose",
+    is_flag=True,
+    expose_value=False,
+    callback=lambda context, _, value: context.meta.update({_VERBOSE: value}),
+    help="Print the whole plan and every detail of the result.",
+)
+
+
+def is_verbose() -> bool:
+    """Return whether the running command was given `--verbose`."""
+    context = click.get_current_context(silent=True)
+    return context is not None and bool(context.meta.get(_VERBOSE))
 
 
 def report_option(function: F) -> F:
@@ -95,12 +114,18 @@ def confirm(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -> None:
     cluster_id = plan["archive_cluster_id"]
     word = cluster_id[:ID_CHARACTERS_MIN] if foreign else name
     what = f"the id of the archive's cluster ({word})" if foreign else f"its name ({name})"
+
+    def show_plan() -> None:
+        # Without a question, the report follows immediately and has the same facts.
+        if is_verbose() or not yes or confirm_cluster is None:
+            tell_plan(plan, err=True, brief=not is_verbose())
+
     typed = typed_name(
         f"this replaces all of cluster {name}: type {what} to restore",
         word,
         yes=yes,
         given=confirm_cluster,
-        tell=lambda: tell_plan(plan, err=True),
+        tell=show_plan,
     )
     if not confirms(typed, name, cluster_id, foreign=foreign):
         raise UsageError(f"{typed!r} is not {word}: nothing was changed")
@@ -135,24 +160,25 @@ def refuse(plan: PlanJson) -> None:
         raise RecoveryError(refusal["message"], hint=refusal["hint"])
 
 
-def emit(done: PlanJson, report: Path | None, *, dry_run: bool) -> None:
-    """Prints what a command did, or of a dry run the plan; names the report that the node keeps,
-    and writes the one of --report."""
+def emit(done: PlanJson, report: Path | None, *, dry_run: bool, yes: bool) -> None:
+    """Print the result, or the plan of a dry run, and write the file of `--report`."""
     if dry_run:
         output.emit(done, text=lambda: tell_plan(done))
         output.say("dry run: nothing was changed")
         return
     told = cast("RestoreReportJson", done)
-    output.emit(told, text=lambda: tell_report(told))
-    if told["report"]:
-        output.say(f"report on {told['evidence']['where']}: {told['report']} (.txt and .html, too)")
-    else:
+    # Without --yes, the operator has confirmed exactly these losses on the same screen.
+    is_on_screen = not yes and sys.stdout.isatty()
+    output.emit(told, text=lambda: tell_report(told, with_losses=not is_on_screen))
+    if not told["report"]:
         output.warn(f"the node keeps no report: {told['no_report']}")
+    elif is_verbose():
+        output.say(f"report on {told['evidence']['where']}: {told['report']} (.txt and .html, too)")
     write_report(report, told["evidence"])
 
 
-def tell_plan(plan: PlanJson, *, err: bool = False) -> None:
-    """What the restore would do."""
+def tell_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> None:
+    """Print what the restore would do; if `brief`, only what is needed to confirm it."""
     from heroctl_core.recovery.plan_json import made_of_lines
 
     saved = {"saved": f"{plan['archive_created_at']} on {plan['archive_node']}"}
@@ -170,32 +196,62 @@ def tell_plan(plan: PlanJson, *, err: bool = False) -> None:
     told = _INCLUDED | _INCLUDED_IF_ANY
     if more := {kind: n for kind, n in plan["counts"].items() if kind not in told}:
         facts["and"] = rows_of(more)
-    for name, value in (*facts.items(), *plan["nodes"].items()):
+    if brief:
+        rows = [(name, value) for name, value in facts.items() if name in _BRIEF_FACTS]
+    else:
+        rows = [*facts.items(), *plan["nodes"].items()]
+    for name, value in rows:
         output.line(f"{name:<12} {value}", err=err)
-    for line in _changes(plan):
+    if plan.get("rehearsal"):  # An older node does not send this key.
+        output.line(_REHEARSAL, err=err)
+    for line in _changes(plan, brief=brief):
         output.line(line, err=err)
 
 
-def tell_report(report: RestoreReportJson) -> None:
-    """What the restore did, and what to type next."""
+def tell_report(report: RestoreReportJson, *, with_losses: bool = True) -> None:
+    """Print the result, what was lost, and the next commands."""
     verb, what = ("undone", "state") if report["undo"] else ("restored", "archive")
     done = f"{verb} already at {report['restored_at']}" if report["finished"] else verb
     output.line(f"{done}: cluster {report['cluster']}, generation {report['generation']}")
     output.line(f"included: {included(report['counts'])}")
-    output.line(f"the {what} is {age(report['age_s'])} old: {report['archive_created_at']}")
-    for line in _changes(report):
-        output.line(line)
+    if with_losses:
+        if report.get("rehearsal"):
+            output.line(_REHEARSAL)
+        output.line(f"the {what} is {age(report['age_s'])} old: {report['archive_created_at']}")
+        for line in _changes(report, brief=not is_verbose()):
+            output.line(line)
+    _tell_safety_copy(report)
+    output.line("next:")
+    for step in _merge_steps(report["next_steps"]):
+        output.line(f"  {step}")
+
+
+def _tell_safety_copy(report: RestoreReportJson) -> None:
+    from heroctl_core.recovery.execution import WAS_EMPTY
+
     copy, why_not = report["safety_copy"], report["no_safety_copy"]
     if copy:
         output.line(f"safety copy of the state before: {copy}")
+    if copy and is_verbose():
         command = f"heroctl snapshot restore-object {in_command(copy)} job/NAME"
         output.line(f"to bring one thing of it back, on {report['evidence']['where']}: {command}")
-    if why_not:
+    if why_not and (why_not != WAS_EMPTY or is_verbose()):
         what = "not in it" if copy else "no safety copy of the state before"
         output.line(f"{what}: {why_not}")
-    output.line("next:")
-    for step in report["next_steps"]:
-        output.line(f"  {step}")
+
+
+def _merge_steps(steps: Sequence[str]) -> list[str]:
+    """Merge consecutive steps that run the same command on different nodes."""
+
+    def command_of(step: str) -> str:
+        match = _OTHER_NODE_STEP.fullmatch(step)
+        return match[2] if match else step
+
+    merged = []
+    for command, group in groupby(steps, command_of):
+        nodes = [match[1] for step in group if (match := _OTHER_NODE_STEP.fullmatch(step))]
+        merged.append(f"on {', '.join(nodes)}, {command}" if nodes else command)
+    return merged
 
 
 def included(counts: Mapping[str, int]) -> str:
@@ -205,8 +261,8 @@ def included(counts: Mapping[str, int]) -> str:
     return ", ".join([*always, *more])
 
 
-def _changes(plan: PlanJson) -> list[str]:
-    """What is lost, what comes back to life, and what an archive never has."""
+def _changes(plan: PlanJson, *, brief: bool) -> list[str]:
+    """Describe what is lost and revived, and unless `brief`, what no archive contains."""
     lines, undo = [], plan["undo"]
     source = "former state" if undo else "archive"
     for loss in plan["lost"]:
@@ -227,7 +283,7 @@ def _changes(plan: PlanJson) -> list[str]:
             f"revoked or not known here, valid again: {counted(plan['revived_tokens'], 'token')};"
             " --revoke-tokens ends them all"
         )
-    if not undo:
+    if not undo and not brief:
         lines.append(f"not in an archive: {', '.join(plan['not_in_archive'])}")
     return lines
 

@@ -65,6 +65,7 @@ if TYPE_CHECKING:
     help="Leave these rows out: metrics or ext-NAME; may be given several times.",
 )
 @restores.report_option
+@restores.verbose_option
 @local.data_dir_option
 @local.key_file_option
 @local.unencrypted_option
@@ -141,7 +142,7 @@ def restore(
                     done = by_node.restore(client, ask, options, dry_run=dry_run, yes=yes)
             else:
                 done = _offline(archive, here, options, dry_run=dry_run, yes=yes)
-    restores.emit(done, report, dry_run=dry_run)
+    restores.emit(done, report, dry_run=dry_run, yes=yes)
 
 
 def _choose(
@@ -235,6 +236,7 @@ def _running_node(here: local.Here) -> Client | None:
 )
 @restores.revoke_tokens_option
 @restores.report_option
+@restores.verbose_option
 @local.data_dir_option
 @local.key_file_option
 @progress.option
@@ -274,4 +276,4 @@ def undo_restore(
             "heroctl snapshot restore FILE --online"
         )
         raise Busy(error.message, hint=hint) from error
-    restores.emit(done, report, dry_run=dry_run)
+    restores.emit(done, report, dry_run=dry_run, yes=yes)

@@ -32,6 +32,7 @@ from .port import RestoreTarget, Stored
 
 Step = Callable[[str], None]
 STEPS: Final = ("prepare", "stage", "safety copy", "publish", "switch", "receipt")
+WAS_EMPTY: Final = "the folder was empty"  # the one harmless reason for having no safety copy
 SafetyCopy = tuple[Path | None, str | None]  # the archive, and why there is none or what it lacks
 # A cluster may be written while it is compared with the plan: then both are done again.
 _SWITCH_ATTEMPTS: Final = 10
@@ -167,7 +168,7 @@ class PreparedRestore:
         if view is None and (why := stored.facts.unreadable) is not None:
             return None, self._mention_kept_files(why, stored)
         if view is None:
-            return None, "the folder was empty"
+            return None, WAS_EMPTY
         if not self.keys:
             return None, "no backup key was given"
         path = self.target.backups / plan.copy_name

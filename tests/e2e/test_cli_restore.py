@@ -81,7 +81,8 @@ def test_the_guides_restore(cluster: LocalCluster, at: Callable[..., Any], archi
     assert "included: 3 jobs, 1 secrets, 0 acl rules, 0 nodes" in done.stdout
     assert "restored: cluster local, generation 2" in done.stdout
     assert re.search(r"safety copy of the state before: (\S+)", done.stdout)
-    assert "server.yaml" in done.stdout and "next:" in done.stdout
+    assert "next:" in done.stdout
+    assert len((done.stdout + done.stderr).splitlines()) <= 12
     cluster.start("node-2")
     cluster.wait_ready("node-2")
     assert jobs(cluster, "node-2") == ["a", "b", "c"]
@@ -147,7 +148,9 @@ def test_a_running_node_without_a_quorum_does_it_itself(
     done = at("node-3", *words, "--yes", "--confirm-cluster", CLUSTER)
     assert done.returncode == 0, done.stderr
     assert "generation 2" in done.stdout
-    assert "on node-3: heroctl status # wait for a leader\n  on node-1, then:" in done.stdout
+    assert (
+        "on node-3: heroctl status # wait for a leader\n  on node-1, node-2, then:" in done.stdout
+    )
     assert "first:" not in done.stdout
     receipt = json.loads((cluster.nodes["node-3"].data_dir / "receipt.json").read_text())
     assert receipt["archive"] == str(archive)
@@ -292,6 +295,7 @@ def test_on_a_terminal_the_clusters_name_is_asked_for(cluster: LocalCluster, arc
     assert "brings back  3 jobs" in screen and "jobs: 1 not in the archive: lost" in screen
     code, screen = on_terminal(*words, typed=CLUSTER, HEROCTL_CONFIG=config)
     assert code == 0 and "restored: cluster local, generation 2" in screen, screen
+    assert screen.count("jobs: 1 not in the archive: lost") == 1
 
 
 @one_node

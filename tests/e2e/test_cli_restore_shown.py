@@ -124,7 +124,7 @@ def test_what_is_written_while_the_question_stands_is_not_lost(
     """The plan that was confirmed named other jobs, so the restore is a conflict, and the next plan
     names all. Metrics, which the cluster records of itself, are no reason."""
     config = str(cluster.nodes["node-1"].config_file)
-    words = ("snapshot", "restore", archive, "--online")
+    words = ("snapshot", "restore", archive, "--online", "--verbose")
 
     def ask(name: str | None = None) -> tuple[int, str]:
         def meanwhile() -> None:
@@ -152,7 +152,7 @@ def test_a_forced_bootstrap_does_what_was_shown(cluster: LocalCluster, archive: 
     cluster.kill("node-2", "node-3")
     cluster.wait(lambda: cluster.status("node-1")["mode"] == "READ_ONLY", "READ_ONLY")
     config = str(cluster.nodes["node-1"].config_file)
-    words = ("snapshot", "restore", archive, "--force-bootstrap")
+    words = ("snapshot", "restore", archive, "--force-bootstrap", "--verbose")
     code, screen = on_terminal(*words, typed=CLUSTER, HEROCTL_CONFIG=config)
     assert code == 0, screen
     (shown,) = re.findall(r"restore id +([0-9a-f]{16})", screen)

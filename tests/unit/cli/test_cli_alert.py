@@ -83,7 +83,7 @@ def test_somebody_is_on_it(cli: Cli, served: ServedNode, tmp_path: Path) -> None
 def test_what_to_do_can_be_typed(cli: Cli) -> None:
     """Every command that an alert names exists."""
     told = " ".join(command for rule in RULES for command in rule.commands)
-    for words in re.findall(r"heroctl ([a-z]+(?: [a-z]+)?)(?: (--[a-z]+))?", told):
+    for words in re.findall(r"heroctl ([a-z]+(?: [a-z][a-z-]*)?)(?: (--[a-z]+))?", told):
         command, option = words
         done = cli(*command.split(), "--help")
         assert done.code == 0 and option in done.out, words

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -63,6 +64,45 @@ def test_the_plan_shows_what_comes_and_what_is_lost(capsys: pytest.CaptureFixtur
         assert words in shown
 
 
+@pytest.fixture
+def verbose() -> Iterator[None]:
+    """Run the test inside a command that was given --verbose."""
+    command = restores.verbose_option(click.Command("restore"))
+    with command.make_context("restore", ["--verbose"], obj=Settings()):
+        yield
+
+
+def test_restore_of_five_nodes_fits_on_half_a_screen(capsys: pytest.CaptureFixture[str]) -> None:
+    steps = ["on n1, first: start", "on n1: heroctl status # wait for a leader"]
+    steps += [*(f"on n{number}, then: start" for number in range(2, 6)), "if they are lost: resume"]
+    report = {
+        **PLAN,
+        "safety_copy": "/d/copy",
+        "no_safety_copy": None,
+        "report": "/d/report",
+        "evidence": {},
+    }
+    with click.Context(click.Command("restore"), obj=Settings()):
+        restores.confirm(PLAN, yes=True, confirm_cluster="prod")
+        restores.emit({**report, "next_steps": steps}, None, dry_run=False, yes=True)
+    printed = capsys.readouterr()
+    lines = (printed.out + printed.err).splitlines()
+    assert len(set(lines)) == len(lines) <= 12
+    assert lines[0] == "restored: cluster prod, generation 3"
+    assert "jobs: 2 not in the archive: lost (a, b), 9 changed since: go back" in lines
+    assert lines[-2:] == ["  on n2, n3, n4, n5, then: start", "  if they are lost: resume"]
+
+
+def test_missing_safety_copy_is_reported_unless_the_directory_was_empty(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    restores.tell_report(PLAN)
+    assert "safety copy" not in capsys.readouterr().out
+    restores.tell_report({**PLAN, "no_safety_copy": "the disk is full"})
+    assert "no safety copy of the state before: the disk is full" in capsys.readouterr().out
+
+
+@pytest.mark.usefixtures("verbose")
 def test_the_report_ends_with_what_to_type_next(capsys: pytest.CaptureFixture[str]) -> None:
     """And says why there is no safety copy; a finished restore is called so."""
     restores.tell_report({**PLAN, "finished": True, "restored_at": "2026-05-28T20:26:40Z"})
@@ -72,6 +112,7 @@ def test_the_report_ends_with_what_to_type_next(capsys: pytest.CaptureFixture[st
     assert lines[-2:] == ["next:", "  on n1, first: start"]
 
 
+@pytest.mark.usefixtures("verbose")
 def test_the_report_says_how_one_thing_comes_back(capsys: pytest.CaptureFixture[str]) -> None:
     """What was written right before a restore is in the safety copy only, on that node."""
     copy = {"safety_copy": "/d/a copy", "no_safety_copy": None, "evidence": {"where": "node n1"}}
@@ -105,7 +146,8 @@ def test_without_a_terminal_both_words_must_be_said_and_fit(
     restores.confirm(PLAN, yes=True, confirm_cluster="prod")
 
 
-def test_the_plan_is_told_before_every_restore(capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.usefixtures("verbose")
+def test_verbose_prints_the_plan_before_the_restore(capsys: pytest.CaptureFixture[str]) -> None:
     """A script's log has what was about to be lost, also when the restore never ends."""
     restores.confirm(PLAN, yes=True, confirm_cluster="prod")
     told = capsys.readouterr()
@@ -174,3 +216,4 @@ def test_the_question_says_what_to_type(
     restores.confirm(plan, yes=False, confirm_cluster=None)
     asked = capsys.readouterr()
     assert f"({right}) to restore" in asked.out + asked.err
+    assert "jobs: 2 not in the archive: lost" in asked.err and "sha256" not in asked.err

@@ -105,7 +105,7 @@ def test_the_report_that_is_kept_is_named(
 ) -> None:
     """On stderr, with what is done; where none could be kept that is a warning."""
     for words, title in ((("restore", archive), "restore"), (("undo-restore",), "undone restore")):
-        done = heroctl(*words, *YES)
+        done = heroctl(*words, *YES, "--verbose")
         found = re.search(r"^report on node node-1: (\S+\.json) ", done.err, re.MULTILINE)
         assert found is not None, done.err
         assert json.loads(Path(found[1]).read_text())["title"] == f"{title} of prod"
