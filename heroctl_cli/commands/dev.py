@@ -16,7 +16,7 @@ from heroctl_core.client.dialing import ClientTls
 from heroctl_core.client.http_client import Client, first_reachable
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from heroctl_core.errors import Busy, Unreachable
-from heroctl_core.files import write_atomic
+from heroctl_core.files import faults, write_atomic
 from heroctl_core.secret_files import read_secret
 from heroctl_core.words import counted, in_command
 
@@ -24,6 +24,7 @@ from ..console import web
 from ..terminal import output, signals
 
 _ENVIRONMENT = "env"  # a shell reads this file to talk to the nodes
+_BACKUPS = "backups"  # the destination that all nodes share
 _PORTS = (7100, 7101, 7200, 7201, 7300, 7301, 7400, 7401, 7500, 7501)
 
 
@@ -43,7 +44,16 @@ def _default_folder() -> Path:
 )
 def command(nodes: int, data_dir: Path) -> None:
     came = signals.queue_of(signal.SIGTERM, signal.SIGINT)
-    with LocalCluster(data_dir, size=nodes, name="dev", ports=_PORTS, tls=True) as cluster:
+    backups = data_dir.resolve() / _BACKUPS
+    # An existing server.yaml may have been edited, so only a new cluster gets the backup block.
+    is_new = not any(data_dir.glob("*/server.yaml"))
+    blocks = {"backup": _build_backup_block(backups)} if is_new else None
+    with LocalCluster(
+        data_dir, size=nodes, name="dev", ports=_PORTS, tls=True, blocks=blocks
+    ) as cluster:
+        if is_new:
+            with faults(backups):
+                backups.mkdir(mode=0o700, exist_ok=True)
         _check_free(cluster)
         output.say(f"starting {counted(nodes, 'node')} in {cluster.folder}")
         cluster.start(bootstrap=nodes == 1)
@@ -53,6 +63,11 @@ def command(nodes: int, data_dir: Path) -> None:
             _tell(cluster, link)
             _watch(cluster, came)
         output.say("stopping")
+
+
+def _build_backup_block(directory: Path) -> dict[str, object]:
+    storage = {"type": "local", "name": "disk", "path": str(directory)}
+    return {"enabled": True, "continuous": {"every_s": 1}, "storage": storage}
 
 
 def _connect(cluster: LocalCluster) -> Client:
@@ -94,6 +109,8 @@ def _tell(cluster: LocalCluster, link: str) -> None:
     for node in cluster.nodes.values():
         click.echo(f"{node.name}  api {node.api}  raft {node.raft}")
     click.echo(f"server.yaml, logs, keys and data are in {cluster.folder}")
+    if (cluster.folder / _BACKUPS).is_dir():
+        click.echo(f"snapshots and continuous backup go to {cluster.folder / _BACKUPS}")
     click.echo(f"to see what they have, open {link}")
     click.echo("to talk to them, in another terminal:")
     click.echo(f"  . {in_command(_environment(cluster))}")

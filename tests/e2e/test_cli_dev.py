@@ -12,13 +12,21 @@ from test_cli_server import environment
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from tests.harness.console_browser import ConsoleBrowser
+from tests.harness.polling import wait
 
 HEROCTL = f"{sys.executable} -m heroctl_cli"
+RECOVERY = """
+put() { echo "{name: web, spec: {image: '$1'}}" | heroctl job put -f -; }
+put app:2
+mistake=$(put broken | sed -n 's/.*revision \\([0-9]*\\).*/\\1/p')
+heroctl snapshot restore --before "$mistake" --online --yes --confirm-cluster dev
+heroctl job get web
+"""
 
 
 def test_what_dev_says_to_type_works(tmp_path: Path) -> None:
     """Its nodes are found over TLS with a token, and its console by the link; a second one for the
-    same folder is refused; Ctrl-C ends everything with 0."""
+    same folder is refused; point-in-time recovery works; Ctrl-C ends everything with 0."""
     command = [*HEROCTL.split(), "dev", "--nodes", "1", "--data-dir", tmp_path / "a b"]
 
     def listen() -> None:  # whoever runs us in the background may have it ignored
@@ -45,12 +53,21 @@ def test_what_dev_says_to_type_works(tmp_path: Path) -> None:
         browser = ConsoleBrowser(said.partition(", open ")[2].partition("\n")[0])
         browser.enter()
         shown = browser.get("/jobs")
+        wait(lambda: list((tmp_path / "a b" / "backups").glob("*.tar.gz")))
+        recovered = subprocess.run(
+            ["sh", "-c", "\n".join(["set -e", typed[0], RECOVERY.replace("heroctl", HEROCTL)])],
+            capture_output=True,
+            text=True,
+            check=False,
+            env=environment(),
+        )
         second = subprocess.run(command, capture_output=True, text=True, check=False)
         dev.send_signal(signal.SIGINT)
         dev.communicate(timeout=30)
     assert done.returncode == 0, done.stderr
     assert re.search(r"^mode +NORMAL$", done.stdout, re.MULTILINE) and "https://" in done.stdout
     assert "No jobs yet" in shown.text
+    assert recovered.returncode == 0 and "app:2" in recovered.stdout, recovered.stderr
     assert second.returncode == 13 and "runs already" in second.stderr
     assert dev.returncode == 0
 
