@@ -35,7 +35,7 @@ def test_a_server_that_lets_us_do_everything(proxy: S3Faults) -> None:
 @pytest.mark.parametrize(
     ("request_line", "level", "right"),
     [("^PUT ", "fail", "s3:PutObject"), ("^DELETE ", "warn", "s3:DeleteObject"),
-     (r"^GET .*list-type", "warn", "s3:ListBucket"), (r"^GET .*probe", "warn", "s3:GetObject")],
+     (r"^GET .*list-type", "warn", "s3:ListBucket"), (r"^GET [^?]*probe", "warn", "s3:GetObject")],
 )  # fmt: skip
 def test_a_missing_right_has_its_name(
     proxy: S3Faults, request_line: str, level: str, right: str
