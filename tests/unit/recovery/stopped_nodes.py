@@ -7,7 +7,7 @@ import shutil
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from heroctl_core.catalogue.backups import HOLD
+from heroctl_core.catalogue.backups import HOLD, ORIGIN
 from heroctl_core.codec import pack, pack_canonical, unpack
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
@@ -133,9 +133,10 @@ def life_after_the_snapshot(node: StoppedNode) -> None:
 
 
 def rows(view: View) -> dict[tuple[str, str], bytes]:
-    """Return every row except the keyring, which each node wraps again, and the retention hold."""
+    """Return every row except the keyring, which each node wraps again, and the restore records."""
     found = {(kind, key): row for kind, key, row in view.rows() if kind != "keyring"}
     found.pop((BACKUPS, HOLD), None)
+    found.pop((BACKUPS, ORIGIN), None)
     return found
 
 
