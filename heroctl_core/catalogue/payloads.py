@@ -27,6 +27,7 @@ from .backup_records import (
     run_of,
     sent_of,
 )
+from .values import was_just_encoded
 
 # By the first segment of a record's name.
 _BACKUP_PARSERS: Final[dict[str, Callable[[Mapping[str, Any]], object]]] = {
@@ -37,6 +38,7 @@ _BACKUP_PARSERS: Final[dict[str, Callable[[Mapping[str, Any]], object]]] = {
     "run": run_of,
     "test": restore_test_of,
 }
+_MAP_HEADERS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})  # First bytes in msgpack.
 _PARSE_ERRORS: Final = (AttributeError, KeyError, TypeError, ValueError)
 
 
@@ -52,6 +54,8 @@ def validate_payloads(kind: int, body: list[Any]) -> None:
 
 def _check_document(noun: str, must_be_map: bool, body: list[Any]) -> None:
     data = body[1]
+    if was_just_encoded(data) and (data[0] in _MAP_HEADERS or not must_be_map):
+        return
     try:
         value = unpack(data)
     except ValueError:

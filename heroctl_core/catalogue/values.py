@@ -16,6 +16,7 @@ from ..words import type_of
 
 # What JSON and YAML have beside text.
 _IN_DOCUMENTS: Final[tuple[type, ...]] = (bool, int, float, list, dict, NoneType)
+_last_encoded: Final = [pack(None)]
 
 
 def invalid(message: str) -> CommandRejected:
@@ -74,7 +75,17 @@ def json_bytes(place: str, value: object) -> bytes:
         raise CommandRejected(
             "too_large", f"{place} has {len(data)} bytes, the limit is {limits.ROW_BYTES}"
         )
+    _last_encoded[0] = data
     return data
+
+
+def was_just_encoded(data: bytes) -> bool:
+    """Return whether `data` is the very object that `json_bytes` returned last, in any thread.
+
+    A command is usually submitted right after it is built, and its document then needs no second
+    check.
+    """
+    return data is _last_encoded[0]
 
 
 def decode_stored(fields: dict[str, Any], name: str, *, is_map: bool) -> None:

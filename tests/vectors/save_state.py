@@ -58,6 +58,8 @@ def fill(plane: ControlPlane) -> None:
     plane.extensions["flags"].call(b"dark-mode=on")
     if SCHEMA >= 8:
         fill_since_8(plane)
+    if SCHEMA >= 9:
+        plane.extensions["flags"].call(b"empty=")
 
 
 def fill_since_8(plane: ControlPlane) -> None:

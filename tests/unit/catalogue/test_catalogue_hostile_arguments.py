@@ -17,6 +17,7 @@ import pytest
 from heroctl_core import Actor, Client, ControlPlane, Extension, HeroctlError, Policy, Rule, limits
 from heroctl_core.catalogue.backup_records import Run
 from heroctl_core.errors import CommandRejected
+from heroctl_core.state.commands import PutJob
 from heroctl_core.state.invariants import violations
 from tests.harness.hostile_values import HOSTILE, iter_paths, replace_at
 
@@ -188,6 +189,12 @@ def test_no_payload_depth_overflows_the_stack_of_the_engine(tmp_path: Path) -> N
 def test_backup_error_that_quotes_a_non_utf8_path_is_recorded(plane: ControlPlane) -> None:
     plane.backups.put_run(Run(NOW_MS, NOW_MS, "node-1", "00", error="no space in /srv/\udcff"))
     assert plane.backups.runs()[0].error == "no space in /srv/\\udcff"
+
+
+def test_encoded_setting_is_not_taken_for_a_job_spec(plane: ControlPlane) -> None:
+    setting: Any = plane.settings.put_command("limit", [1])
+    with pytest.raises(CommandRejected, match="spec of job web is not encoded as"):
+        plane.submit(PutJob("web", setting.value, {}))
 
 
 def test_lone_expectation_is_refused(plane: ControlPlane) -> None:

@@ -10,6 +10,7 @@ from heroctl_core import codec
 from heroctl_core.errors import NotApplied, OutcomeUnknown
 from heroctl_core.raft.leader_orders import WRITE, encode_refusal
 from heroctl_core.raft.members.compatibility import refusal_of
+from heroctl_core.recovery.online import staging_commands
 from heroctl_core.state import command_kinds, envelope
 from heroctl_core.state.acl_commands import PutPolicy, PutToken
 from heroctl_core.state.cluster_commands import CommitRestore
@@ -96,6 +97,14 @@ def test_what_is_inside_a_command_counts(command: Command, is_new: bool) -> None
     refusal = refusal_of(envelope, ABC, {"a": 8, "b": 7, "c": 8}, {})
     words = "this write needs command schema 8, node node-b knows schema 7"
     assert (refusal and refusal.message) == (words if is_new else None)
+
+
+def test_only_empty_rows_make_a_restore_wait_for_schema_9() -> None:
+    commands = staging_commands("r", "ext-members", [("ann", b"1"), ("bob", b"")])
+    envelopes = [encode(Envelope(REQUEST_ID, 1, "a", "b", command)) for command in commands]
+    filled, empty = (refusal_of(each, ABC, {"a": 9, "b": 8, "c": 9}, {}) for each in envelopes)
+    assert filled is None
+    assert str(empty) == "this write needs command schema 9, node node-b knows schema 8"
 
 
 CALL = encode(Envelope(REQUEST_ID, 1_700_000_000_000, "a", "b", CallExtension("flags", 2, b"x")))

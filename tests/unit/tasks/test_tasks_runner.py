@@ -109,6 +109,15 @@ def test_what_the_function_raises_is_on_record(lock: FakeLock) -> None:
     ]
 
 
+def test_error_with_a_lone_surrogate_is_recorded_escaped(lock: FakeLock) -> None:
+    def work(_: ActiveRun) -> None:
+        raise ValueError("no file \udcff")
+
+    assert hold(lock, FakeDesk(lock, RUN), work) == [
+        (TaskRunState.FAILED, "ValueError: no file \\udcff")
+    ]
+
+
 def test_a_run_may_take_for_ever(lock: FakeLock) -> None:
     """No clock of the machine counts so far."""
     assert hold(lock, FakeDesk(lock, RUN), lambda _: None, math.inf) == [(TaskRunState.DONE, None)]
