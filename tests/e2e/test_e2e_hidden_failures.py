@@ -12,7 +12,6 @@ import pytest
 
 from heroctl_cli.console import web
 from heroctl_core import ControlPlane
-from heroctl_core.alerts.observer import Observer
 from heroctl_core.duties import Duties
 from heroctl_core.errors import LogFault, NodeFault
 from heroctl_core.file_limit import AcceptFailures
@@ -49,7 +48,7 @@ def test_status_shows_that_alerts_cannot_be_evaluated(
     with ControlPlane.open(data_dir=tmp_path) as plane:
         evaluation = plane.alerts._threads[0]
         with monkeypatch.context() as broken:
-            broken.setattr(Observer, "_backups", None)
+            broken.setattr("heroctl_core.alerts.alerts.holding", None)
             evaluation.run_all()
             assert "Alerts.evaluate fails with TypeError" in read_warnings(plane)
         evaluation.run_all()
