@@ -146,7 +146,7 @@ def _documents(text: str, *, with_places: bool, has_secrets: bool) -> Iterator[D
         begin = _BETWEEN.match(text, end).end()  # type: ignore[union-attr]
         if json_text.is_meant(text, begin):
             value, end = json_text.load_next(text, begin)
-            if with_places or _depth_of(value) > limits.NESTING:
+            if with_places or _is_deeper_than(value, limits.NESTING):
                 found = json_text.locate(text, begin, line_starts)
                 yield Document(value, found.places, found.keys)
             else:
@@ -172,12 +172,12 @@ def _check_what_follows(text: str, end: int) -> None:
         raise Unreadable(what, *place(text[:begin]))
 
 
-def _depth_of(value: Value) -> int:
-    if isinstance(value, dict):
-        return 1 + max((_depth_of(item) for item in value.values()), default=0)
-    if isinstance(value, list):
-        return 1 + max((_depth_of(item) for item in value), default=0)
-    return 0
+def _is_deeper_than(value: Value, levels: int) -> bool:
+    """Return whether containers nest more than `levels` deep, without descending any further."""
+    if not isinstance(value, dict | list):
+        return False
+    items = value.values() if isinstance(value, dict) else value
+    return levels == 0 or any(_is_deeper_than(item, levels - 1) for item in items)
 
 
 def _refused(name: str, error: Unreadable) -> ConfigError:

@@ -229,13 +229,12 @@ def _plain_value(following: Callable[[], Any], event: Any, depth: int) -> Value:
             items.append(_plain_value(following, event, depth))
         return items
     result: dict[str, Value] = {}
-    is_flow = event.flow_style
     while (event := following()).__class__ is not yaml.MappingEndEvent:
         key = _plain_value(following, event, depth)
         if not isinstance(key, str) or key in result:
             raise _Unclear
-        result[key] = _plain_value(following, following(), depth)
-        if is_flow and result[key] is None:  # The key may lack its colon.
+        result[key] = _plain_value(following, event := following(), depth)
+        if result[key] is None and not event.value:  # The key may lack its colon.
             raise _Unclear
     return result
 

@@ -249,3 +249,8 @@ def test_documents_of_both_kinds_may_follow_each_other() -> None:
     assert list(values_of(text, name="f")) == read * 2
     lines = text.split("\n")
     assert [lines[line - 1][:1] for line, _ in places_of(text, name="f")] == ["{", "b", "{", "b"]
+
+
+def test_deeply_nested_json_is_refused_without_exhausting_the_stack() -> None:
+    with pytest.raises(ConfigError, match="nested deeper"):
+        list(values_of('{"a":' * 600 + "1" + "}" * 600, name="input"))

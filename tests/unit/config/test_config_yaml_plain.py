@@ -51,7 +51,7 @@ def test_what_people_write_goes_the_quick_way(text: str) -> None:
 @pytest.mark.parametrize(
     "text",
     [
-        *("a: 1\na: 2", "a: NO", "a: 3.10", "a: &x 1", "1: a", "? [a]\n: b"),
+        *("a: 1\na: 2", "a: NO", "a: 3.10", "a: &x 1", "1: a", "? [a]\n: b", "? a"),
         *('a: "\\ud83d"', "a: \u201cx\u201d", "a: 2026-01-01", "a: [", "a: \x07", "a: b: c"),
         "[" * (NESTING + 2) + "]" * (NESTING + 2),
     ],
