@@ -4,7 +4,7 @@ server, and compares every answer with it."""
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -12,14 +12,18 @@ import pytest
 import requests
 import schemathesis
 from hypothesis import HealthCheck, given, settings
+from hypothesis.strategies import SearchStrategy
 from schemathesis.generation import GenerationMode
 from schemathesis.specs.openapi.checks import (
     negative_data_rejection,
     positive_data_acceptance,
 )
 
+from heroctl_core.catalogue.backup_records import LOCAL
+from heroctl_core.client.http_client import Client
 from heroctl_core.server import openapi
 from heroctl_core.server.routes import ROUTES
+from tests.harness.api_examples import LEASE, NAME, seed
 from tests.harness.forked import ForkedCluster
 
 DOCUMENT: dict[str, Any] = json.loads(json.dumps(openapi.document(ROUTES)))
@@ -33,7 +37,26 @@ OPERATIONS = {
 # The state knows more about what fits than a schema: which names are safe, what exists. And some
 # requests that are meant to be wrong lose what is wrong with them on their way into a URL.
 NOT_ASKED = [positive_data_acceptance, negative_data_rejection]
-EXAMPLES = 25  # of each operation: forty seconds together
+# Examples for each operation: forty seconds together.
+SEEDED_EXAMPLES, RANDOM_EXAMPLES = 20, 5
+# Values that refer to seeded objects, by the name of a parameter or a field.
+REFERENCES = {
+    "name": NAME,
+    "token": NAME,
+    "lease": LEASE,
+    "version": None,  # the current one, or the previous one for a revert
+    "to": "node-1",
+    "dest": f"{LOCAL}node-1",
+    "job": "base",
+    "policies": ["base"],
+    "roles": [],
+}
+# This node has no extensions, stored backups or active alerts.
+NOT_SEEDED = {
+    *("GET /v1/extensions/{name}", "POST /v1/extensions/{name}", "POST /v1/alerts/acknowledge"),
+    *("GET /v1/backup/runs/{name}", "DELETE /v1/backup/archives/{name}"),
+    "POST /v1/backup/restore/{name}",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +65,7 @@ class Server:
 
     url: str
     session: requests.Session
+    client: Client
 
 
 @pytest.fixture(scope="module")
@@ -51,21 +75,62 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
         lone.start(bootstrap=True)
         lone.wait_ready()
         token = lone.make_token().read_text().strip()
-        with requests.Session() as session:
+        with requests.Session() as session, lone.nodes["node-1"].client(timeout_s=60) as client:
+            seed(client)
             session.headers["Authorization"] = f"Bearer {token}"
-            yield Server(f"http://{lone.nodes['node-1'].api}", session)
+            yield Server(f"http://{lone.nodes['node-1'].api}", session, client)
             assert lone.nodes["node-1"].is_running
 
 
+def refer_to_seeded_objects(case: schemathesis.Case) -> schemathesis.Case:
+    """Replace the random names in a generated request by those of objects that exist."""
+    references = REFERENCES | ({"name": "node-1"} if "/members/" in case.path else {})
+    for part in (case.path_parameters, case.query, case.body):
+        if isinstance(part, dict):
+            part.update({key: references[key] for key in part.keys() & references})
+    for condition in ("If-Match", "If-None-Match"):  # A random revision never matches.
+        (case.headers or {}).pop(condition, None)
+    if case.path.startswith("/v1/lock-leases/"):
+        case.query = {**(case.query or {}), "lease": LEASE}
+    if case.path == "/v1/metrics/{name}" and case.method == "DELETE":
+        case.query = {}  # Random labels match no series.
+    return case
+
+
+def restore_seeded_object(server: Server, path: str) -> None:
+    """Create the object again that a DELETE request to the path may have removed."""
+    kind = path.removeprefix("/v1/").partition("/{")[0].replace("lock-leases", "locks")
+    seed(server.client, only=kind)
+
+
 @pytest.mark.parametrize("label", OPERATIONS)
-def test_answers_are_as_described(server: Server, label: str) -> None:
+def test_answers_are_as_described(
+    server: Server, label: str, record_property: Callable[[str, object], None]
+) -> None:
     """For requests that fit the document and for those that do not: never a 500, and status, type
-    and body are as it says."""
+    and body are as it says. Most requests are about objects that exist."""
     fitting, wrong = (OPERATIONS[label].as_strategy(generation_mode=m) for m in GenerationMode)
 
-    @settings(max_examples=EXAMPLES, suppress_health_check=list(HealthCheck), database=None)
-    @given(case=fitting | wrong)
-    def check(case: schemathesis.Case) -> None:
-        case.call_and_validate(server.url, server.session, excluded_checks=NOT_ASKED, timeout=60)
+    def send(cases: SearchStrategy[schemathesis.Case], count: int) -> list[int]:
+        statuses: list[int] = []
 
-    check()
+        @settings(max_examples=count, suppress_health_check=list(HealthCheck), database=None)
+        @given(case=cases)
+        def check(case: schemathesis.Case) -> None:
+            response = case.call_and_validate(
+                server.url, server.session, excluded_checks=NOT_ASKED, timeout=60
+            )
+            statuses.append(response.status_code)
+            if case.method == "DELETE" and response.status_code == 200:
+                restore_seeded_object(server, case.path)
+
+        check()
+        return statuses
+
+    if "lock" in label:
+        seed(server.client, only="locks")  # The lease may have run out.
+    statuses = send((fitting | wrong).map(refer_to_seeded_objects), SEEDED_EXAMPLES)
+    statuses += send(fitting | wrong, RANDOM_EXAMPLES)
+    record_property("statuses", statuses)
+    if label not in NOT_SEEDED:
+        assert statuses.count(404) < len(statuses) / 2, statuses

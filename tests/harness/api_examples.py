@@ -80,8 +80,11 @@ def seed(client: Client, *, only: str = "") -> None:
     if not only:
         client.write("PUT", "/v1/jobs/base", _JOB)
         client.write("PUT", "/v1/acl/policies/base", {"rules": [_RULE]})
-    versioned = ["jobs", "secrets", "settings"] * 2  # so that there is a version to revert to
-    for kind in (*versioned, "acl/policies", "acl/roles", "acl/tokens", "ingress", "nodes"):
+    older = {"jobs": {"spec": {}}, "secrets": {"value": "old"}, "settings": {"value": "old"}}
+    for kind, body in older.items():  # so that there is a version to revert to
+        if only in kind:
+            client.write("PUT", f"/v1/{kind}/{NAME}", body)
+    for kind in (*older, "acl/policies", "acl/roles", "acl/tokens", "ingress", "nodes"):
         if only in kind:
             client.write("PUT", f"/v1/{kind}/{NAME}", bodies[f"/v1/{kind}"])
     if only in "metrics":

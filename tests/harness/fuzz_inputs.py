@@ -1,11 +1,14 @@
-"""Hypothesis strategies for what a client can send: nearly valid input with a few faults in it."""
+"""Generate what a client can send: nearly valid input with a few faults in it."""
 
 from __future__ import annotations
 
 import json
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from itertools import islice
+from random import Random
+from typing import Any, AnyStr, Final
 from urllib.parse import quote
 
 from hypothesis import strategies as st
@@ -18,7 +21,7 @@ from heroctl_core.server.routes import ROUTES
 
 from .api_examples import LEASE, NAME, example_body, replace_at, walk
 
-ODD_TEXTS: Final = (
+_ODD_TEXTS: Final = (
     *("", " ", "0", "1", "-1", "true", "null", "*", "[", "[z-a]", "..", "a/b", "a//b", "%", "\\"),
     *("\0", "\n", "\x7f", "\xb2", "\u0663", "\u202e", "\ud800", "\U0001f600", "e\u0301"),
     *("{}", "%s", "1.0", "1.9"),
@@ -30,7 +33,7 @@ _ODD_NUMBERS: Final = (
     *(0, -1, 1, 2**31, 2**53, 2**63 - 1, 2**63, 2**64, -(2**63), -(2**63) - 1, 10**400),
     *(253_402_300_799_999, 253_402_300_800_000, 0.0, -0.0, 0.5, 5e-324, 1e18, 1e308, -1e308),
 )
-_SYNTAX: Final = (
+_SYNTAX: Final[tuple[str, ...]] = (
     *'{}[]:,"\'\\#&*!|>%@`?-=~<\n\r\t \0\x85\u2028\ufeff',
     *("\r\n", "---\n", "...\n", "- ", ": ", "? ", "${A}", "//"),
     *("&a ", "*a", "<<: ", "!!binary ", "!!set ", "!x ", "|\n", "%YAML 1.1\n", "%TAG ! x\n"),
@@ -60,39 +63,8 @@ _HTTP_SYNTAX: Final = (
     *(b"http://[", b"http://a:99999", b"HTTP/1.0", b"HTTP/2.0", b"CONNECT ", b"0\r\n\r\n"),
 )  # fmt: skip
 
-texts: Final = st.sampled_from(ODD_TEXTS) | st.text(max_size=12)
-_numbers: Final = st.sampled_from(_ODD_NUMBERS) | st.integers() | st.floats()
-_scalars: Final = texts | _numbers | st.booleans() | st.none()
-_nested: Final = st.sampled_from([31, 32, 33, 200]).map(lambda n: json.loads("[" * n + "]" * n))
-json_values: Final = _nested | st.recursive(
-    _scalars,
-    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(texts, inner, max_size=3),
-    max_leaves=6,
-)
-
-
-@st.composite
-def damaged(draw: st.DrawFn, originals: st.SearchStrategy[Any], parts: tuple[Any, ...]) -> Any:
-    """Draw text or bytes, then insert some of `parts` into it and cut other parts out."""
-    data = draw(originals)
-    for _ in range(draw(st.integers(0, 3))):
-        start = draw(st.integers(0, len(data)))
-        end = start + draw(st.sampled_from([0, 0, 1, 3, 20, len(data)]))
-        data = data[:start] + draw(st.sampled_from([data[:0], *parts])) + data[end:]
-    return data
-
-
-@st.composite
-def _bodies(draw: st.DrawFn, route: Route) -> Any:
-    """Draw the example of a route with up to two values replaced, mostly by the same type."""
-    body = example_body(route)
-    for _ in range(draw(st.integers(0, 2))):
-        path, old = draw(st.sampled_from(list(walk(body))[:50][::-1]))
-        similar = {str: texts, int: _numbers, float: _numbers}.get(type(old), json_values)
-        if type(old) is dict:
-            similar = st.dictionaries(texts, _scalars, min_size=1, max_size=1).map(old.__or__)
-        body = replace_at(body, path, draw(draw(st.sampled_from([similar, similar, json_values]))))
-    return body
+_CRON_WORDS: Final = ("0", "1", "5", "7", "29", "31", "59", "60", "l", "w", "mon", "feb", *"*/-,#?")
+_WITH_BODY: Final = tuple(route for route in ROUTES if route.body)
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,54 +94,132 @@ def _quote(text: str) -> str:
     return quote(text, safe="", errors="surrogatepass")
 
 
-@st.composite
-def requests(draw: st.DrawFn, *, odd_headers: bool) -> Request:
-    """Draw a request to any route, mostly for a seeded object."""
-    route = draw(
-        st.sampled_from([route for route in ROUTES if route.body]) | st.sampled_from(ROUTES)
-    )
-    name = NAME if draw(st.integers(0, 3)) < 3 else draw(texts)
-    target = re.sub(r"\{.*\}", lambda _: _quote(name), route.path)
-    if route.query:
-        query = draw(st.dictionaries(st.sampled_from(route.query.split()), texts, max_size=3))
-        target += "?" + "&".join(f"{key}={_quote(value)}" for key, value in query.items())
-    headers = {}
-    if odd_headers:
-        values = st.sampled_from(_HEADER_VALUES) | texts
-        headers = draw(st.dictionaries(st.sampled_from(_HEADER_NAMES), values, max_size=2))
-    body = json.dumps(draw(_bodies(route))).encode() if route.takes_body else b""
-    return Request(route.method, target, headers, body)
+@dataclass(frozen=True, slots=True)
+class Generator:
+    """Builds inputs from valid examples, the odd values above, and values that Hypothesis drew.
+
+    Hypothesis takes far longer to draw an example than a parser takes to read it, so each drawn
+    generator is used for many inputs.
+    """
+
+    random: Random
+    texts: list[str]
+    values: list[Any]
+
+    def text(self) -> str:
+        """Return a text that is likely to be a special case somewhere."""
+        return self.random.choice(self.texts if self.random.random() < 0.2 else _ODD_TEXTS)
+
+    def value(self, like: object = None) -> Any:
+        """Return a JSON value, usually of the same type as `like`."""
+        choice, kind = self.random.choice, type(like) if self.random.random() < 0.8 else None
+        if kind is str:
+            return self.text()
+        if kind in (int, float):
+            return choice(_ODD_NUMBERS)
+        if kind is dict and isinstance(like, dict):
+            return {**like, self.text(): self.value()}
+        depth = choice([1, 31, 32, 33, 600])
+        nested = json.loads("[" * depth + "]" * depth)
+        return choice([choice(self.values), choice(_ODD_NUMBERS), self.text(), nested, None, True])
+
+    def join(self, *words: str, separator: str = "", most: int = 8) -> str:
+        """Return some of the words in a row, now and then with an odd text among them."""
+        random = self.random
+        return separator.join(
+            random.choice(words) if random.random() < 0.9 else self.text()
+            for _ in range(random.randint(1, most))
+        )
+
+    def damage(self, data: AnyStr, parts: Sequence[AnyStr]) -> AnyStr:
+        """Insert up to three of `parts` into the data, and cut other parts out."""
+        random = self.random
+        for _ in range(random.randint(0, 3)):
+            start = random.randint(0, len(data))
+            end = start + random.choice([0, 0, 0, 1, 1, 3, 20, len(data)])
+            inserted = random.choice(parts) if random.random() < 0.9 else data[:0]
+            data = data[:start] + inserted + data[end:]
+        return data
+
+    def body(self, route: Route) -> Any:
+        """Return the example body of a route with up to two values replaced."""
+        body = example_body(route)
+        for _ in range(self.random.choice([0, 1, 1, 1, 2])):
+            path, old = self.random.choice(list(islice(walk(body), 50)))
+            body = replace_at(body, path, self.value(old))
+        return body
+
+    def request(self) -> Request:
+        """Return a request to any route, mostly for a seeded object."""
+        random = self.random
+        route = random.choice(random.choice([_WITH_BODY, ROUTES]))
+        name = NAME if random.random() < 0.8 else self.text()
+        target = re.sub(r"\{.*\}", lambda _: _quote(name), route.path)
+        if keys := route.query.split():
+            chosen = random.sample(keys, random.randint(0, min(2, len(keys))))
+            target += "?" + "&".join(f"{key}={_quote(self.text())}" for key in chosen)
+        body = json.dumps(self.body(route)).encode() if route.takes_body else b""
+        return Request(route.method, target, {}, body)
+
+    def byte_stream(self, token: str) -> bytes:
+        """Return one or two pipelined requests with odd headers or damaged framing."""
+        random, data = self.random, b""
+        for _ in range(random.randint(1, 2)):
+            request = self.request()
+            for name in random.sample(_HEADER_NAMES, random.randint(0, 2)):
+                request.headers[name] = random.choice([random.choice(_HEADER_VALUES), self.text()])
+            data += request.encode(token, is_chunked=random.random() < 0.3)
+        return self.damage(data, _HTTP_SYNTAX) if random.random() < 0.6 else data
+
+    def json_text(self) -> str:
+        """Return a request body with damaged syntax."""
+        body = self.body(self.random.choice(_WITH_BODY))
+        return self.damage(json.dumps(body) + "\n", _SYNTAX)
+
+    def documents(self) -> str:
+        """Return one or two YAML or JSON documents with damaged syntax."""
+        random = self.random
+        texts = [
+            dump(example_body(random.choice(_WITH_BODY)))
+            if random.random() < 0.7
+            else self.json_text()
+            for _ in range(random.randint(1, 2))
+        ]
+        return self.damage("---\n".join(texts), _SYNTAX)
+
+    def encoded_text(self) -> bytes:
+        """Return text in one of the supported encodings, with damaged bytes."""
+        encoding = self.random.choice(["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
+        return self.damage(self.text().encode(encoding, "surrogatepass"), (b"\0", b"\xff", b"\xd8"))
+
+    def selector(self) -> str:
+        """Return something like a label selector."""
+        return self.join("team", "shop", " in ", " notin ", *"=!(), '\"")
+
+    def glob(self) -> str:
+        """Return something like the name pattern of a policy rule."""
+        return self.join("shop", *"*?[]!-^\\&~|az")[: limits.NAME_BYTES]
+
+    def schedule(self) -> tuple[str, str]:
+        """Return something like a cron line, and something like a time zone."""
+        fields = ["*"] * 5
+        for index in self.random.sample(range(5), self.random.randint(0, 2)):
+            fields[index] = self.join(*_CRON_WORDS, most=4)
+        zone = self.join(
+            "Europe", "Lisbon", "UTC", "tzdata.zi", "__init__.py", separator="/", most=3
+        )
+        return " ".join(fields), self.random.choice(["UTC", "Europe/Lisbon", zone])
 
 
-def byte_streams(token: str) -> st.SearchStrategy[bytes]:
-    """Draw one or two pipelined requests with odd headers and damaged framing."""
-    encoded = st.builds(
-        lambda request, is_chunked: request.encode(token, is_chunked=is_chunked),
-        requests(odd_headers=True),
-        st.booleans(),
-    )
-    return damaged(st.lists(encoded, min_size=1, max_size=2).map(b"".join), _HTTP_SYNTAX)
-
-
-_examples: Final = st.sampled_from([route for route in ROUTES if route.body]).map(example_body)
-json_texts: Final = damaged(
-    st.builds(json.dumps, _examples | json_values, indent=st.sampled_from([None, 1])), _SYNTAX
+_texts: Final = st.text(max_size=12)
+_json_values: Final = st.recursive(
+    _texts | st.integers() | st.floats() | st.booleans() | st.none(),
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(_texts, inner, max_size=3),
+    max_leaves=6,
 )
-yaml_texts: Final = damaged(
-    st.lists(_examples.map(dump) | json_texts, min_size=1, max_size=2).map("---\n".join), _SYNTAX
-)
-
-
-def _joined(*words: str, separator: str = "", count: int = 8) -> st.SearchStrategy[str]:
-    return st.lists(st.sampled_from(words) | texts, max_size=count).map(separator.join)
-
-
-selectors: Final = _joined("team", "shop", " in ", " notin ", *"=!(), '\"")
-globs: Final = _joined("shop", *"*?[]!-^\\&~|").map(lambda text: text[: limits.NAME_BYTES])
-_cron_fields: Final = st.just("*") | _joined(
-    *("0", "1", "5", "7", "29", "31", "59", "60", "l", "w", "mon", "feb", *"*/-,#?"), count=4
-)
-cron_lines: Final = st.lists(_cron_fields, min_size=5, max_size=5).map(" ".join)
-zones: Final = _joined(
-    "Europe", "Lisbon", "UTC", "tzdata.zi", "__init__.py", separator="/", count=3
+generators: Final = st.builds(
+    Generator,
+    st.randoms(use_true_random=True),
+    st.lists(_texts, min_size=1, max_size=5),
+    st.lists(_json_values, min_size=1, max_size=3),
 )

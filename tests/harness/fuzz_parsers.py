@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from hypothesis import HealthCheck, Phase, given, seed, settings
-from hypothesis import strategies as st
 
 from heroctl_core import json_text
 from heroctl_core.catalogue.selectors import Globs, terms_of
@@ -35,10 +34,12 @@ from heroctl_core.state.extensions import Extension
 from heroctl_core.tasks.agenda import plan_of
 from heroctl_core.text import Unreadable, decode
 
-from . import api_examples, fuzz_inputs
+from . import api_examples
+from .fuzz_inputs import Generator, Request, generators
 from .memory_node import ServedNode, serve
 
-EXAMPLES_PER_ROUND: Final = 200  # for each parser; the server gets more
+_EXAMPLES_PER_ROUND: Final = 20
+_INPUTS_PER_EXAMPLE: Final = 50
 _TIMEOUT_S: Final = 60.0
 _UNLIMITED: Final = Limits(api_requests_per_s=1_000_000, api_strangers_per_s=1_000_000)
 _LOGGERS: Final = ("asyncio", "heroctl.api", "heroctl.watch")  # Others report expected failures.
@@ -110,22 +111,14 @@ def check_scalars(text: str) -> None:
             parse(text)
 
 
-_ENCODED: Final = st.builds(
-    lambda text, encoding: text.encode(encoding, "surrogatepass"),
-    fuzz_inputs.texts,
-    st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"]),
-)
-_PARSERS: Final[dict[str, tuple[st.SearchStrategy[Any], Callable[[Any], None]]]] = {
-    "json": (fuzz_inputs.json_texts, check_json),
-    "documents": (fuzz_inputs.yaml_texts, check_documents),
-    "encodings": (fuzz_inputs.damaged(_ENCODED, (b"\0", b"\xff", b"\xd8")), check_encoding),
-    "selectors": (fuzz_inputs.selectors, check_selector),
-    "globs": (fuzz_inputs.globs, check_glob),
-    "schedules": (
-        st.tuples(fuzz_inputs.cron_lines, st.just("UTC") | fuzz_inputs.zones),
-        check_schedule,
-    ),
-    "scalars": (fuzz_inputs.texts, check_scalars),
+_PARSERS: Final[dict[str, tuple[Callable[[Generator], Any], Callable[[Any], None]]]] = {
+    "json": (Generator.json_text, check_json),
+    "documents": (Generator.documents, check_documents),
+    "encodings": (Generator.encoded_text, check_encoding),
+    "selectors": (Generator.selector, check_selector),
+    "globs": (Generator.glob, check_glob),
+    "schedules": (Generator.schedule, check_schedule),
+    "scalars": (Generator.text, check_scalars),
 }
 
 
@@ -145,7 +138,7 @@ class _Server:
             self.errors.append(record.getMessage())
         return False
 
-    def check_request(self, request: fuzz_inputs.Request) -> None:
+    def check_request(self, request: Request) -> None:
         """Require an answer other than 500, as the operator, who may call every route."""
         with socket.socket(socket.AF_UNIX) as connection:
             connection.connect(str(self._served.socket))
@@ -162,7 +155,7 @@ class _Server:
         for route in ROUTES:
             if route.method == "GET" and route.function is not Stream.WATCH:
                 target = re.sub(r"\{.*\}", api_examples.NAME, route.path)
-                self.check_request(fuzz_inputs.Request("GET", target, {}, b""))
+                self.check_request(Request("GET", target, {}, b""))
 
     def _exchange(self, connection: socket.socket, data: bytes) -> bytes:
         connection.settimeout(_TIMEOUT_S)
@@ -195,35 +188,51 @@ def _start_server(counts: Counter[str]) -> Iterator[_Server]:
             logging.getLogger().removeHandler(handler)
 
 
-def run_round(round_seed: int, examples: int = EXAMPLES_PER_ROUND) -> Counter[str]:
-    """Give each parser `examples` inputs and count them. Raise whatever an input causes."""
+def _draw_generators(label: str, count: int) -> list[Generator]:
+    """Draw generators for use outside a Hypothesis test.
+
+    Inside one, Hypothesis raises the recursion limit, which would hide a RecursionError.
+    """
+    drawn: list[Generator] = []
+
+    @seed(label)
+    @settings(
+        max_examples=count,
+        phases=[Phase.generate],
+        deadline=None,
+        database=None,
+        suppress_health_check=list(HealthCheck),
+    )
+    @given(generators)
+    def collect(generator: Generator) -> None:
+        drawn.append(generator)
+
+    collect()
+    return drawn
+
+
+def run_round(round_seed: int, examples: int = _EXAMPLES_PER_ROUND) -> Counter[str]:
+    """Fuzz each parser with `examples` generators and count the inputs. Raise the first failure."""
     counts: Counter[str] = Counter()
 
-    def run(name: str, inputs: st.SearchStrategy[Any], check: Callable[[Any], None]) -> None:
-        is_pure = name in _PARSERS  # Earlier requests change the node, so those cannot be shrunk.
+    def run(name: str, generate: Callable[[Generator], Any], check: Callable[[Any], None]) -> None:
+        for generator in _draw_generators(f"{round_seed} {name}", examples):
+            for _ in range(_INPUTS_PER_EXAMPLE):
+                value = generate(generator)
+                counts[name] += 1
+                try:
+                    check(value)
+                except Exception as error:
+                    error.add_note(f"input for {name}: {value!a}")
+                    raise
 
-        @seed(round_seed)
-        @settings(
-            max_examples=examples if is_pure else 3 * examples,
-            phases=[Phase.generate, Phase.shrink] if is_pure else [Phase.generate],
-            deadline=None,
-            database=None,
-            suppress_health_check=list(HealthCheck),
-        )
-        @given(inputs)
-        def test(value: Any) -> None:
-            counts[name] += 1
-            check(value)
-
-        test()
-
-    for name, (inputs, check) in _PARSERS.items():
-        run(name, inputs, check)
+    for name, (generate, check) in _PARSERS.items():
+        run(name, generate, check)
     with _start_server(counts) as server:
-        run("requests", fuzz_inputs.requests(odd_headers=False), server.check_request)
+        run("requests", Generator.request, server.check_request)
         server.check_reads()
     with _start_server(counts) as server:
-        run("byte streams", fuzz_inputs.byte_streams(server.token), server.check_stream)
+        run("byte streams", lambda each: each.byte_stream(server.token), server.check_stream)
     return counts
 
 

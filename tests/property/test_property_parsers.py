@@ -6,5 +6,5 @@ from tests.harness.fuzz_parsers import run_round
 
 
 def test_parsers_survive_damaged_input() -> None:
-    counts = run_round(1, examples=40)
+    counts = run_round(1, examples=5)
     assert counts["status 2xx"] > 40 and counts["status 4xx"] > 40
