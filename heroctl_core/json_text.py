@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple, Never
 
 from . import limits
 from .redaction import HIDDEN as HIDDEN
+from .redaction import is_plain_word
 from .text import Unreadable, place
 
 Path = tuple[str | int, ...]
@@ -116,7 +117,9 @@ class _Walk:
         here = (*path, key)
         if here in self.found.keys:
             line = self.found.keys[here][0]
-            raise self._wrong(f"{key}: duplicate key, first in line {line}", at)
+            raise self._wrong(
+                f"{key if is_plain_word(key) else HIDDEN}: duplicate key, first in line {line}", at
+            )
         self.found.keys[here] = self._place(at)
         return here, skip_space(self._text, end) + 1  # behind the colon
 

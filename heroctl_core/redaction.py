@@ -23,6 +23,7 @@ _WORD: Final = re.compile(
     r"[a-z][a-z0-9_.-]{0,23}|[a-z_]{1,32}|[A-Z_]{1,32}|[a-z]*(?:[A-Z][a-z]+){1,4}"
 )
 _PATH_START: Final = re.compile(r"/[a-z_.-]+(?:/|\Z)|\.{1,2}/|~/")
+_FILE_NAME: Final = re.compile(r"[a-z0-9._-]{0,31}")
 _FILE_EXTENSION: Final = re.compile(r"\.(?:[a-z]{2,5}|token|secret|password)\Z")
 
 
@@ -41,5 +42,5 @@ def looks_like_path(text: str | os.PathLike[str]) -> bool:
     text = os.fspath(text)
     if "\n" in text or ":/" in text:
         return False
-    is_path = _PATH_START.match(text) or _FILE_EXTENSION.search(text)
-    return bool(is_path) or os.path.lexists(text)
+    is_path = _PATH_START.match(text) and _FILE_NAME.fullmatch(text.rpartition("/")[2])
+    return bool(is_path or _FILE_EXTENSION.search(text)) or os.path.lexists(text)

@@ -30,6 +30,8 @@ _POLL_S: Final = 0.5
 @click.argument("file", type=click.Path(path_type=Path))
 @output.output_option
 def _generate(file: Path) -> None:
+    if str(file) == "-":
+        raise UsageError("a key is not written to stdout", hint="give the name of a new file")
     generate_key_file(file)
     key_id = load_key_file(file).key_id
     output.say("keep a copy outside the cluster: without this key a snapshot is garbage")

@@ -119,8 +119,8 @@ def steps(status: Status, backups: Answer) -> tuple[Step, ...]:
         if copied
         else Step(
             "Keep a copy of the backup key elsewhere",
-            "Without the key backups are garbage, and now it is on the nodes only. Take a copy out "
-            "of the cluster, then show it:",
+            "Backups cannot be restored without the key, and no copy of it has been confirmed. "
+            "Keep a copy outside the cluster, then confirm it:",
             commands=("heroctl key confirm copy.key",),
         ),
         Step("Backups have a place to go", f"They go to {' and '.join(places)}.", is_done=True)

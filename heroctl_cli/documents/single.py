@@ -26,6 +26,7 @@ from ..terminal import output
 from .reading import Document, collection
 
 _NEGATIVE: Final = re.compile(r"-[0-9][0-9.eE+-]*")
+_CONSTANTS: Final = {"true": "true", "false": "false", "null": "null", "none": "null"}
 _QUOTED_CHARACTERS: Final = 200
 _JSON_WRAPPING: Final = re.compile(
     r"(?:[\s\ufeff]|(?:#|//|---|```)[^\n]*\n|/\*(?s:.*?)\*/|['`](?=[\[{]))*"
@@ -116,6 +117,8 @@ def _value(text: str) -> Any:
         if text.startswith("@") and (text == "@-" or os.path.lexists(text[1:])):
             hint = f"to read a file: heroctl setting put NAME - < FILE; or store it as {as_text}"
             raise UsageError("VALUE is @FILE, which would not be read", hint=hint) from error
+        if meant := _CONSTANTS.get(text.lower()):
+            output.warn(f"{text} is stored as text; in JSON it is {meant}")
         if text.lstrip()[:1] not in ("{", "[", '"'):
             return text
         hint = f"between single quotes a shell changes nothing; {as_text}"

@@ -39,7 +39,8 @@ def check_bucket(name: str) -> str:
     otherwise."""
     if not _BUCKET.fullmatch(name):
         rule = "its name alone, as in heroctl-backups; what is below it belongs into prefix"
-        raise ValueError(f"{name!r} is no bucket; allowed: {rule}")
+        shown = "a name with credentials" if "@" in name else repr(name)
+        raise ValueError(f"{shown} is no bucket; allowed: {rule}")
     return name
 
 

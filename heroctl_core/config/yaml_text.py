@@ -47,6 +47,13 @@ _LIST_END: Final = yaml.SequenceEndEvent()
 Value = None | bool | int | float | str | list["Value"] | dict[str, "Value"]
 
 _STANDARD_TAG: Final = re.compile(r"binary|set|omap|pairs|merge|value|map|seq|python/[\w/:.]+")
+_MISTYPED_BLOCK: Final = re.compile(
+    r"(?:\w[\w.-]*:[^/\s]\S*(?:\s|\Z))+|(?:-\w\S*(?:\s|\Z))+|/[/*]\s.*[\]}]", re.DOTALL
+)
+_FOLDED_LINES: Final = (
+    "these lines are read as one text: put a space after each colon or dash, "
+    "begin a comment with #, or quote the text"
+)
 _KEY_WITHOUT_COLON: Final = (
     "this is read as a key without a value: put a space after the colon, "
     "or quote a value that contains a comma"
@@ -221,6 +228,8 @@ def _plain_value(following: Callable[[], Any], event: Any, depth: int) -> Value:
             if _LONE_SURROGATE.search(text):
                 raise _Unclear
             return str(text)
+        if event.start_mark.line != event.end_mark.line:
+            raise _Unclear
         return (_often if len(text) < _OFTEN_CHARACTERS else _unquoted)(text)
     depth += 1
     if kind is yaml.SequenceStartEvent:
@@ -333,6 +342,14 @@ class _Composer:
         rest_of_line = self._lines[key.end_mark.line][key.end_mark.column :]
         return not rest_of_line.lstrip().startswith(":")
 
+    def _is_folded_by_mistake(self, event: Any) -> bool:
+        """Detect an indented block that was meant as a mapping, a list or JSON, but is text."""
+        start = event.start_mark
+        if event.style or start.line == event.end_mark.line:
+            return False
+        begins_line = not self._lines[start.line][: start.column].strip()
+        return begins_line and _MISTYPED_BLOCK.fullmatch(event.value) is not None
+
     def _skip(self, event: Any, path: Path) -> None:
         """Passes over a value that has no place in the result."""
         _Composer(self._events, Document(), self._lines, has_secrets=True).value(event, path)
@@ -341,6 +358,8 @@ class _Composer:
         value, wrong = _value(event, path, has_secrets=self._has_secrets)
         if wrong:
             self._complain(place, path, wrong)
+        elif path and self._is_folded_by_mistake(event):
+            self._complain(place, path, _FOLDED_LINES)
         elif isinstance(value, int | float) and event.value not in _written(value):
             self._document.typed[path] = event.value
         return value

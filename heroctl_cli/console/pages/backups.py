@@ -117,7 +117,7 @@ def _facts(
     status: Mapping[str, Any], found: Mapping[str, Any], schedule: Mapping[str, Any], now_ms: int
 ) -> tuple[Fact, ...]:
     keys = (_key(key, now_ms) for key in found.get("keys", ())[:1])
-    return (_next(status, found, schedule, now_ms), _changes(found), _kept(schedule), *keys)
+    return (_next(status, found, schedule, now_ms), _changes(found), _kept(found, schedule), *keys)
 
 
 def _next(
@@ -145,7 +145,7 @@ def _changes(found: Mapping[str, Any]) -> Fact:
     return Fact("Changes not yet there", lacks, f"They are sent at a fixed interval.{limit}")
 
 
-def _kept(schedule: Mapping[str, Any]) -> Fact:
+def _kept(found: Mapping[str, Any], schedule: Mapping[str, Any]) -> Fact:
     keeps = schedule.get("keeps", {})
     spans = ("daily", "weekly", "monthly", "yearly")
     more = [f"{keeps[span]} {span}" for span in spans if keeps.get(span)]
@@ -154,6 +154,8 @@ def _kept(schedule: Mapping[str, Any]) -> Fact:
         if more
         else "Older ones are deleted, except the newest few."
     )
+    if found["next_run"] is None:
+        note = "Nothing is deleted while automatic backups are off."
     return Fact("Kept", counted(keeps.get("retention_days", 0), "day"), note)
 
 

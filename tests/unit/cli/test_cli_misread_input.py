@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
+
+import pytest
 
 from tests.harness.memory_node import ServedNode
 
@@ -66,6 +69,9 @@ def test_yaml_that_would_silently_become_null_or_text_is_refused(
         "{name: a, value: {replicas:2}}": "stdin:1:19: value: this is read as a key without",
         "{name: a, value: {hosts: a,b}}": "quote a value that contains a comma",
         'name: a\nvalue: {"rate": 1e-3}': "value.rate: YAML reads this number as text",
+        "name: a\nvalue:\n  min:1\n  max:2": "stdin:3:3: value: these lines are read as one text",
+        "name: a\nvalue:\n  -eu\n  -us": "these lines are read as one text",
+        'name: a\nvalue:\n  // limits\n  {"max":1}': "these lines are read as one text",
         "name: a\nvalue:\n  color: #fff": "stdin:3:3: value.color: # begins a comment",
     }
     for text, reason in reasons.items():
@@ -79,9 +85,26 @@ def test_valid_yaml_is_stored(served: ServedNode, cli: Any) -> None:
         "{größe: , 'b' : , c: null}": {"größe": None, "b": None, "c": None},
         "\n  a: # unset\n  b: #note\n    c: 1": {"a": None, "b": {"c": 1}},
         "[1234e56, '1e3', 1.5e+20]": ["1234e56", "1e3", 1.5e20],
+        "\n  --min=1\n  --max=2": "--min=1 --max=2",
+        "min=1\n  max=2": "min=1 max=2",
         "one\n\n  two": "one\ntwo",
     }
     for text, value in values.items():
         done = cli("setting", "put", "-f", "-", stdin=f"name: a\nvalue: {text}")
         assert done.code == 0, done.err
         assert served.node.settings.get("a").value == value
+
+
+def test_python_constant_is_stored_as_text_with_a_warning(served: ServedNode, cli: Any) -> None:
+    done = cli("setting", "put", "a", "False")
+    assert "False is stored as text; in JSON it is false" in done.err
+    assert served.node.settings.get("a").value == "False"
+
+
+def test_key_is_not_written_to_a_file_named_dash(
+    cli: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    done = cli("key", "generate", "-")
+    assert done.code == 2 and "stdout" in done.err
+    assert not (tmp_path / "-").exists()

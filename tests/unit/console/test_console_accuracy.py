@@ -12,7 +12,10 @@ from typing import Any
 import pytest
 
 from heroctl_cli.console import facts, todo, web
+from heroctl_cli.console.page import Request
 from heroctl_cli.console.pages import access, locks
+from heroctl_cli.console.pages import backups as backups_page
+from heroctl_cli.console.restoring import Plans
 from heroctl_cli.console.verdict import verdict
 from heroctl_cli.main import run
 from heroctl_core.alerts.rules import RULES, Fault
@@ -137,6 +140,13 @@ def test_access_page_names_patterns_and_anonymous_callers(
     text = browser.get("/access?token=nobody&action=read&what=job/web").text
     assert re.search(r"every caller without a token may \w+ and \w+ anything named shop-\*", text)
     assert "Cannot answer : " in text
+
+
+def test_retention_is_not_promised_while_backups_are_off() -> None:
+    found: dict[str, Any] = {"snapshots": [], "next_run": None}
+    schedule = {"keeps": {"retention_days": 30}}
+    page = backups_page.backups(make_status(True), found, schedule, (), Request("/"), Plans())
+    assert page.facts[2].note == "Nothing is deleted while automatic backups are off."
 
 
 def test_expired_tokens_are_marked() -> None:
