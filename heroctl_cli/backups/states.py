@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
-from datetime import datetime
 from functools import partial, wraps
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -31,7 +30,9 @@ _SECOND_MS: Final = 1000
 _OPTIONS: Final = (
     click.option("--latest", is_flag=True, help="In the place of FILE: the newest that is stored."),
     click.option(
-        "--at", metavar="TIME", help="The same as it was then, by the times of heroctl audit."
+        "--at",
+        metavar="TIME",
+        help="The state at that time of heroctl audit: 2027-01-01T14:05:00Z, or '10 minutes ago'.",
     ),
     click.option(
         "--before",
@@ -66,20 +67,6 @@ class Moment:
         if self.latest:
             return "--latest"
         return f"--at {self.at}" if self.before is None else f"--before {self.before}"
-
-    def until_ms(self) -> int | None:
-        """The end of --at. A time without a zone is this machine's, and one of whole seconds has
-        all that is shown as of that second."""
-        if self.at is None:
-            return None
-        from heroctl_core.server.documents import time_ms  # loads half of the library
-
-        text = self.at
-        with suppress(ValueError):
-            if (moment := datetime.fromisoformat(text)).tzinfo is None:
-                text = moment.astimezone().isoformat()
-        found = time_ms("--at", text)
-        return found if found % _SECOND_MS else found + _SECOND_MS - 1
 
 
 def options(function: F) -> F:
@@ -141,9 +128,15 @@ def build_request(
 ) -> RecoveryRequest:
     """Translate the options. `confirmed` is a cluster name or id, and `pinned` means that the
     operator gave the digest of a stored snapshot."""
+    from heroctl_core.client.documents import time_text
     from heroctl_core.recovery.repository import RecoveryRequest  # loads half of the library
+    from heroctl_core.recovery.target_time import is_relative, parse_target_time
 
-    until_ms, now_ms = moment.until_ms(), SystemClock().time_ms()
+    until_ms, now_ms = None, SystemClock().time_ms()
+    if moment.at is not None:
+        until_ms = parse_target_time(moment.at, now_ms)
+        if is_relative(moment.at):
+            output.say(f"{moment.at} is {time_text(until_ms)}")
     if until_ms is not None and until_ms > now_ms + _SECOND_MS:
         output.warn(
             f"--at {rfc3339(until_ms)} is still to come, so this is the newest state; this "

@@ -6,6 +6,8 @@ import json
 from base64 import b64encode
 from collections.abc import Callable
 from pathlib import Path
+from time import tzset
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -141,3 +143,31 @@ def test_exactly_one_archive_is_named(cli: Callable[..., Any], words: tuple[str,
     done = cli("snapshot", *words)
     assert done.code == 2
     assert "which archive?" in done.err or "--dest goes with" in done.err
+
+
+def test_relative_time_selects_the_same_state_as_the_time_it_prints(
+    cli: Callable[..., Any], cluster: ChangingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = SimpleNamespace(time_ms=lambda: cluster.machine.time_ms + 600_000 - 1)
+    monkeypatch.setattr("heroctl_cli.backups.states.SystemClock", lambda: clock)
+    done = cli("snapshot", "restore", "--at", "10 minutes ago", "--dry-run", "-o", "json")
+    revision = json.loads(done.out)["archive_revision"]
+    assert revision < cluster.machine.revision
+    printed = done.err.partition("10 minutes ago is ")[2].split()[0]
+    again = cli("snapshot", "restore", "--at", printed, "--dry-run", "-o", "json")
+    assert json.loads(again.out)["archive_revision"] == revision
+
+
+@pytest.mark.usefixtures("cluster")
+def test_ambiguous_local_time_is_refused(cli: Callable[..., Any]) -> None:
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
+            tzset()
+            twice = cli("snapshot", "restore", "--at", "2026-10-25 02:30", "--dry-run")
+            never = cli("snapshot", "restore", "--at", "2026-03-29 02:30", "--dry-run")
+    finally:
+        tzset()
+    assert (twice.code, never.code) == (2, 2)
+    assert "occurs twice" in twice.err and "does not exist" in never.err
+    assert "2026-10-25T02:30:00+02:00" in twice.err and "2026-10-25T02:30:00+01:00" in twice.err
