@@ -60,6 +60,20 @@ def plan_steps(
     return in_order(steps)
 
 
+def plan_missing(client: Client, documents: Sequence[Document]) -> list[Step]:
+    """Plan to create the documents whose objects do not exist, and leave the others alone.
+
+    Raises CommandRejected denied if the caller may not find out whether one exists.
+    """
+    rows = read_rows(client, [(document.kind, document.name) for document in documents])
+    steps = []
+    for document in documents:
+        with suppress(ArchiveError):  # it exists, although its value cannot be decrypted
+            if rows.get((document.kind, document.name)) is None:
+                steps.append(step_for(document, None))
+    return in_order(steps)
+
+
 def _step(rows: Rows, document: Document) -> Step:
     place = document.kind, document.name
     if document.kind == "metrics":

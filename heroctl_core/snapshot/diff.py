@@ -152,13 +152,9 @@ def written(keyring: Keyring | None, kind: str, key: str, row: bytes) -> dict[st
     return fields
 
 
-def document_of(side: Side, kind: str, name: str) -> dict[str, Any] | None:
-    """The document, which can be put again; None when there is no such object. `kind` is one of
-    PLACES."""
+def build_document(side: Side, kind: str, name: str, row: bytes) -> dict[str, Any]:
+    """Return the document that writes a row of `side` again. `kind` is one of PLACES."""
     table, prefix = PLACES[kind]
-    row = next((row for key, row in side.rows(table) if key == prefix + name), None)
-    if row is None:
-        return None
     fields = written(side.keyring, table, prefix + name, row)
     if kind == "secret":
         fields["value_base64"] = base64.b64encode(bytes.fromhex(fields.pop("value"))).decode()

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from heroctl_core import Rule
 from tests.harness.memory_node import ServedNode
 
 
@@ -99,3 +100,69 @@ def test_what_is_not_there_is_exit_code_6(back: Any) -> None:
     assert "has no job none" in missing.err
     assert back("token/x").code == 2
     assert back("job").code == 2
+
+
+def test_pattern_needs_confirmation_and_restores_only_matches(
+    back: Any, served: ServedNode
+) -> None:
+    node = served.node
+    node.jobs.put("team/web", {"image": "web:2"})
+    node.jobs.put("team/new", {"image": "new:1"})
+    node.secrets.put("db", b"new")
+    assert "change  job team/web" in back("job/te*", "--dry-run").err
+    unconfirmed = back("job/te*")
+    assert unconfirmed.code == 2 and "needs --yes" in unconfirmed.err
+    assert back("job/te*", "secret/x?", "--yes").code == 6
+    assert node.jobs.get("team/web").spec == {"image": "web:2"}
+
+    done = back("job/te*", "job/team/we[ab]", "--yes", "-o", "json")
+    assert [(each["name"], each["action"]) for each in json.loads(done.out)] == [
+        ("team/web", "change")
+    ]
+    assert node.jobs.get("team/web").spec == {"image": "web:1"}
+    assert node.jobs.get("team/new") and node.secrets.get("db").value == b"new"
+    assert back("job/te*").code == 0, "there is nothing to confirm"
+
+
+def test_deleted_restores_only_missing_objects(back: Any, served: ServedNode) -> None:
+    node = served.node
+    node.ingress.delete("shop")
+    node.jobs.delete("team/web")
+    node.acl.roles.delete("team")
+    node.secrets.put("db", b"new")
+    assert back("--deleted").code == 2
+    assert json.loads(back("--deleted", "secret/db", "-o", "json").out) == []
+    assert back("--deleted", "role/*", "--yes").out.startswith("role team: restored")
+    done = back("--deleted", "--yes", "-o", "json")
+    assert [each["kind"] for each in json.loads(done.out)] == ["job", "ingress"], done.err
+    assert node.ingress.get("shop").job == "team/web"
+    assert node.secrets.get("db").value == b"new"
+    assert back("--deleted").out.startswith("nothing to restore")
+
+
+@pytest.mark.parametrize("action", ["read", "write"])
+def test_one_forbidden_object_stops_the_whole_plan(
+    back: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch, action: str
+) -> None:
+    """The role would be written first, outside the transaction."""
+    node = served.node
+    node.acl.roles.delete("team")
+    node.secrets.delete("db")
+    node.acl.put_policy("most", [Rule("*", "*", ("*",)), Rule("secret", "db", (action,), "deny")])
+    monkeypatch.setenv("HEROCTL_ADDR", served.address)
+    monkeypatch.setenv("HEROCTL_TOKEN", str(node.acl.put_token("most", ["most"]).text))
+    refused = back("--deleted", "--yes")
+    assert refused.code == 5 and "secret" in refused.err
+    assert node.acl.roles.list() == [] and node.secrets.list() == []
+
+
+def test_exact_name_wins_over_a_pattern(
+    back: Any, cli: Any, served: ServedNode, tmp_path: Path
+) -> None:
+    jobs = served.node.jobs
+    jobs.put("team/*", {"image": "odd:1"})
+    cli("snapshot", "save", tmp_path / "a.tar.gz", "--overwrite")
+    jobs.delete("team/*")
+    jobs.put("team/web", {"image": "web:2"})
+    assert json.loads(back("job/team/*", "-o", "json").out)["action"] == "create"
+    assert jobs.get("team/web").spec == {"image": "web:2"}

@@ -1,0 +1,58 @@
+"""Select the objects of a stored state by name or by pattern. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Self
+
+from ..errors import UsageError
+from ..snapshot.diff import PLACES, Side, build_document
+from ..values.rights import matcher
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectSelector:
+    """A kind, and a name or a pattern in the syntax of access rules. None selects every name."""
+
+    kind: str
+    name: str | None = None
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Parse KIND/NAME. Raises UsageError."""
+        kind, _, name = text.partition("/")
+        if kind not in PLACES or not name:
+            hint = f"KIND/NAME; the kinds are {', '.join(PLACES)}"
+            raise UsageError(f"{text} is no object", hint=hint)
+        return cls(kind, name)
+
+    def select(self, names: Collection[str]) -> list[str]:
+        """Return the selected names, sorted. Names may contain wildcards, so an exact one wins."""
+        if self.name is None:
+            return sorted(names)
+        return [self.name] if self.name in names else sorted(filter(matcher(self.name), names))
+
+
+EVERY_OBJECT: Final = tuple(ObjectSelector(kind) for kind in PLACES)
+
+
+def select_documents(
+    side: Side, selectors: Sequence[ObjectSelector]
+) -> dict[ObjectSelector, list[dict[str, Any]]]:
+    """Return the documents that each selector matches. Each kind is read once."""
+    rows = {kind: dict(_list_rows(side, kind)) for kind in {each.kind for each in selectors}}
+    return {
+        each: [
+            build_document(side, each.kind, name, rows[each.kind][name])
+            for name in each.select(rows[each.kind])
+        ]
+        for each in selectors
+    }
+
+
+def _list_rows(side: Side, kind: str) -> Iterator[tuple[str, bytes]]:
+    table, prefix = PLACES[kind]
+    for key, row in side.rows(table) if table in side.kinds else ():
+        if key.startswith(prefix):
+            yield key.removeprefix(prefix), row
