@@ -108,6 +108,8 @@ if TYPE_CHECKING:
     from .recovery.plan_json import RestoreReport, RestoreReportJson
     from .recovery.repository import BackupRepository, RecoveredState, RecoveryRequest
     from .recovery.restore_tests import RestoreTests
+    from .recovery.timeline_report import TimelineReport
+    from .recovery.verification import VerificationReport
     from .server.status import Status, TlsStatus
     from .snapshot.archive import Outline, outline
     from .snapshot.manifest import MadeOf, Manifest, ManifestHeader
@@ -151,6 +153,8 @@ _HOMES: Final = {
         "backup.changes.flush": "ContinuousBackup",
         "backup.position": "ClusterPosition",
         "recovery.repository": "BackupRepository RecoveredState RecoveryRequest",
+        "recovery.timeline_report": "TimelineReport",
+        "recovery.verification": "VerificationReport",
         "backup.save": "Snapshot",
         "backup.stored_archives": "StoredBackups",
         "catalogue.access": "OPERATOR Actor",
@@ -263,8 +267,12 @@ __all__ = [
     "RightsChanged", "Role", "Roles", "Rotation", "RotationProgress", "Rule",
     "Sample", "Secret", "Secrets", "Setting", "Settings", "Severity", "SlowConsumer", "Snapshot",
     "Snapshots", "Status", "StorageError", "StoredBackups", "TableView", "Task", "TaskRun",
-    "TaskRunState", "Tasks", "TlsStatus", "Token", "TokenWritten", "Tokens", "Truncated",
-    "Unreachable", "UnsupportedVersion", "UsageError", "View", "Watch", "WatchEnded", "Watches",
+    "TaskRunState", "Tasks",
+    "TimelineReport",
+    "TlsStatus", "Token", "TokenWritten", "Tokens", "Truncated",
+    "Unreachable", "UnsupportedVersion", "UsageError",
+    "VerificationReport",
+    "View", "Watch", "WatchEnded", "Watches",
     "Written", "WrongKey", "__version__", "generate_key_file", "let_threads_alternate",
     "new_request_id", "outline", "restore",
 ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial, wraps
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -123,6 +123,13 @@ class Chosen:
     file_keys: FileKeys | None = None
 
 
+def resolve_reader(addr: str | None, key_files: tuple[Path, ...]) -> local.Here:
+    """Return this machine's settings. If a cluster was named, omit server.yaml, which may belong to
+    another cluster: the node then reads the backups."""
+    here = local.resolve(None, key_files)
+    return replace(here, config=None) if connection.is_elsewhere(addr) else here
+
+
 def build_request(
     moment: Moment, here: local.Here, confirmed: str | None = None, *, pinned: bool = False
 ) -> RecoveryRequest:
@@ -198,13 +205,14 @@ def choose(
     else:
         with TemporaryDirectory(prefix="heroctl-") as directory:
             path = Path(directory, "export")
-            with _connect_or_explain(connect) as client:
+            with connect_or_explain(connect) as client:
                 name, file_keys = running.export(client, wanted, path, with_key=with_key)
             with called(name, path):
                 yield Chosen(name, path, file_keys)
 
 
-def _connect_or_explain(connect: running.Connect | None) -> Client:
+def connect_or_explain(connect: running.Connect | None) -> Client:
+    """Connect to the node that reads the backups. Raises UsageError if none was named or runs."""
     error = UsageError("no server.yaml names a destination", hint="name it in HEROCTL_CONFIG")
     if connect is None:
         raise error

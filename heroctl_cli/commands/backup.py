@@ -12,7 +12,7 @@ import click
 from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client
 from heroctl_core.errors import DrillFailed, DrillNoVerdict, PartialCopy, Unreachable, UsageError
 
-from ..backups import restores, saves, stored_commands
+from ..backups import inspection, restores, saves, stored_commands
 from ..cluster import connection, local
 from ..terminal import output
 
@@ -156,6 +156,8 @@ command = click.Group(
         flush,
         saves.schedule,
         stored_commands.status,
+        inspection.timeline,
+        inspection.verify,
         test,
         doctor,
     ],

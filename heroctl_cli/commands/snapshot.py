@@ -22,6 +22,7 @@ from ..backups import archives, restores, saves, stored_commands, stored_names
 from ..cluster import connection, local
 from ..terminal import output, progress
 from .diff import diff
+from .export import export
 from .restore import restore, undo_restore
 from .restore_object import restore_object
 from .rewrap import rewrap
@@ -125,7 +126,7 @@ command = click.Group(
     "snapshot",
     help="Save, look into, verify and restore the cluster's state.",
     commands=[
-        *(_save, _inspect, _verify, diff, rewrap, restore, restore_object, undo_restore),
+        *(_save, _inspect, _verify, diff, export, rewrap, restore, restore_object, undo_restore),
         *(stored_commands.list_, stored_commands.prune, stored_commands.delete),
     ],
 )

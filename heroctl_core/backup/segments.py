@@ -31,7 +31,7 @@ from ..errors import (
 )
 from ..files import faults
 from ..snapshot.manifest import ManifestHeader
-from ..snapshot.piece import Piece, read_piece
+from ..snapshot.piece import Piece, read_key_ids, read_piece
 from .names import PieceName, names_up_to, parse_piece_name, piece_name, without_version
 from .storage.base import Listed, Progress, Storage, no_progress
 from .timelines import format_timeline_id
@@ -189,6 +189,10 @@ class SegmentStore:
     def read(self, name: str, keys: Sequence[BackupKey]) -> Piece:
         """Download and authenticate one listed segment. Raises ArchiveError and StorageError."""
         return self._open(name, self._download(name), keys)
+
+    def read_key_ids(self, name: str) -> tuple[str, ...]:
+        """Return the ids of the keys that open a listed segment. Raises as `read` does."""
+        return read_key_ids(self._download(name), name)
 
     @contextmanager
     def reader(

@@ -43,7 +43,7 @@ _REPEATED: Final = tuple(
 _OF_ONE_NODE: Final = (
     *("/v1/status", "/v1/restore", "/v1/cluster/resume", "/v1/cluster/yield"),
     *("/v1/backup/archives", "/v1/backup/retention", "/v1/backup/doctor"),
-    *("/v1/backup/flush", "/v1/backup/position"),
+    *("/v1/backup/flush", "/v1/backup/position", "/v1/backup/timeline", "/v1/backup/verify"),
     *("/livez", "/readyz", "/metrics"),
 )
 _USUAL: Final = ("consistency", "linearizable")

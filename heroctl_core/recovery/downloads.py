@@ -10,6 +10,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
 from typing import Final
 
+from .. import limits
 from ..backup.catalog import StoredSnapshot, list_former_snapshots
 from ..backup.names import parse_name, without_version
 from ..backup.storage.base import Progress, Storage, no_progress
@@ -24,8 +25,8 @@ from ..errors import (
     UnsupportedVersion,
     WrongKey,
 )
-from ..files import faults
-from ..snapshot.archive import called, open_archive
+from ..files import AtomicFile, faults
+from ..snapshot.archive import Outline, called, open_archive, outline
 
 _VERSIONS_NAMED: Final = 5
 
@@ -118,6 +119,14 @@ def download_object(storage: Storage, name: str, label: str, reporter: Reporter)
             ]
             raise suggest_former(error, former, reporter) from error
         yield path
+
+
+def copy_archive(source: Path, target: AtomicFile) -> Outline:
+    """Copy an archive, check the checksums of the copy, and return its outline."""
+    with faults(source), source.open("rb") as file:
+        while chunk := file.read(limits.MIB):
+            target.write(chunk)
+    return outline(target.fd)
 
 
 def suggest_former(

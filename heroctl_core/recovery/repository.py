@@ -21,12 +21,15 @@ from ..clock import rfc3339
 from ..config.model import Config
 from ..crypto.keys import BackupKey, load_key_file
 from ..errors import NoKey, RecoveryError, UsageError, WrongKey
-from ..snapshot.archive import open_archive, outline
+from ..files import AtomicFile
+from ..snapshot.archive import Outline, open_archive, outline
 from ..words import counted
 from .chain import Target
-from .downloads import Download, Downloader, Reporter, temporary_directory
+from .downloads import Download, Downloader, Reporter, copy_archive, temporary_directory
 from .replay import Replay, Source, load_state, measure_clock_offset
 from .selection import Selector
+from .timeline_report import TimelineReport, describe_timelines
+from .verification import VerificationReport, verify_destinations
 
 _SECOND_END_MS: Final = 999  # a time in whole seconds stands for the end of that second
 
@@ -190,6 +193,44 @@ class BackupRepository:
             reached, timeline = (replay.revision, replay.time_ms), recovery.timeline.id
             del replay  # the rows would otherwise stay in memory during the whole restore
             yield RecoveredState(path, name, timeline, *reached, tuple(reporter.warnings))
+
+    def export(
+        self,
+        request: RecoveryRequest,
+        file: Path | str,
+        reporter: Reporter | None = None,
+        *,
+        overwrite: bool = False,
+    ) -> Outline:
+        """Write the requested state to `file` as an ordinary archive, and return its outline.
+
+        The file appears only when it is complete. Raises what `recover` raises, and an error if
+        the file exists and `overwrite` is not set.
+        """
+        with (
+            AtomicFile(file, overwrite=overwrite) as target,
+            self.recover(request, reporter) as state,
+        ):
+            return copy_archive(state.path, target)
+
+    def describe_timelines(self, destination: str | None = None) -> TimelineReport:
+        """Return the restorable ranges, gaps, required keys and conflicts of all timelines.
+
+        This trusts names and manifests; `verify` authenticates them. Raises UsageError for an
+        unknown destination.
+        """
+        return describe_timelines(self.open_catalog(destination), self._keys)
+
+    def verify(
+        self, destination: str | None = None, reporter: Reporter | None = None
+    ) -> VerificationReport:
+        """Download and authenticate every object, and look for gaps at each destination.
+
+        Damage and unreachable destinations are in the report. Raises UsageError for an unknown
+        destination.
+        """
+        catalog = self.open_catalog(destination)
+        return verify_destinations(catalog, self._keys, reporter or Reporter(), self._spool_dir)
 
 
 class _Recovery:

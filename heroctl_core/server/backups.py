@@ -62,6 +62,20 @@ def position(node: Node, actor: Actor, _: Call) -> Reply:
     return Reply(node.continuous_backup.position(actor=actor).to_json())
 
 
+def timeline(node: Node, actor: Actor, call: Call) -> Reply:
+    """Return the restorable ranges, gaps, required keys and conflicts of the stored timelines."""
+    actor.check("list", "backup", "*")
+    return Reply(node.repository.describe_timelines(call.query.get("dest")).to_json())
+
+
+def verify(node: Node, actor: Actor, call: Call) -> Reply:
+    """Read and authenticate every stored object, and return the problems of each destination."""
+    actor.check("restore", "snapshot", "*")
+    return Reply(node.repository.verify(call.query.get("dest")).to_json())
+
+
+_TIMELINES: Final = shapes.answer(timelines=shapes.listed(shapes.MAP))
+_VERIFIED: Final = shapes.answer(ok=shapes.FLAG, destinations=shapes.listed(shapes.MAP))
 _POSITION: Final = shapes.answer(
     timeline=shapes.TEXT, stored=shapes.MAP, behind=shapes.listed(shapes.TEXT)
 )
@@ -181,6 +195,8 @@ ROUTES: Final = (
         query="at_ms before_revision timeline confirm_cluster dest snapshot_only ignore_running "
         "with_key",
     ),
+    Route("GET", "/v1/backup/timeline", timeline, query="dest", answer=_TIMELINES),
+    Route("POST", "/v1/backup/verify", verify, query="dest", answer=_VERIFIED),
     Route("GET", "/v1/backup/archives", archives, query="dest", answer=shapes.items(shapes.MAP)),
     Route(
         "POST",

@@ -145,3 +145,25 @@ def test_plan_names_a_newer_state_and_a_new_epoch_keeps_the_rows(
     assert after.epoch == before.epoch + 1 and after.revision > 10**11
     assert after.fingerprint("secrets") == before.fingerprint("secrets")
     assert plane.secrets.get("db").value == b"s3cret"
+
+
+def test_node_exports_lists_and_verifies_for_a_token(
+    cli: Cli, by_token: Production, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    revision, file = by_token.put("kept"), tmp_path / "past.tar.gz"
+    by_token.put("later")
+    done = cli("snapshot", "export", "--before", revision + 1, file, "-o", "json")
+    assert json.loads(done.out)["revision"] == revision, done.err
+    assert cli("snapshot", "verify", file, "--key-file", tmp_path / "key").code == 0
+    verified = cli("backup", "verify", "--dest", "far")
+    assert verified.code == 0 and verified.out.startswith("far: ok"), verified.out
+    assert cli("backup", "verify", "--dest", "none").code == 2
+
+    acl = by_token.plane.acl
+    acl.put_policy("list", [Rule("backup", "*", ("list",))])
+    monkeypatch.setenv("HEROCTL_TOKEN", str(acl.put_token("list", ["list"]).text))
+    (timeline,) = json.loads(cli("backup", "timeline", "-o", "json").out)["timelines"]
+    assert timeline["ranges"][-1]["last_revision"] > revision and not timeline["gaps"]
+    assert cli("backup", "verify").code == 5
+    assert cli("snapshot", "export", "--latest", tmp_path / "denied").code == 5
+    assert not (tmp_path / "denied").exists()

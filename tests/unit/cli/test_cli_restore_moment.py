@@ -171,3 +171,55 @@ def test_ambiguous_local_time_is_refused(cli: Callable[..., Any]) -> None:
     assert (twice.code, never.code) == (2, 2)
     assert "occurs twice" in twice.err and "does not exist" in never.err
     assert "2026-10-25T02:30:00+02:00" in twice.err and "2026-10-25T02:30:00+01:00" in twice.err
+
+
+def test_export_without_a_node_writes_an_ordinary_archive(
+    cli: Callable[..., Any], cluster: ChangingCluster, tmp_path: Path
+) -> None:
+    file, revision = tmp_path / "past.tar.gz", cluster.machine.revision
+    done = cli("snapshot", "export", "--before", revision - 6, file, "-o", "json")
+    result = json.loads(done.out)
+    assert (result["revision"], result["sha256"]) == (revision - 7, outline(file).sha256)
+    assert cli("snapshot", "verify", file).code == 0
+    assert cli("snapshot", "diff", "--before", revision - 6, file).out == "no differences\n"
+    for words in (
+        ("--latest", file),
+        ("--latest", "-"),
+        ("--overwrite", file),
+        ("--overwrite", "--latest", "--before", 3, file),
+        ("--overwrite", "--at", "soon", file),
+        ("--overwrite", "--latest", "--timeline", "none", file),
+    ):
+        assert cli("snapshot", "export", *words).code != 0, words
+    assert outline(file).sha256 == result["sha256"]
+    at = rfc3339(cluster.machine.time_ms)
+    done = cli(
+        "snapshot", "export", "--at", at, "--timeline", result["timeline"], "--overwrite", file
+    )
+    assert done.out.startswith(f"exported revision {revision} of {at} to {file}")
+
+
+def test_timeline_and_verify_without_a_node(
+    cli: Callable[..., Any], cluster: ChangingCluster, tmp_path: Path
+) -> None:
+    shown = cli("backup", "timeline")
+    assert shown.code == 0 and "(latest)" in shown.out and "gap" not in shown.out
+    assert rfc3339(cluster.machine.time_ms) in shown.out
+    verified = cli("backup", "verify")
+    assert verified.code == 0
+    assert verified.out.startswith("near: ok; 1 snapshot and 10 change segments are intact")
+    assert [cli("backup", name, "--dest", "none").code for name in ("timeline", "verify")] == [2, 2]
+
+    (other := tmp_path / "other.key").write_bytes(b64encode(b"x" * 32))
+    other.chmod(0o600)
+    assert cli("backup", "verify", "--key-file", other).code == 8
+    assert "missing keys: " in cli("backup", "timeline", "--key-file", other).out
+
+    segments = sorted((tmp_path / "near").rglob("heroctl-*.piece"))
+    segments[4].unlink()
+    assert "gap: changes are missing from revision" in cli("backup", "timeline").out
+    assert cli("backup", "verify").code == 7
+    segments[1].write_bytes(b"rot")
+    damaged = cli("backup", "verify")
+    assert damaged.code == 7 and f"damaged: {segments[1].name}" in damaged.out
+    assert json.loads(cli("backup", "verify", "-o", "json").out)["ok"] is False

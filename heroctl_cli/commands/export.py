@@ -1,0 +1,65 @@
+"""`heroctl snapshot export`: write a stored state to an ordinary archive."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+import click
+
+from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S
+from heroctl_core.clock import rfc3339
+from heroctl_core.errors import UsageError
+from heroctl_core.files import AtomicFile
+from heroctl_core.words import size
+
+from ..backups import archives, states
+from ..cluster import connection, local
+from ..terminal import output, progress
+
+
+@click.command("export", help="Write a stored past state to the archive FILE.")
+@click.argument("file", type=click.Path(allow_dash=True))
+@states.options
+@click.option("--overwrite", is_flag=True, help="Replace an existing file.")
+@local.key_file_option
+@progress.option
+@connection.online
+def export(
+    addr: str | None,
+    file: str,
+    moment: states.Moment,
+    key_files: tuple[Path, ...],
+    *,
+    overwrite: bool,
+) -> None:
+    from heroctl_core.backup.timelines import format_timeline_id
+    from heroctl_core.recovery.downloads import copy_archive  # loads half of the library
+
+    if [moment.latest, moment.at is not None, moment.before is not None].count(True) != 1:
+        raise UsageError(
+            "which state?", hint="give one of --latest, --at TIME and --before REVISION"
+        )
+    if file == "-":
+        raise UsageError("export does not write to stdout", hint="give the name of a file")
+    archives.refuse_data_folder(file)
+    here = states.resolve_reader(addr, key_files)
+    request = states.build_request(moment, here)
+    connect = partial(connection.connect, addr, timeout_s=TRANSFER_TIMEOUT_S)
+    with (
+        AtomicFile(file, overwrite=overwrite) as target,
+        states.choose(request, here, connect) as chosen,
+    ):
+        written = copy_archive(chosen.path, target)
+    header = written.manifest.header
+    result = {
+        "file": file,
+        "source": chosen.name,
+        "timeline": format_timeline_id(header.cluster_id, *header.lineage[-1]),
+        "revision": header.revision,
+        "state_at": rfc3339(header.time_ms),
+        "size_bytes": written.size_bytes,
+        "sha256": written.sha256,
+    }
+    summary = f"exported revision {header.revision} of {result['state_at']} to {file}"
+    output.emit(result, text=lambda: output.line(f"{summary} ({size(written.size_bytes)})"))

@@ -1,0 +1,181 @@
+"""Describe what can be restored, from listings and a few small reads."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass
+from typing import Any, Literal
+
+from ..awaited import while_awaited
+from ..backup.catalog import Catalog
+from ..backup.coverage import Gap, Span, measure_coverage
+from ..backup.facts import KEY_IDS
+from ..backup.segments import Segments
+from ..backup.timelines import Query, TimelineConflict, select_timeline
+from ..clock import rfc3339
+from ..crypto.keys import BackupKey
+from ..errors import ArchiveError, HeroctlError, NoKey, StorageError, WrongKey
+from .selection import explain_conflict
+
+
+@dataclass(frozen=True, slots=True)
+class RestorableRange:
+    """Consecutive states that can all be restored.
+
+    Attributes:
+        first_revision: The revision of the oldest snapshot.
+        last_revision: The highest revision that the change segments reach.
+        first_ms: The audit log time of the first state.
+        last_ms: That of the last state, or None if its segment cannot be opened.
+        snapshots: The number of snapshots.
+        segments: The number of change segments.
+        keys: Groups of key ids. The whole range needs one key from each group.
+    """
+
+    first_revision: int
+    last_revision: int
+    first_ms: int
+    last_ms: int | None
+    snapshots: int
+    segments: int
+    keys: tuple[tuple[str, ...], ...]
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the range as the API shows it."""
+        body = asdict(self)
+        del body["first_ms"], body["last_ms"]
+        last_at = None if self.last_ms is None else rfc3339(self.last_ms)
+        keys = [list(group) for group in self.keys]
+        return {**body, "keys": keys, "first_at": rfc3339(self.first_ms), "last_at": last_at}
+
+
+@dataclass(frozen=True, slots=True)
+class TimelineSummary:
+    """One timeline. Its `state` is "latest" if a restore of the latest state selects it."""
+
+    id: str
+    state: Literal["latest", "conflict", "earlier"]
+    ranges: tuple[RestorableRange, ...]
+    gaps: tuple[Gap, ...]
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the timeline as the API shows it."""
+        return {
+            "id": self.id,
+            "state": self.state,
+            "ranges": [each.to_json() for each in self.ranges],
+            "gaps": [{**asdict(gap), "text": gap.describe()} for gap in self.gaps],
+        }
+
+
+@dataclass(frozen=True, slots=True)
+class TimelineReport:
+    """What the destinations hold together.
+
+    Attributes:
+        timelines: The timelines, by cluster id and generation.
+        conflict: Why the latest state cannot be selected, or None.
+        missing_keys: The groups of key ids of which the repository has no key.
+        warnings: Destinations and objects that could not be read, so the report is incomplete.
+    """
+
+    timelines: tuple[TimelineSummary, ...]
+    conflict: str | None
+    missing_keys: tuple[tuple[str, ...], ...]
+    warnings: tuple[str, ...]
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the report as the API shows it."""
+        return {
+            "timelines": [each.to_json() for each in self.timelines],
+            "conflict": self.conflict,
+            "missing_keys": [list(group) for group in self.missing_keys],
+            "warnings": list(self.warnings),
+        }
+
+
+def describe_timelines(catalog: Catalog, keys: Sequence[BackupKey]) -> TimelineReport:
+    """Build the report for the destinations of a catalog."""
+    segments: Segments = {}
+    for cluster_id in {snapshot.parsed.cluster_id for snapshot in catalog.snapshots.values()}:
+        segments |= catalog.segments.list_after(cluster_id, 0)
+    spans, gaps = measure_coverage(catalog.snapshot_points, segments)
+    ranges: dict[str, list[RestorableRange]] = {gap.timeline: [] for gap in gaps}
+    errors: list[HeroctlError] = [*catalog.errors.values(), *catalog.segments.errors]
+    for span in while_awaited(spans):
+        described = _describe(catalog, span, keys, errors)
+        ranges.setdefault(span.snapshots[0].timeline_id, []).append(described)
+    states: dict[str, Literal["latest", "conflict", "earlier"]] = {}
+    conflict = None
+    try:
+        if (latest := select_timeline(catalog.points, Query())) is not None:
+            states[latest.id] = "latest"
+    except TimelineConflict as error:
+        states = dict.fromkeys((each.id for each in error.timelines), "conflict")
+        refusal = explain_conflict(catalog.cluster, error)
+        conflict = f"{refusal.message}; {refusal.hint}"
+    timelines = tuple(
+        TimelineSummary(
+            key,
+            states.get(key, "earlier"),
+            tuple(ranges[key]),
+            tuple(gap for gap in gaps if gap.timeline == key),
+        )
+        for key in sorted(ranges, key=lambda key: (key[:12], int(key.split("-")[1][1:]), key))
+    )
+    held = {key.key_id for key in keys}
+    groups = {group for each in ranges.values() for one in each for group in one.keys}
+    unreadable = [each.errors[0] for each in catalog.snapshots.values() if each.header is None]
+    warnings = dict.fromkeys(error.message for error in (*errors, *unreadable))
+    return TimelineReport(
+        timelines, conflict, tuple(sorted(filter(held.isdisjoint, groups))), tuple(warnings)
+    )
+
+
+def _describe(
+    catalog: Catalog, span: Span, keys: Sequence[BackupKey], errors: list[HeroctlError]
+) -> RestorableRange:
+    first, last = span.snapshots[0], span.snapshots[-1]
+    revision = last.revision
+    last_ms: int | None = last.state_ms
+    if span.segments and (end := span.segments[-1])[1].revision > revision:
+        revision, last_ms = end[1].revision, None
+        with _collect_error(errors), suppress(NoKey, WrongKey):  # reported as missing keys
+            last_ms = catalog.segments.read(end[0], keys).time_ms
+    counts = len(span.snapshots), len(span.segments)
+    groups = _find_key_groups(catalog, span, errors)
+    return RestorableRange(first.revision, revision, first.state_ms, last_ms, *counts, groups)
+
+
+def _find_key_groups(
+    catalog: Catalog, span: Span, errors: list[HeroctlError]
+) -> tuple[tuple[str, ...], ...]:
+    """Return the key ids of each snapshot, of the segment after it, and of the last segment.
+
+    A key change triggers a snapshot, so the other segments use the same keys.
+    """
+    groups: list[tuple[str, ...]] = []
+    for point in span.snapshots:
+        stored = catalog.snapshots[str(point.snapshot)]
+        for storage in stored.storages:
+            with _collect_error(errors):
+                if key_ids := storage.head(stored.name).metadata.get(KEY_IDS):
+                    groups.append(tuple(key_ids.split(",")))
+                    break
+    revisions = [segment.revision for _, segment in span.segments]
+    indexes = {bisect_right(revisions, point.revision) for point in span.snapshots}
+    for index in sorted({*indexes, len(revisions) - 1}):
+        if 0 <= index < len(revisions):
+            with _collect_error(errors):
+                groups.append(catalog.segments.read_key_ids(span.segments[index][0]))
+    return tuple(dict.fromkeys(groups))
+
+
+@contextmanager
+def _collect_error(errors: list[HeroctlError]) -> Iterator[None]:
+    try:
+        yield
+    except (ArchiveError, StorageError) as error:
+        errors.append(error)

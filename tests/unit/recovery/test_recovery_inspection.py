@@ -1,0 +1,163 @@
+"""The timeline report, verification and export of `BackupRepository`, on real archives."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from heroctl_core import BackupRepository, RecoveryRequest
+from heroctl_core.backup.names import parse_piece_name
+from heroctl_core.crypto.keys import BackupKey
+from heroctl_core.errors import HeroctlError, RecoveryError, StorageUnavailable
+from heroctl_core.recovery.replay import load_state
+from heroctl_core.state.commands import PutNode
+from tests.harness.bucket import Bucket, restore, timeline_id
+from tests.harness.changing import KEY, ChangingCluster
+
+
+class Site:
+    """Two destinations with the same objects: snapshot, 3 segments, snapshot, 2 segments."""
+
+    def __init__(self, directory: Path) -> None:
+        self.near, self.far = Bucket(directory, "near"), Bucket(directory, "far")
+        self.cluster = ChangingCluster()
+        self.snapshots: list[str] = []
+        self.segments: list[str] = []
+        self.put(self.cluster)
+        self.cluster.store()
+        self.first = self.cluster.machine.revision
+        for count in (3, 2):
+            self.snapshots.append(name := self.far.save(self.cluster))
+            data = self.far.snapshots.read_start(name, 10**7)
+            self.near.snapshots.put_bytes(name, data)
+            for _ in range(count):
+                self.put(self.cluster)
+                self.segments.append(name := self.far.send(self.cluster))
+                self.near.segments.put_bytes(name, self.cluster.files[name])
+
+    def put(self, cluster: ChangingCluster) -> None:
+        cluster.time_ms += 1000
+        assert cluster.do(PutNode(f"n{cluster.machine.revision}", "10.0.0.1", {}, {}))
+
+    def open(self, key: BackupKey = KEY) -> BackupRepository:
+        return BackupRepository([self.far.location, self.near.location], "shop", [key])
+
+    def list_ranges(self, destination: str | None = None) -> list[tuple[int, int]]:
+        (timeline,) = self.open().describe_timelines(destination).timelines
+        ranges = timeline.ranges
+        return [(r.first_revision - self.first, r.last_revision - self.first) for r in ranges]
+
+    def list_problems(self) -> list[tuple[str, str, str | None]]:
+        report = self.open().verify()
+        problems = [(d.name, p.kind, p.name) for d in report.destinations for p in d.problems]
+        assert report.ok == (not problems)
+        return problems
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Site:
+    return Site(tmp_path)
+
+
+def test_intact_backups_are_one_range(site: Site) -> None:
+    report = site.open().describe_timelines()
+    (timeline,) = report.timelines
+    assert (timeline.id, timeline.state, timeline.gaps) == (timeline_id(site.cluster), "latest", ())
+    (only,) = timeline.ranges
+    assert (only.snapshots, only.segments, only.keys) == (2, 5, ((KEY.key_id,),))
+    assert only.last_ms == site.cluster.machine.time_ms
+    assert (report.conflict, report.missing_keys, report.warnings) == (None, (), ())
+    assert site.list_problems() == []
+    verified = site.open().verify().destinations
+    assert [(d.snapshots, d.segments, d.revision) for d in verified] == [(2, 5, site.first + 5)] * 2
+
+
+@pytest.mark.parametrize("index", range(4))
+def test_ranges_are_exactly_what_a_restore_reaches(site: Site, index: int) -> None:
+    site.far.segments.delete(site.segments[index])
+    reachable = set()
+    for offset in range(7):
+        request = RecoveryRequest(before=site.first + offset + 1, destination="far")
+        try:
+            with site.open().recover(request):
+                reachable.add(offset)
+        except RecoveryError:
+            continue
+    assert {n for a, b in site.list_ranges("far") for n in range(a, b + 1)} == reachable
+    assert site.list_ranges() == [(0, 5)], "the other destination fills the gap"
+    (gap,) = site.open().describe_timelines("far").timelines[0].gaps
+    missing = parse_piece_name(site.segments[index])
+    assert missing and (gap.after, gap.until) == (missing.after, missing.revision)
+    assert site.list_problems() == [("far", "gap", timeline_id(site.cluster))]
+
+
+def test_retention_leaves_no_gap(site: Site) -> None:
+    for name in site.segments[:3]:
+        site.far.segments.delete(name)
+    site.near.snapshots.delete(site.snapshots[0])
+    assert site.list_ranges("far") == [(0, 0), (3, 5)]
+    assert site.list_ranges("near") == [(3, 5)]
+    assert site.list_problems() == []
+
+
+def test_every_damaged_copy_is_found(site: Site) -> None:
+    snapshot, segment = site.snapshots[0], site.segments[-1]
+    for storage, name in ((site.near.snapshots, snapshot), (site.far.segments, segment)):
+        data = bytearray(storage.read_start(name, 10**7))
+        data[-20] ^= 1
+        storage.delete(name)
+        storage.put_bytes(name, bytes(data))
+    assert site.list_problems() == [("far", "damaged", segment), ("near", "damaged", snapshot)]
+    assert segment in site.open().describe_timelines("far").warnings[0]
+
+
+def test_destination_without_a_snapshot_fails(site: Site) -> None:
+    for name in site.snapshots:
+        site.far.snapshots.delete(name)
+    assert site.list_problems() == [("far", "gap", timeline_id(site.cluster)), ("far", "gap", None)]
+
+
+def test_wrong_key_is_not_reported_as_damage(site: Site) -> None:
+    repository = site.open(BackupKey(b"x" * 32))
+    report = repository.describe_timelines()
+    assert report.missing_keys == ((KEY.key_id,),)
+    assert report.timelines[0].ranges[0].last_ms is None
+    assert [p.kind for d in repository.verify().destinations for p in d.problems] == ["key"] * 14
+
+
+def test_outage_does_not_stop_the_other_destination(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise StorageUnavailable("far does not answer")
+
+    monkeypatch.setattr(site.far.segments, "list", fail)
+    assert site.list_problems() == [("far", "unreadable", None)]
+    assert site.open().verify().destinations[1].segments == 5
+    assert site.open().describe_timelines().warnings == ("far does not answer",)
+
+
+def test_conflict_names_both_timelines(site: Site) -> None:
+    copy = restore(site.cluster, 7, 10_000)
+    copy.replaces = {timeline_id(site.cluster): site.cluster.machine.revision}
+    site.put(copy)
+    site.far.save(copy)
+    assert [t.state for t in site.open().describe_timelines().timelines] == ["earlier", "latest"]
+    site.put(site.cluster)
+    site.far.send(site.cluster)
+    report = site.open().describe_timelines()
+    assert [t.state for t in report.timelines] == ["conflict", "conflict"]
+    assert timeline_id(copy) in str(report.conflict)
+
+
+def test_export_writes_a_whole_archive_or_nothing(site: Site, tmp_path: Path) -> None:
+    (directory := tmp_path / "out").mkdir()
+    file = directory / "state.tar.gz"
+    with pytest.raises(RecoveryError):
+        site.open().export(RecoveryRequest(before=10**6), file)
+    assert [*directory.iterdir()] == []
+    site.open().export(RecoveryRequest(before=site.first + 3), file)
+    with pytest.raises(HeroctlError, match="exists"):
+        site.open().export(RecoveryRequest(), file)
+    assert load_state(file, [KEY]).tables["nodes"].count == 3
