@@ -25,7 +25,7 @@ from ..config.model import Config
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, Busy, CommandRejected, RecoveryError
 from ..raft.port import Replicator
-from ..recovery.checks import Examined, check_state, examine
+from ..recovery.checks import Examined, check_state, examine, find_malformed_tables
 from ..recovery.facts import RestoreOptions
 from ..recovery.port import DrillResult
 from ..secret_files import read_secret
@@ -159,6 +159,12 @@ class DrillHost:
             self._lifecycle.restore_online(archive, options, DRILL, keys=[key])
         except ArchiveError as error:  # all others say something about this cluster
             return DrillResult((Check("restore", False, str(error)),), {})
+        except CommandRejected as error:
+            # Malformed rows are refused before they are proposed. That is a fault of the backup,
+            # so it must fail the test instead of looking like a problem of this cluster.
+            if error.reason == "invalid" and (failed := find_malformed_tables(archive, [key])):
+                return DrillResult(failed, {})
+            raise
         times.append(time.monotonic())
         view = self._catalogue.view()
         self._catalogue.jobs.put(TEST_JOB, {"written": "by the restore test"}, actor=DRILL)

@@ -22,6 +22,7 @@ from ..errors import ArchiveError, WrongKey
 from ..snapshot.archive import Archive, open_archive
 from ..snapshot.manifest import DIGESTS
 from ..state.acl import has_first_token
+from ..state.extensions import is_opaque
 from ..state.invariants import table_violations
 from ..state.machine import StateMachine, View
 from ..state.secrets import sealed_texts
@@ -132,9 +133,19 @@ def examine(path: Path, keys: Sequence[BackupKey]) -> Examined | Check:
                 return secrets
             head = archive.manifest.header
             metrics_ms = head.made_of.snapshot_ms if head.made_of else head.time_ms
-            return Examined(head.cluster_id, _rows(archive), _acl(archive), metrics_ms)
+            acl = _load_view(archive, ["acl"])
+            return Examined(head.cluster_id, _rows(archive), acl, metrics_ms)
         except ArchiveError as error:
             return Check("archive", False, str(error))
+
+
+def find_malformed_tables(path: Path, keys: Sequence[BackupKey]) -> tuple[Check, ...]:
+    """Return a failed check for each table of an archive that holds malformed rows."""
+    with open_archive(path, keys) as archive:
+        kinds = [kind for kind in _rows(archive) if not is_opaque(kind)]
+        view = _load_view(archive, kinds)
+    checks = (check(kind, table_violations(view, kind), "") for kind in kinds)
+    return tuple(each for each in checks if not each.passed)
 
 
 def _rows(archive: Archive) -> dict[str, tuple[int, int]]:
@@ -146,6 +157,7 @@ def _rows(archive: Archive) -> dict[str, tuple[int, int]]:
     }
 
 
-def _acl(archive: Archive) -> View:
-    head, rows = archive.manifest.header, (("acl", *record) for record in archive.records("acl"))
+def _load_view(archive: Archive, kinds: Iterable[str]) -> View:
+    head = archive.manifest.header
+    rows = ((kind, *record) for kind in kinds for record in archive.records(kind))
     return view_of(rows, head.revision, head.epoch, head.time_ms)
