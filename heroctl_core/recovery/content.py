@@ -18,7 +18,7 @@ from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, Damaged, StateDefect
 from ..json_text import is_same, replace_non_json
 from ..snapshot.archive import Archive
-from ..snapshot.diff import Side, written
+from ..snapshot.diff import Side, UndecodableValue, written
 from ..snapshot.manifest import DIGESTS
 from ..state.audit import Audit
 from ..state.backups import PAUSED
@@ -273,7 +273,7 @@ def _is_changed(
         return True
     try:
         before, after = (written(side.keyring, kind, key, row) for side, row in (old, new))
-    except ArchiveError:
+    except (ArchiveError, UndecodableValue):
         return True
     return not is_same(replace_non_json(before), replace_non_json(after))
 

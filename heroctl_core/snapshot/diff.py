@@ -42,7 +42,7 @@ PLACES: Final = {
 }
 
 
-class _UndecodableValue(Damaged):
+class UndecodableValue(ValueError):
     """A valid row holds a value that cannot be decoded."""
 
 
@@ -122,8 +122,8 @@ def _change(
         try:
             before = replace_non_json(written(old[0].keyring, kind, key, old_row))
             after = replace_non_json(written(new[0].keyring, kind, key, new_row))
-        except _UndecodableValue as error:
-            yield Change("changed", noun, name, problem=error.message)
+        except UndecodableValue as error:
+            yield Change("changed", noun, name, problem=str(error))
             return
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             what = f"{label(kind, key)}: its row cannot be read: {error!r:.200}"
@@ -142,7 +142,7 @@ def written(keyring: Keyring | None, kind: str, key: str, row: bytes) -> dict[st
         try:
             fields[name] = unpack(fields[name])
         except ValueError as error:
-            raise _UndecodableValue(f"{label(kind, key)}: its {name} cannot be decoded") from error
+            raise UndecodableValue(f"{label(kind, key)}: its {name} cannot be decoded") from error
     elif kind == "secrets":
         if keyring is None:
             raise Damaged(f"secret {key}: there is no keyring that opens it")
@@ -155,7 +155,10 @@ def written(keyring: Keyring | None, kind: str, key: str, row: bytes) -> dict[st
 def build_document(side: Side, kind: str, name: str, row: bytes) -> dict[str, Any]:
     """Return the document that writes a row of `side` again. `kind` is one of PLACES."""
     table, prefix = PLACES[kind]
-    fields = written(side.keyring, table, prefix + name, row)
+    try:
+        fields = written(side.keyring, table, prefix + name, row)
+    except UndecodableValue as error:
+        raise Damaged(str(error)) from error
     if kind == "secret":
         fields["value_base64"] = base64.b64encode(bytes.fromhex(fields.pop("value"))).decode()
     return {"kind": kind, "name": name, **fields}
