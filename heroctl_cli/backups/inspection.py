@@ -10,7 +10,7 @@ import click
 
 from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, path_of, with_query
 from heroctl_core.errors import ArchiveError, CommandRejected, StorageError, UsageError, WrongKey
-from heroctl_core.words import counted
+from heroctl_core.words import counted, in_command
 
 from ..cluster import connection, local
 from ..terminal import output, progress
@@ -85,7 +85,7 @@ def _ask_node(addr: str | None, method: str, name: str, dest: str, timeout_s: fl
             if error.reason != "not_found":
                 raise
             raise UsageError(
-                f"the node is too old for heroctl backup {name}",
+                f"the node is too old for heroctl backup {in_command(name)}",
                 hint="run this where server.yaml and the backup key are, or upgrade the node",
             ) from error
 

@@ -28,6 +28,7 @@ from ..errors import (
     UnsupportedVersion,
     UsageError,
 )
+from ..words import in_command
 from .downloads import Download, Downloader, Reporter, suggest_former
 
 _LIST_HINT: Final = "look at all of them: heroctl snapshot list"
@@ -167,11 +168,12 @@ def explain_conflict(cluster: str, conflict: TimelineConflict) -> UsageError | R
     if conflict.branches:
         highest, newer = conflict.branches
         names = dict.fromkeys(_find_anchor(timelines[0], end) for end in conflict.branches)
+        options = " or ".join(f"--timeline {in_command(name)}" for name in names)
         return RecoveryError(
             f"timeline {timelines[0].id} has two histories: revision {newer.revision} "
             f"({rfc3339(newer.state_ms)}) was written after revision {highest.revision} "
             f"({rfc3339(highest.state_ms)}), so a disk was reverted",
-            hint=f"choose one by a snapshot: --timeline {' or --timeline '.join(names)}",
+            hint=f"choose one by a snapshot: {options}",
         )
     cluster_ids = sorted({timeline.cluster_id for timeline in timelines})
     if len(cluster_ids) > 1:

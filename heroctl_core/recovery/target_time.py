@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import Final
 
 from ..errors import CommandRejected
+from ..words import in_command
 
 _SECOND_MS: Final = 1000
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -73,7 +74,8 @@ def _add_zone(moment: datetime, zone: tzinfo | None) -> datetime:
     if old == new:
         return old
     hint = (
-        f"by the clock before the change: --at {old.isoformat()}; after it: --at {new.isoformat()}"
+        f"by the clock before the change: --at {in_command(old.isoformat())}; "
+        f"after it: --at {in_command(new.isoformat())}"
     )
     local = moment.isoformat()
     if old < new:
