@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from ..catalogue.access import LEADER, Actor
 from ..catalogue.backup_records import LOCAL, Archive, CopyState, Pruned, RetentionHold, Run
-from ..catalogue.backups import CONFLICT, HOLD, RETENTION, Backups
+from ..catalogue.backups import ARCHIVES, CONFLICT, HOLD, RETENTION, RUNS, TESTS, Backups
 from ..clock import is_misdated, rfc3339
 from ..config.retention_policy import Policy
 from ..crypto.keys import BackupKey
@@ -141,9 +141,14 @@ class Retention:
             stored_elsewhere=self._stored_elsewhere(),
             hold=None if manual else hold,
             has_conflict=bool((self._backups.record(CONFLICT) or {}).get("holds_retention")),
+            unreadable_records=self._find_unreadable_records(),  # Last: the lists above fill it.
         )
         # A blocked plan shows no deletions, so confirming it must not release any.
         return replace(plan, ends_hold=manual and hold is not None and not plan.blocked)
+
+    def _find_unreadable_records(self) -> list[str]:
+        sorts = (ARCHIVES, RUNS, TESTS)
+        return [name for name in self._backups.unreadable() if name.startswith(sorts)]
 
     def _stored_elsewhere(self) -> set[str]:
         """Return the archives in a node's own directory that a destination also has. Keeping these

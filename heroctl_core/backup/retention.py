@@ -106,6 +106,7 @@ def plan_retention(
     stored_elsewhere: Container[str] = (),
     hold: RetentionHold | None = None,
     has_conflict: bool = False,
+    unreadable_records: Collection[str] = (),
 ) -> Plan:
     """What becomes of each object at one destination.
 
@@ -115,7 +116,8 @@ def plan_retention(
 
     `readable` are the destinations that restore tests can read. A failed test does not protect the
     archives that are `stored_elsewhere`. Nothing is deleted while the cluster `has_conflict`
-    between timelines, because the policy would count the snapshots of both.
+    between timelines, because the policy would count the snapshots of both. Nor is anything
+    deleted while there are `unreadable_records`: one may be a failed run or restore test.
     """
     ours: list[_Ours] = []
     others: list[Verdict] = []
@@ -145,6 +147,8 @@ def plan_retention(
     wrong = _blocked(ours, now_ms, verified, last_run) if ours else "there is no backup"
     if has_conflict:
         wrong = "timelines of this cluster conflict"
+    if unreadable_records:
+        wrong = f"this node cannot decode backup record {min(unreadable_records)}"
     unsure = None if wrong else _dates(ours) or _share(present, going)
     waits = wrong or unsure
     if base is None and not waits:

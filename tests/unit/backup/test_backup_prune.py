@@ -15,11 +15,14 @@ from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.backup.storage.base import Head, Storage
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.catalogue.backup_records import Copy, CopyState, with_copy
+from heroctl_core.codec import pack
 from heroctl_core.config import model
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.state.backups import PAUSED
+from heroctl_core.state.cluster_commands import PutBackupRecord
 from tests.harness.memory_storage import MemoryStorage
 from tests.harness.minio_server import minio
+from tests.harness.old_rows import store
 from tests.harness.s3_server import S3Server, s3_server
 
 
@@ -57,6 +60,17 @@ def test_a_new_verified_backup_lets_old_ones_go(shop: Shop, storage: Storage) ->
     left = {archive.name: set(archive.copies) for archive in shop.backups.archives()}
     assert left[names[0]] == {"local@n1", "far"}
     assert left[names[6]] == {"local@n1"}
+
+
+@pytest.mark.parametrize("name", ["archive/new", "run/new", "test/new"])
+def test_nothing_is_deleted_while_a_record_cannot_be_decoded(shop: Shop, name: str) -> None:
+    """It may be a failed run or restore test that a newer release wrote."""
+    storage = MemoryStorage("far")
+    names = shop.fill(storage, range(7))
+    store(shop, PutBackupRecord(name, pack({"state": "new", "verdict": "new"}), 0))
+    shop.retention(storage).prune_due()
+    assert names_at(storage) == set(names)
+    assert f"cannot decode backup record {name}" in str(shop.backups.pruned()["far"].warning)
 
 
 @pytest.mark.parametrize("is_clock_ahead", [False, True])
