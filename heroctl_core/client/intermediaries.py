@@ -11,15 +11,23 @@ _NODE_HEADER: Final = "x-heroctl-revision"
 # Keys of write results, pages and resources. They identify a node behind a gateway that drops the
 # response headers that it does not know.
 _NODE_KEYS: Final = frozenset({"revision", "items", "meta"})
+# Routes whose results have none of those keys. Any JSON object counts there.
+_OTHER_ROUTES: Final = (
+    *("/v1/acl/can", "/v1/alerts/", "/v1/audit/", "/v1/backup/", "/v1/cluster/", "/v1/keyring"),
+    *("/v1/lock-renewals", "/v1/node-heartbeat/", "/v1/task-", "/v1/openapi.json"),
+    *("/livez", "/readyz"),
+)
 _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,30}/[\w.+-]{1,60}", re.ASCII)
 _SECONDS: Final = re.compile(r"[0-9]{1,9}")
 
 
-def is_from_node(head: Head, document: object) -> bool:
-    """Return whether a successful response with this decoded body was produced by a node."""
+def is_from_node(head: Head, document: object, target: str) -> bool:
+    """Return whether a successful response to a request for `target` was produced by a node."""
     if _NODE_HEADER in head.headers:
         return True
-    return isinstance(document, dict) and not _NODE_KEYS.isdisjoint(document)
+    if not isinstance(document, dict):
+        return target.startswith("/metrics") and media_type(head) == "text/plain"
+    return target.startswith(_OTHER_ROUTES) or not _NODE_KEYS.isdisjoint(document)
 
 
 def media_type(head: Head) -> str:

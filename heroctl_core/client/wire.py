@@ -210,7 +210,7 @@ def with_query(path: str, query: Mapping[str, object] | None) -> str:
     return f"{path}{'&' if '?' in path else '?'}{text}"
 
 
-def answer_of(head: Head, body: bytes) -> Answer:
+def answer_of(head: Head, body: bytes, target: str = "") -> Answer:
     """What an answer says; raises the error that it describes, or ForeignResponse."""
     read = head.headers.get
     if head.status >= 300:
@@ -226,7 +226,7 @@ def answer_of(head: Head, body: bytes) -> Answer:
         )
     except (ValueError, RecursionError) as error:
         raise ForeignResponse(head) from error
-    if not is_from_node(head, answer.body):
+    if not is_from_node(head, answer.body, target):
         raise ForeignResponse(head)
     return answer
 

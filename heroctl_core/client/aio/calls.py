@@ -269,7 +269,7 @@ class Calls:
                 connection.close()
             place.slots.give()
         check_base_path(call, node.url.base_path, head, body)
-        return answer_of(head, body)
+        return answer_of(head, body, call.target)
 
     async def _begin_events(self, call: Call, node: Target, tries: Tries) -> EventStream:
         connection = await self._connect(call, node, tries)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import io
+import json
+import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -15,6 +17,7 @@ from heroctl_core.client.blocking import calls
 from heroctl_core.client.dialing import Target
 from heroctl_core.client.http_client import first_reachable
 from heroctl_core.errors import Overloaded, UsageError
+from heroctl_core.server.routes import ROUTES
 from tests.harness.memory_node import ServedNode, serve
 from tests.harness.scripted_node import OK, ScriptedNode, problem
 
@@ -140,6 +143,17 @@ def test_refusal_after_a_gateway_timeout_is_unknown(server: MakeServer, status: 
         with pytest.raises(OutcomeUnknown) as caught:
             client.jobs.put("web", {})
         assert caught.value.request_id is not None
+
+
+def test_results_are_accepted_from_a_gateway_that_drops_headers(server: MakeServer) -> None:
+    routes = [route for route in ROUTES if route.answer.get("required")]
+    results = [dict.fromkeys(route.answer["required"]) for route in routes]
+    responses = (response(200, json.dumps(each).encode(), "application/json") for each in results)
+    gateway = server(*responses, response(200, b"heroctl_revision 1\n", "text/plain"))
+    with Client(gateway.address) as client:
+        for route, result in zip(routes, results, strict=True):
+            assert client.request(route.method, re.sub("{.*?}", "a", route.path)).body == result
+        assert client.request("GET", "/metrics").body == "heroctl_revision 1\n"
 
 
 def test_body_limit_of_a_proxy_is_too_large(server: MakeServer) -> None:
