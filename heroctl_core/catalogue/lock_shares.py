@@ -20,6 +20,11 @@ from .access import Actor
 from .command_rights import check_command
 
 
+def _exceeds_share(own: int, free: int) -> bool:
+    """Return whether one more lock exceeds a token's share. Only the last tenth is rationed."""
+    return free - 1 < min(own + 1, limits.LOCKS // 10)
+
+
 class LockShares:
     """Count the locks of each token. Thread-safe."""
 
@@ -36,7 +41,7 @@ class LockShares:
         """Count the lock for the actor. The block must last until the command has an outcome.
 
         Raises:
-            CommandRejected: The actor would hold more locks than remain free (`too_large`).
+            CommandRejected: The actor would leave too few locks for others (`too_large`).
         """
         lease = command.lease
         if actor.operator or type(lease) is not bytes or lease in self._replicator.machine.leases:
@@ -56,10 +61,10 @@ class LockShares:
 
     def _check(self, actor: Actor) -> None:
         free = limits.LOCKS - len(self._pending) - len(self._replicator.machine.leases)
-        if self._counts[actor.name] + 1 > free - 1 or len(self._owners) >= 2 * limits.LOCKS:
+        if _exceeds_share(self._counts[actor.name], free) or len(self._owners) >= 2 * limits.LOCKS:
             self._forget_released()
         own = self._counts[actor.name]
-        if own + 1 > free - 1:
+        if _exceeds_share(own, free):
             raise CommandRejected(
                 "too_large",
                 f"{actor.name} holds {own} of {limits.LOCKS} locks, and {free} are free: the rest "

@@ -137,23 +137,23 @@ def test_the_task_limit_refuses_only_new_tasks(
     assert [task.name for task in catalogue.tasks.list()] == ["c", "d"]
 
 
-def test_one_token_leaves_half_of_the_locks_to_others(
+def test_one_token_leaves_a_tenth_of_the_locks_to_others(
     catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "LOCKS", 8)
+    monkeypatch.setattr(limits, "LOCKS", 40)
     greedy = actor(Rule("lock", "*", ("write",)))
     take(catalogue, "a0", greedy)
     for _ in range(20):  # refused attempts do not count
         with pytest.raises(CommandRejected, match="is held by"):
             take(catalogue, "a0", greedy)
-    for number in range(1, 4):
+    for number in range(1, 36):
         take(catalogue, f"a{number}", greedy)
-    with pytest.raises(CommandRejected, match="holds 4 of 8 locks, and 4 are free") as refusal:
-        take(catalogue, "a4", greedy)
+    with pytest.raises(CommandRejected, match="holds 36 of 40 locks, and 4 are free") as refusal:
+        take(catalogue, "a36", greedy)
     assert refusal.value.reason == "too_large"
     catalogue.locks.drop("a0", now=True)
     last, request_id = (
-        TakeLock("a4", b"l" * 16, "holder", 15_000),
+        TakeLock("a36", b"l" * 16, "holder", 15_000),
         catalogue.writer.new_request_id(),
     )
     first, retry = (catalogue.submit(last, greedy, request_id).result() for _ in range(2))
