@@ -176,7 +176,9 @@ def read_map(sources: Sequence[str]) -> dict[str, Any]:
     from heroctl_core.config.documents import values_of
 
     found = [
-        value for source in sources for value in values_of(_text(source), name=_called(source))
+        value
+        for source in sources
+        for value in values_of(_text(source), name=_called(source), warn=output.warn)
     ]
     if len(found) != 1 or not isinstance(found[0], dict):
         raise ConfigError(f"{', '.join(map(_called, sources))}: must be one map")
@@ -216,7 +218,8 @@ def _documents(name: str, text: str, wanted: str | None) -> list[Document]:
 
     found: list[Document] = []
     mistakes: dict[str, list[int]] = {}
-    for number, value in enumerate(values_of(text, name=name, has_secrets=wanted == "secret")):
+    values = values_of(text, name=name, has_secrets=wanted == "secret", warn=output.warn)
+    for number, value in enumerate(values):
         try:
             found.append(_document(value, wanted, name, text, number))
         except ValueError as error:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import BinaryIO, Final
 
 from .. import json_text, limits
@@ -57,11 +57,14 @@ def read_documents(text: str, *, name: str) -> list[Document]:
     return _read(text, name, with_places=True)
 
 
-def values_of(text: str, *, name: str, has_secrets: bool = False) -> Iterator[Value]:
+def values_of(
+    text: str, *, name: str, has_secrets: bool = False, warn: Callable[[str], None] | None = None
+) -> Iterator[Value]:
     """Yield the values of all documents; a list counts as its items.
 
     Raises ConfigError with every mistake. The error quotes no value if `has_secrets` is set or the
-    text contains a document of kind secret.
+    text contains a document of kind secret. `warn` receives a message for each value that is valid
+    YAML but may be a mistake.
     """
     has_secrets = has_secrets or _SECRET_DOCUMENT.search(text) is not None
     has_comments = _COMMENT_AS_VALUE.search(text) is not None
@@ -70,11 +73,7 @@ def values_of(text: str, *, name: str, has_secrets: bool = False) -> Iterator[Va
     found = [
         problem
         for document in documents
-        for problem in (
-            *document.problems,
-            *_other_numbers(document, has_secrets=has_secrets),
-            *_find_commented_values(document, lines),
-        )
+        for problem in (*document.problems, *_other_numbers(document, has_secrets=has_secrets))
     ]
     problems = [
         complaint(name, place, _hide_secret_keys(path) if has_secrets else path, what)
@@ -83,6 +82,9 @@ def values_of(text: str, *, name: str, has_secrets: bool = False) -> Iterator[Va
     if problems:
         raise ConfigError("\n".join(problems))
     for document in documents:
+        if warn is not None:
+            for at, path, what in (*document.warnings, *_find_commented_values(document, lines)):
+                warn(complaint(name, at, _hide_secret_keys(path) if has_secrets else path, what))
         if isinstance(document.value, list):
             yield from document.value
         else:

@@ -54,6 +54,7 @@ _FOLDED_LINES: Final = (
     "these lines are read as one text: put a space after each colon or dash, "
     "begin a comment with #, or quote the text"
 )
+_NUMBER_AS_TEXT: Final = "YAML reads this number as text: write it without an exponent, or quote it"
 _KEY_WITHOUT_COLON: Final = (
     "this is read as a key without a value: put a space after the colon, "
     "or quote a value that contains a comma"
@@ -65,6 +66,7 @@ class Document:
     """One document: its value, where each value and each key stands, and what was wrong.
 
     `problems` are (place, path, complaint); a value that has a problem is left as its text.
+    `warnings` have the same form, for values that are accepted but may be a mistake.
     `typed` has the numbers that would be written otherwise than they were typed, as 3.10 and 1_000.
     """
 
@@ -73,6 +75,7 @@ class Document:
     keys: dict[Path, Place] = field(default_factory=dict)
     problems: list[tuple[Place, Path, str]] = field(default_factory=list)
     typed: dict[Path, str] = field(default_factory=dict)
+    warnings: list[tuple[Place, Path, str]] = field(default_factory=list)
 
     def place(self, path: Path) -> Place:
         """Where the value at `path` stands, or the nearest thing around it."""
@@ -253,6 +256,8 @@ def _unquoted(text: str) -> Value:
     value, wrong = _value(yaml.ScalarEvent(None, None, (True, False), text), ())
     if wrong or (isinstance(value, int | float) and text not in _written(value)):
         raise _Unclear
+    if isinstance(value, str) and _EXPONENT.fullmatch(value):
+        raise _Unclear
     return value
 
 
@@ -362,6 +367,10 @@ class _Composer:
             self._complain(place, path, _FOLDED_LINES)
         elif isinstance(value, int | float) and event.value not in _written(value):
             self._document.typed[path] = event.value
+        elif (
+            isinstance(value, str) and _EXPONENT.fullmatch(value) and not (event.style or event.tag)
+        ):
+            self._document.warnings.append((place, path, _NUMBER_AS_TEXT))
         return value
 
 
@@ -376,8 +385,6 @@ def _kind(event: Any) -> str:
 def _value(event: Any, path: Path, *, has_secrets: bool = False) -> tuple[Value, str | None]:
     """The value of a scalar, and what is wrong with it."""
     text, kind = event.value, _kind(event)
-    if kind == "str" and not (event.style or event.tag) and _EXPONENT.fullmatch(text):
-        return text, "YAML reads this number as text: write it without an exponent, or quote it"
     if kind == "str":
         return text, _stray(event)
     if kind == "null":

@@ -68,16 +68,29 @@ def test_yaml_that_would_silently_become_null_or_text_is_refused(
     reasons = {
         "{name: a, value: {replicas:2}}": "stdin:1:19: value: this is read as a key without",
         "{name: a, value: {hosts: a,b}}": "quote a value that contains a comma",
-        'name: a\nvalue: {"rate": 1e-3}': "value.rate: YAML reads this number as text",
         "name: a\nvalue:\n  min:1\n  max:2": "stdin:3:3: value: these lines are read as one text",
         "name: a\nvalue:\n  -eu\n  -us": "these lines are read as one text",
         'name: a\nvalue:\n  // limits\n  {"max":1}': "these lines are read as one text",
-        "name: a\nvalue:\n  color: #fff": "stdin:3:3: value.color: # begins a comment",
     }
     for text, reason in reasons.items():
         done = cli("setting", "put", "-f", "-", stdin=text)
         assert done.code == 2 and reason in done.err, done.err
     assert served.node.settings.list() == []
+
+
+@pytest.mark.parametrize(
+    ("line", "value", "warning"),
+    [
+        ("tag: 1e-3", {"tag": "1e-3"}, "value.tag: YAML reads this number as text"),
+        ("color: #fff", {"color": None}, "stdin:3:3: value.color: # begins a comment"),
+    ],
+)
+def test_ambiguous_yaml_that_older_releases_accept_is_stored_with_a_warning(
+    served: ServedNode, cli: Any, line: str, value: object, warning: str
+) -> None:
+    done = cli("setting", "put", "-f", "-", stdin=f"name: a\nvalue:\n  {line}")
+    assert done.code == 0 and done.err.count(warning) == 1, done.err
+    assert served.node.settings.get("a").value == value
 
 
 def test_valid_yaml_is_stored(served: ServedNode, cli: Any) -> None:
