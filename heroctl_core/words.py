@@ -57,11 +57,11 @@ def size(count: int) -> str:
     return f"{amount:.1f} GB"
 
 
-def age(seconds: int) -> str:
-    """How long, in the largest unit of which there are at least two."""
+def age(seconds: int, *, round_up: bool = False) -> str:
+    """How long, in the largest unit of which there are at least two. Round an upper bound up."""
     for unit_s, name in _UNITS:
         if seconds >= 2 * unit_s:
-            return f"{seconds // unit_s} {name}"
+            return f"{(seconds + (unit_s - 1 if round_up else 0)) // unit_s} {name}"
     return counted(seconds, "second")
 
 

@@ -113,7 +113,7 @@ def loss(status: Status) -> Sentence:
     if not point["seconds"]:
         return begin, Part("nothing", is_bold=True), Part(end)
     most = "at most " if point["at_most"] else ""
-    lost = Part(age(point["seconds"]), is_bold=True)
+    lost = Part(age(point["seconds"], round_up=point["at_most"]), is_bold=True)
     return begin, Part(f"{most}the last "), lost, Part(f" of changes{end}")
 
 

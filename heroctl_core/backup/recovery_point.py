@@ -48,8 +48,9 @@ class RecoveryPoint:
             return "everything: no destination has a backup"
         if not self.seconds:
             return "nothing"
-        told = f"{self.seconds} s" if self.seconds < _SECONDS_TOLD else age(self.seconds)
-        return f"at most {told}" if self.at_most else told
+        rounded = age(self.seconds, round_up=self.at_most)
+        duration = f"{self.seconds} s" if self.seconds < _SECONDS_TOLD else rounded
+        return f"at most {duration}" if self.at_most else duration
 
     def to_json(self) -> dict[str, Any]:
         """As the API shows it."""

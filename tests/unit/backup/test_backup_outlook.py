@@ -46,6 +46,8 @@ def test_without_an_offsite_destination_it_says_so() -> None:
         (0, False, "nothing"),
         (1, True, "1 s"),
         (119_000, False, "at most 119 s"),
+        (120_000, False, "at most 2 minutes"),
+        (121_000, False, "at most 3 minutes"),
         (120_000, True, "2 minutes"),
         (-5_000, True, "nothing"),  # by a clock that went back
     ],

@@ -97,6 +97,10 @@ def test_the_first_that_holds_is_said(
             "If everything burned now, you would lose at most the last 8 seconds of changes.",
         ),
         (
+            {"at_most": True, "seconds": 10_799},
+            "If everything burned now, you would lose at most the last 3 hours of changes.",
+        ),
+        (
             {"offsite": False},
             "If every node were lost now, you would lose the last 8 seconds of changes.",
         ),
