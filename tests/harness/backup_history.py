@@ -4,6 +4,7 @@ dated from the clock of the node."""
 from __future__ import annotations
 
 import math
+from datetime import UTC, datetime
 from functools import partial
 from typing import Final, TypeVar
 
@@ -59,10 +60,17 @@ def _kept(record: T, _: object) -> T:
     return record
 
 
+def _months_before(time_ms: int, months: int) -> int:
+    """Step back to the last day of each earlier month. Steps of 30 days can skip February."""
+    for _ in range(months):
+        time_ms -= datetime.fromtimestamp(time_ms / 1000, UTC).day * DAY_MS
+    return time_ms
+
+
 def drilled(node: MemoryNode, *, newest: Verdict = Verdict.PASSED) -> None:
     """A restore test each month of the last year, each a little slower; the last one said that."""
     for number in range(12):
-        at_ms = node.replicator.clock_ms() - (11 - number) * 30 * DAY_MS - 3_600_000
+        at_ms = _months_before(node.replicator.clock_ms() - 3_600_000, 11 - number)
         verdict = newest if number == 11 else Verdict.PASSED
         took = 24.0 + number
         test = RestoreTest(
