@@ -52,8 +52,9 @@ def overview(node: Node, actor: Actor, _: Call) -> Reply:
     return Reply(shown | {"exposure": None if outlook is None else outlook.to_json()})
 
 
-def flush(node: Node, actor: Actor, _: Call) -> Reply:
+def flush(node: Node, actor: Actor, call: Call) -> Reply:
     """Store pending changes at every destination now, and return how far each one is."""
+    documents.refuse_fields(call)
     return Reply(node.continuous_backup.flush(actor=actor).to_json())
 
 
@@ -71,6 +72,7 @@ def timeline(node: Node, actor: Actor, call: Call) -> Reply:
 def verify(node: Node, actor: Actor, call: Call) -> Reply:
     """Read and authenticate every stored object, and return the problems of each destination."""
     actor.check("restore", "snapshot", "*")
+    documents.refuse_fields(call)
     return Reply(node.repository.verify(call.query.get("dest")).to_json())
 
 

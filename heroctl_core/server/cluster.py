@@ -53,8 +53,9 @@ def transfer_leader(node: Node, actor: Actor, call: Call) -> Reply:
     return Reply(leader)
 
 
-def sync_time(node: Node, actor: Actor, _: Call) -> Reply:
+def sync_time(node: Node, actor: Actor, call: Call) -> Reply:
     """Move the state's time forward to the clocks. This cannot be undone."""
+    documents.refuse_fields(call)
     return Reply({"moved_s": node.members.sync_time(actor=actor)})
 
 

@@ -108,6 +108,12 @@ def fields(call: Call, kind: str, allowed: str, *, key: str = "name") -> dict[st
     return body
 
 
+def refuse_fields(call: Call) -> None:
+    """Raise CommandRejected unless the body is empty, so that no option is silently ignored."""
+    if call.body not in (None, {}):
+        raise invalid("this request takes no fields in its body; send {}")
+
+
 def _quote(value: object, kind: str) -> str:
     """Quote the kind or name of a document, unless a typo may have put a secret into it."""
     if isinstance(value, dict | list):

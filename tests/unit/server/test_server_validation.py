@@ -130,3 +130,12 @@ def test_odd_header_is_no_server_error(
     headers = {"Authorization": f"Bearer {served.token()}", "Content-Type": "application/json"}
     answer = raw(served, "POST", path, b"{}", **headers, **header)
     assert answer[0] == status, json.loads(answer[2])
+
+
+@pytest.mark.parametrize("name", ["cluster/sync-time", "backup/flush", "backup/verify"])
+@pytest.mark.parametrize("body", [{"dry_run": True}, {"dest": SECRET}, [], False])
+def test_action_without_fields_refuses_a_body(seeded: ServedNode, name: str, body: Any) -> None:
+    revision = seeded.node.revision
+    with pytest.raises(CommandRejected, match="takes no fields") as refused:
+        seeded.client().write("POST", f"/v1/{name}", body, retry=False)
+    assert SECRET not in str(refused.value) and seeded.node.revision == revision
