@@ -37,6 +37,7 @@ METADATA_DIR: Final = "metadata"
 _METADATA_BYTES: Final = 65_536
 _CHUNK_BYTES: Final = 1 << 20
 _DENIED: Final = frozenset({errno.EACCES, errno.EPERM, errno.EROFS})
+_NO_FILE: Final = frozenset({errno.ENOENT, errno.ELOOP, errno.ENOTDIR})
 _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
@@ -122,9 +123,9 @@ class DirectoryStorage:
         for path in (self._path / name for name in sorted(filter(is_object_name, names))):
             try:
                 status = path.stat()
-            except FileNotFoundError:
-                continue  # deleted meanwhile
             except OSError as error:
+                if error.errno in _NO_FILE:
+                    continue  # It was deleted meanwhile, or is a broken symbolic link.
                 raise self._unavailable(f"{path}: {error.strerror}") from error
             if path.is_file():
                 yield Listed(path.name, status.st_size, status.st_mtime_ns // 1_000_000)

@@ -79,3 +79,12 @@ def test_changes_need_the_folder_of_the_destination(tmp_path: Path) -> None:
     storage.put_bytes("b", b"2")
     assert (disk / "changes" / "b").read_bytes() == b"2"
     assert (disk / "changes").stat().st_mode & 0o777 == 0o700
+
+
+@pytest.mark.parametrize("target", ["b", "a/below", "missing"])
+def test_broken_link_does_not_hide_the_objects(tmp_path: Path, target: str) -> None:
+    storage = DirectoryStorage("usb", tmp_path)
+    storage.put_bytes("a", b"first")
+    storage.put_bytes("c", b"last")
+    (tmp_path / "b").symlink_to(target)
+    assert [each.name for each in storage.list()] == ["a", "c"]
