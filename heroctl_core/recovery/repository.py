@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from types import NoneType
 from typing import Final, Self
 
 from ..backup.catalog import Catalog, Location, filter_locations, open_locations
@@ -32,6 +33,12 @@ from .timeline_report import TimelineReport, describe_timelines
 from .verification import VerificationReport, verify_destinations
 
 _SECOND_END_MS: Final = 999  # a time in whole seconds stands for the end of that second
+_REQUEST_TYPES: Final = (
+    (("at_ms", "before"), (int, NoneType), "an integer or None"),
+    (("timeline", "destination"), (str, NoneType), "a string or None"),
+    (("cluster_id",), (str,), "a string"),
+    (("snapshot_only", "prefer_running"), (bool,), "a boolean"),
+)
 
 # Returns the position of the running cluster, if there is one. The argument requests a flush.
 Locate = Callable[[bool], ClusterPosition | None]
@@ -61,6 +68,11 @@ class RecoveryRequest:
     prefer_running: bool = True
 
     def __post_init__(self) -> None:
+        for names, types, expected in _REQUEST_TYPES:
+            for name in names:
+                value = getattr(self, name)
+                if not isinstance(value, types) or (type(value) is bool and bool not in types):
+                    raise UsageError(f"{name} must be {expected}, not {type(value).__name__}")
         if self.at_ms is not None and self.before is not None:
             raise UsageError("a time and a revision exclude each other", hint="give one of them")
         if self.timeline == "":

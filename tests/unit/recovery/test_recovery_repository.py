@@ -366,3 +366,20 @@ def test_manifest_longer_than_a_gzip_block_is_read(site: Site) -> None:
     found = outline(file)
     site.near.snapshots.put(name := archive_of(found).name, file, metadata_of(found))
     assert dict(read_header(site.near.snapshots, name).replaces) == site.cluster.replaces
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        *(("at_ms", value) for value in ("10 minutes ago", float("nan"), 1.8e9, True)),
+        *(("before", value) for value in ("30", 29.5)),
+        ("timeline", 5),
+        ("cluster_id", None),
+        ("destination", ["far"]),
+        ("snapshot_only", "false"),
+        ("prefer_running", None),
+    ],
+)
+def test_request_refuses_a_wrong_type(field: str, value: Any) -> None:
+    with pytest.raises(UsageError, match=f"^{field} must be "):
+        RecoveryRequest(**{field: value})
