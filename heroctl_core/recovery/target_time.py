@@ -23,6 +23,7 @@ _UNIT_S: Final = {
     for name in names.split()
 }
 _TERM: Final = re.compile(r"([0-9]{1,9}) ?([a-z]+)")
+_CAPITAL_M: Final = re.compile(r"(?<![A-Za-z])M(?![A-Za-z])")  # Other tools read it as months.
 _RELATIVE: Final = re.compile(rf"(?:{_TERM.pattern} ?)+ ago")
 
 
@@ -57,7 +58,7 @@ def parse_target_time(text: str, now_ms: int, zone: tzinfo | None = None) -> int
 
 def _count_back(text: str, now_ms: int) -> int:
     terms = _TERM.findall(" ".join(text.lower().split()))
-    if any(unit not in _UNIT_S for _, unit in terms):
+    if _CAPITAL_M.search(text) or any(unit not in _UNIT_S for _, unit in terms):
         raise _not_a_time(text)
     time_ms = now_ms - sum(int(count) * _UNIT_S[unit] for count, unit in terms) * _SECOND_MS
     if time_ms <= 0:

@@ -26,6 +26,7 @@ def end_of(text: str) -> int:
         (" 1  Hour 5 min AGO ", 3900),
         ("1h30m ago", 5400),
         ("90s ago", 90),
+        ("2 MIN ago", 120),
         ("2 days ago", 172_800),
         ("1 week ago", 604_800),
     ],
@@ -39,6 +40,7 @@ def test_relative_time_counts_back_from_now(text: str, seconds: int) -> None:
     [
         *("", "ago", "10 minutes", "10 ago", "-5m ago", "1.5h ago", "1 month ago", "yesterday"),
         *("999999999 weeks ago", "2026-02-30T00:00:00", "0001-01-01T00:00:00+10:00", "1m" * 5000),
+        *("1M ago", "2 M 3d ago"),
     ],
     ids=lambda text: text[:30],
 )
