@@ -104,7 +104,8 @@ def _named(
     if not given and not deleted:
         raise UsageError("an argument is missing", hint="--help shows which")
     if moment.latest or moment.at is not None or moment.before is not None:
-        has_file = bool(given) and given[0].partition("/")[0] not in KINDS
+        # A FILE is followed by an object, so a single word is an object even if it is mistyped.
+        has_file = len(given) > 1 and given[0].partition("/")[0] not in KINDS
     else:
         has_file = len(given) > (0 if deleted else 1)
     file = given.pop(0) if has_file else None

@@ -166,3 +166,10 @@ def test_exact_name_wins_over_a_pattern(
     jobs.put("team/web", {"image": "web:2"})
     assert json.loads(back("job/team/*", "-o", "json").out)["action"] == "create"
     assert jobs.get("team/web").spec == {"image": "web:2"}
+
+
+@pytest.mark.parametrize("word", ["jobs/web", "*", "*/*", "web"])
+def test_mistyped_object_is_not_taken_for_an_archive(cli: Any, word: str) -> None:
+    refused = cli("snapshot", "restore-object", "--latest", word)
+    assert refused.code == 2
+    assert f"{word} is no object" in refused.err and "the kinds are" in refused.err
