@@ -68,6 +68,11 @@ def _open_repository(addr: str | None, key_files: tuple[Path, ...]) -> BackupRep
     """Open the destinations of server.yaml, or return None if a node has to read them."""
     here = states.resolve_reader(addr, key_files)
     if here.config is None:
+        if key_files:
+            raise UsageError(
+                "--key-file cannot be checked, because the node reads the backups with its keys",
+                hint="omit it, or name a server.yaml in HEROCTL_CONFIG and no cluster address",
+            )
         return None
     from heroctl_core.recovery.repository import BackupRepository  # loads half of the library
 

@@ -158,6 +158,10 @@ def test_node_exports_lists_and_verifies_for_a_token(
     verified = cli("backup", "verify", "--dest", "far")
     assert verified.code == 0 and verified.out.startswith("far: ok"), verified.out
     assert cli("backup", "verify", "--dest", "none").code == 2
+    generate_key_file(tmp_path / "wrong-key")
+    for name in ("verify", "timeline"):
+        refused = cli("backup", name, "--key-file", tmp_path / "wrong-key")
+        assert refused.code == 2 and "--key-file" in refused.err, refused.out
 
     acl = by_token.plane.acl
     acl.put_policy("list", [Rule("backup", "*", ("list",))])
