@@ -72,7 +72,7 @@ class RecoveryRequest:
             for name in names:
                 value = getattr(self, name)
                 if not isinstance(value, types) or (type(value) is bool and bool not in types):
-                    raise UsageError(f"{name} must be {expected}, not {type(value).__name__}")
+                    raise UsageError(f"{name} has the wrong type: it must be {expected}")
         if self.at_ms is not None and self.before is not None:
             raise UsageError("a time and a revision exclude each other", hint="give one of them")
         if self.timeline == "":

@@ -381,5 +381,5 @@ def test_manifest_longer_than_a_gzip_block_is_read(site: Site) -> None:
     ],
 )
 def test_request_refuses_a_wrong_type(field: str, value: Any) -> None:
-    with pytest.raises(UsageError, match=f"^{field} must be "):
+    with pytest.raises(UsageError, match=f"^{field} has the wrong type"):
         RecoveryRequest(**{field: value})
