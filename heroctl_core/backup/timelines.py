@@ -180,6 +180,14 @@ def select_snapshot(timeline: Timeline, query: Query) -> Point:
     return [point for point in timeline.snapshots if query.includes(point)][-1]
 
 
+def find_abandoned(points: Sequence[Point], ancestry: Sequence[str]) -> list[Point]:
+    """Return the points that a running cluster does not build on: all but those of the newest
+    stored timeline in its `ancestry`."""
+    stored = {point.timeline_id for point in points}
+    newest = next((each for each in reversed(ancestry) if each in stored), None)
+    return [point for point in points if point.timeline_id != newest]
+
+
 def find_survivors(timelines: Sequence[Timeline]) -> list[Timeline]:
     """Return the timelines that no other one has replaced or superseded."""
     remaining = [old for old in timelines if not any(is_replaced(old, new) for new in timelines)]

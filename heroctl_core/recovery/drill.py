@@ -15,12 +15,15 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from ..backup.agenda import retest_ms
+from ..backup.catalog import Catalog, Location
 from ..backup.destination_contents import is_there
 from ..backup.facts import is_called
+from ..backup.names import parse_name
 from ..backup.restore_test_history import choose_destination
 from ..backup.run import note_copy, words_of
 from ..backup.segments import SegmentStore, filter_following
 from ..backup.storage.base import Storage
+from ..backup.timelines import find_abandoned, list_ancestry
 from ..catalogue.backup_records import Archive, Check, Copy, CopyState, RestoreTest, Verdict
 from ..catalogue.backups import TESTS, Backups
 from ..clock import Clock, is_misdated
@@ -125,7 +128,7 @@ class Drills:
         archives, tests = self._backups.archives(), self._backups.restore_tests()
         is_scheduled = scheduled_ms is not None
         chosen = choose_destination([*self._storages], archives, tests, is_scheduled=is_scheduled)
-        newest = None if chosen is None else newest_copy(archives, [chosen])
+        newest = None if chosen is None else self._select_snapshot(archives, chosen)
         if newest is not None:
             archive, destination = newest
             begun = replace(
@@ -150,6 +153,28 @@ class Drills:
             log.warning("there is no report of the restore test: %s", error)
         self._record(done)
         return done
+
+    def _select_snapshot(
+        self, archives: Sequence[Archive], destination: str
+    ) -> tuple[Archive, str] | None:
+        """Return the newest copy of this cluster's own history at a destination.
+
+        The records also list what a rehearsal or an old partition stored there. A snapshot without
+        a readable manifest remains a candidate, so that the test reports the damage.
+        """
+        status = self._replicator.status()
+        lineage = tuple((each.number, each.restore_id) for each in status.lineage)
+        location = Location(self._storages[destination])
+        clusters = {parsed.cluster for each in archives if (parsed := parse_name(each.name))}
+        points = [
+            point
+            for cluster in clusters
+            for point in Catalog([location], cluster, ()).snapshot_points
+            if point.cluster_id == status.cluster_id
+        ]
+        ancestry = list_ancestry(status.cluster_id, lineage)
+        abandoned = {point.snapshot for point in find_abandoned(points, ancestry)}
+        return newest_copy((each for each in archives if each.name not in abandoned), [destination])
 
     def _record(self, done: RestoreTest) -> None:
         """Waits for a leader: the verdict may have taken an hour, and somebody may wait for it."""

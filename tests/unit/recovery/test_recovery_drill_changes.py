@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_core.backup.destination_contents import reconcile
 from heroctl_core.backup.facts import archive_of, metadata_of
 from heroctl_core.catalogue.backup_records import Copy, CopyState, RestoreTest, Verdict
 from heroctl_core.catalogue.catalogue import Catalogue
@@ -17,6 +18,7 @@ from heroctl_core.recovery.drill import Drills
 from heroctl_core.recovery.port import DrillResult
 from heroctl_core.scratch_process import restore_and_ask
 from heroctl_core.snapshot.archive import outline
+from tests.harness.bucket import Bucket, restore
 from tests.harness.changing import KEY, ChangingCluster
 from tests.harness.clock import ManualClock
 from tests.harness.memory_storage import MemoryStorage
@@ -65,6 +67,30 @@ def test_the_changes_since_the_snapshot_are_tested(tmp_path: Path, *, has_hole: 
     assert [check.passed for check in done.checks].count(False) == has_hole
     assert done.checks[0].name == "changes"
     assert target.revision == pieces[2 if has_hole else 4][1]
+
+
+@pytest.mark.parametrize("has_own", [True, False])
+def test_snapshot_of_another_timeline_is_not_tested(tmp_path: Path, *, has_own: bool) -> None:
+    """A copy of the cluster stored the newest snapshot, and retention put it on record."""
+    clock, keyring = ManualClock(1_900_000_000_000), Keyring.create()
+    replicator, far, cluster = InMemoryReplicator(clock), Bucket(tmp_path), ChangingCluster()
+    backups, status = Catalogue(replicator, lambda: keyring).backups, replicator.status()
+    cluster.cluster_id, cluster.lineage = status.cluster_id, ((1, replicator.restore_id),)
+    cluster.change(5)
+    own = far.save(cluster) if has_own else None
+    copy = restore(cluster, 7, 10_000)
+    copy.cluster_id = status.cluster_id
+    copy.time_ms += WEEK_MS
+    copy.change(5)
+    foreign = far.save(copy)
+    reconcile(backups, far.snapshots, status.cluster_id, clock.time_ms())
+    assert backups.archives()[0].name == foreign
+    (tmp_path / "node").mkdir()
+    target = HereAndNow(tmp_path / "node")
+    drills = Drills(replicator, backups, [far.snapshots], target, tmp_path, clock, "n1")
+    done = drills.run(clock.time_ms())
+    assert done.archive == own
+    assert done.verdict is (Verdict.PASSED if has_own else Verdict.CANNOT_TEST), done.error
 
 
 def drilled(
