@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, Final
 
+from ..backup.timelines import list_ancestry
 from ..clock import is_misdated, rfc3339
 from ..errors import CommandRejected
 from ..raft.members.membership import EMPTY, Configuration
@@ -194,11 +195,16 @@ def _find_newer_state(
         and (end.generation, end.revision) > (generation, head.revision)
         and end.revision > given_up.get(end.timeline, 0)
     ]
-    if not newer or options.newest or options.undo:
+    if options.newest:
+        # --latest has weighed the timelines and reported gaps, but --dest hides other destinations.
+        has_gap = head.made_of is not None and head.made_of.behind_hole
+        own = list_ancestry(head.cluster_id, head.lineage)[-1:]
+        newer = [end for end in newer if end.timeline in own and not has_gap]
+    if not newer or options.undo:
         return []
     end = max(newer)
     text = f"{end.destination} has a newer state, revision {end.revision} of {rfc3339(end.time_ms)}"
-    return [f"{text}; --latest restores the newest one"]
+    return [text if options.newest else f"{text}; --latest restores the newest one"]
 
 
 def stays_in_timeline(archive: ArchiveFacts, present: Present, options: RestoreOptions) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -171,3 +172,20 @@ def test_node_exports_lists_and_verifies_for_a_token(
     assert cli("backup", "verify").code == 5
     assert cli("snapshot", "export", "--latest", tmp_path / "denied").code == 5
     assert not (tmp_path / "denied").exists()
+
+
+def test_latest_at_one_destination_warns_if_another_has_more(
+    cli: Cli, production: Production, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """The node's own directory has the snapshot, but no change segments."""
+    production.put("later")
+    production.plane.continuous_backup.flush()
+    new = tmp_path / "new"
+    shutil.copytree(tmp_path / "data" / "backups", tmp_path / "old")
+    config = production.config.read_text().replace(str(tmp_path / "data"), str(new))
+    old = f"{{type: local, name: old, path: {tmp_path / 'old'}}}"
+    config = config.replace("storage: ", f"storage: [{old}, ").removesuffix("}") + "]}"
+    (tmp_path / "new.yaml").write_text(config)
+    monkeypatch.setenv("HEROCTL_CONFIG", str(tmp_path / "new.yaml"))
+    command = ("snapshot", "restore", "--latest", "--dry-run", "--data-dir", new)
+    assert "far has a newer state" in cli(*command, "--dest", "old").err
