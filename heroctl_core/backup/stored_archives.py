@@ -28,7 +28,6 @@ from ..clock import rfc3339
 from ..deprecation import warn_renamed
 from ..errors import (
     CommandRejected,
-    Damaged,
     HeroctlError,
     ObjectMissing,
     RecoveryError,
@@ -36,7 +35,6 @@ from ..errors import (
     StorageError,
     StorageUnavailable,
 )
-from ..files import faults
 from ..raft.port import Replicator
 from .destination_contents import (
     Coverage,
@@ -52,7 +50,7 @@ from .names import VERSION
 from .prune import Deleted, Retention
 from .rehearsal import refuse_in_rehearsal
 from .retention import Plan
-from .storage.sources import fetch
+from .storage.sources import fetch_first_intact
 
 _SILENCE_MAX_S: Final = 20.0  # somebody waits for the answer
 _OPENING_MAX_S: Final = 540.0  # for a whole archive, fetched and read; a client waits ten minutes
@@ -257,27 +255,11 @@ class StoredBackups:
         }
 
     def fetch(self, name: str, folder: Path) -> Path:
-        """A copy of an archive as a file in `folder`, with the bytes that were stored: that of this
-        node, else from the first destination that has a whole one. ObjectMissing, or the error of a
-        destination that may have it."""
+        """Do what `BackupRepository.fetch` does. This name is deprecated."""
+        warn_renamed("stored.fetch()", "repository.fetch()")
         check_type("name", name, str)
-        refused: HeroctlError | None = None
-        for place in self._retentions.values():
-            path = folder / place.name / name
-            try:
-                head = place.storage.head(name)
-                with faults(path.parent):
-                    path.parent.mkdir()
-                fetch(place.storage, name, head, path)
-            except ObjectMissing:
-                continue
-            except (StorageError, Damaged) as error:
-                refused = error
-            else:
-                return path
-        raise refused or ObjectMissing(
-            f"{name} is at none of {', '.join(self._retentions)}", hint="see heroctl snapshot list"
-        )
+        storages = [each.storage for each in self._retentions.values()]
+        return fetch_first_intact(storages, name, folder)
 
     def overview(self, *, actor: Actor = OPERATOR) -> Overview:
         """The copies of each snapshot, the last run and restore test, and what retention did."""

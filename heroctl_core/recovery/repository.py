@@ -17,7 +17,9 @@ from ..backup.catalog import Catalog, Location, filter_locations, open_locations
 from ..backup.names import PieceName
 from ..backup.position import ClusterPosition
 from ..backup.segments import SegmentStore, timeline_of
+from ..backup.storage.sources import fetch_first_intact
 from ..backup.timelines import Point, Query, group_timelines, has_started
+from ..catalogue.reads import check_type
 from ..clock import rfc3339
 from ..config.model import Config
 from ..crypto.keys import BackupKey, load_key_file
@@ -165,6 +167,19 @@ class BackupRepository:
         locations = filter_locations(self._locations, destination)
         return Catalog(locations, self._cluster, self._keys, (reporter or Reporter()).warn)
 
+    def fetch(self, name: str, folder: Path) -> Path:
+        """Download the snapshot called `name` into `folder`, and return the path of the file.
+
+        The first intact copy is used, starting with the node's own directory.
+
+        Raises:
+            ObjectMissing: No destination has the snapshot.
+            Damaged: No copy is intact.
+            StorageError: A destination that may have it did not answer.
+        """
+        check_type("name", name, str)
+        return fetch_first_intact([each.snapshots for each in self._locations], name, folder)
+
     def read_file_key(self, archive: Path) -> bytes | None:
         """Return the key that opens only this archive, or None if it is not encrypted."""
         with open_archive(archive, self._keys, allow_unencrypted=True) as opened:
@@ -269,6 +284,11 @@ class _Recovery:
         self._selector = Selector(catalog, downloader, reporter, self._query)
         self.timeline, self._base, self.download = self._selector.select()
         reporter.note(f"the newest archive is {self.download.label}")
+        if position is not None and position.cluster_id[:12] != self.timeline.cluster_id:
+            reporter.warn(
+                f"this state is from cluster {self.timeline.cluster_id}, but the running cluster "
+                f"is {position.cluster_id[:12]}"
+            )
 
     def replay(self, *, is_continuous: bool) -> Replay:
         """Replay up to the target. Raises RecoveryError unless the result is the right state."""

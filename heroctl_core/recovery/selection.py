@@ -56,7 +56,8 @@ class Selector:
                 timeline = select_timeline(self._catalog.points, self._query)
             except TimelineConflict as conflict:
                 evidence = [*conflict.branches, *(t.snapshots[-1] for t in conflict.timelines)]
-                if self._authenticate(evidence):
+                # A destination that stopped answering has not disproved its snapshots.
+                if self._authenticate(evidence) or self._downloader.errors:
                     raise explain_conflict(self._catalog.cluster, conflict) from None
                 continue
             if timeline is None:

@@ -48,7 +48,7 @@ def restore_stored(node: Node, actor: Actor, call: Call) -> Reply:
     with faults(node.spool_dir):
         folder = TemporaryDirectory(prefix="api-", dir=node.spool_dir)
     with folder as path:
-        archive = node.stored.fetch(call.names["name"], Path(path))
+        archive = node.repository.fetch(call.names["name"], Path(path))
         return Reply(node.lifecycle.restore_online(archive, options, actor).to_json())
 
 

@@ -103,6 +103,15 @@ def test_deprecated_alias_checks_permissions(plane: ControlPlane, path: str) -> 
         attrgetter(path)(plane)(actor=Actor("guest"))
 
 
+def test_deprecated_fetch_returns_the_snapshot(plane: ControlPlane, tmp_path: Path) -> None:
+    (own := plane.config.node.data_dir / "backups").mkdir(exist_ok=True)
+    plane.snapshot.save(own / "saved.tar.gz", encrypted=False)
+    (folder := tmp_path / "fetched").mkdir()
+    with pytest.deprecated_call(match="repository.fetch"):
+        fetched = plane.stored.fetch("saved.tar.gz", folder)
+    assert fetched.read_bytes() == (own / "saved.tar.gz").read_bytes()
+
+
 def test_deprecated_aliases_return_results(plane: ControlPlane) -> None:
     event = (1, "jobs", "web", b"", False)
     with pytest.deprecated_call():

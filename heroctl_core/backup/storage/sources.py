@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -11,7 +11,7 @@ from typing import Final
 from ...catalogue.backup_records import LOCAL
 from ...config import model
 from ...config.s3_providers import check_bucket
-from ...errors import Damaged, UsageError
+from ...errors import Damaged, ObjectMissing, StorageError, UsageError
 from ...files import faults
 from ..facts import DIGEST, is_called
 from ..names import VERSION, parse_name
@@ -71,3 +71,28 @@ def fetch(
     is_same = found.startswith(wanted or (named.sha256 if named else ""))
     if not is_same or (named is not None and not is_called(name, path)):
         raise Damaged(f"{name} at {storage.name} has other bytes than were stored there")
+
+
+def fetch_first_intact(storages: Sequence[Storage], name: str, folder: Path) -> Path:
+    """Download the first intact copy of an object into `folder`, and return the file's path.
+
+    Raises ObjectMissing, or the error of a destination that may have it.
+    """
+    refused: StorageError | Damaged | None = None
+    for storage in storages:
+        path = folder / storage.name / name
+        try:
+            head = storage.head(name)
+            with faults(path.parent):
+                path.parent.mkdir()
+            fetch(storage, name, head, path)
+        except ObjectMissing:
+            continue
+        except (StorageError, Damaged) as error:
+            refused = error
+        else:
+            return path
+    places = ", ".join(storage.name for storage in storages) or "the destinations"
+    raise refused or ObjectMissing(
+        f"{name} is at none of {places}", hint="see heroctl snapshot list"
+    )

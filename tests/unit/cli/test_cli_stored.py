@@ -410,7 +410,7 @@ def test_old_node_restores_a_snapshot_only_without_continuous_backup(
         asked.append(name)
         raise ObjectMissing("enough")
 
-    monkeypatch.setattr(served.node.stored, "fetch", fetch)
+    monkeypatch.setattr(served.node.repository, "fetch", fetch)
     created = {name: parse_name(name).created_ms for name in names}  # type: ignore[union-attr]
     for words, found in (
         (("--latest",), names[0]),

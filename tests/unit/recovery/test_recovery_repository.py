@@ -172,6 +172,36 @@ def test_snapshot_with_a_bad_seal_neither_conflicts_nor_replaces(site: Site) -> 
     assert f"{name} at near has other bytes" in site.warnings
 
 
+def test_outage_during_the_download_does_not_resolve_a_conflict(site: Site) -> None:
+    """The manifest of production was read, so its timeline is known to exist."""
+    rehearsal = restore(site.cluster, 7, 10_000)
+    rehearsal.replaces = {timeline_id(site.cluster): site.cluster.machine.revision}
+    site.near.save(rehearsal)
+    site.write("real")
+    site.far.snapshots.failures["head"] = StorageUnavailable("far: no answer")
+    with pytest.raises(RecoveryError, match="2 conflicting timelines"):
+        site.recover()
+
+
+def test_state_of_another_cluster_than_the_running_one_has_a_warning(site: Site) -> None:
+    """server.yaml belongs to one cluster, and --addr names another."""
+    site.write("a")
+    site.run(cluster_id="fe" * 16)
+    assert site.recover() == {"a"}
+    assert site.warnings == (
+        "this state is from cluster c1c1c1c1c1c1, but the running cluster is fefefefefefe"
+    )
+
+
+def test_named_snapshot_is_fetched_from_the_destination_with_an_intact_copy(site: Site) -> None:
+    intact = site.far.snapshots.read_start(site.snapshot, 10**6)
+    site.near.snapshots.put_bytes(site.snapshot, b"no archive")
+    repository = BackupRepository([site.near.location, site.far.location], "shop", [KEY])
+    assert repository.fetch(site.snapshot, site.directory).read_bytes() == intact
+    with pytest.raises(ObjectMissing, match="is at none of near, far"):
+        repository.fetch("unknown", site.directory)
+
+
 def test_damaged_snapshot_is_replaced_by_the_one_before_and_its_changes(site: Site) -> None:
     site.write("a")
     site.far.snapshots.damage(name := site.far.save(site.cluster), b"no archive")
