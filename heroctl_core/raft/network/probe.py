@@ -54,6 +54,9 @@ def _ask(address: str, asker: Asker) -> Hello | None:
         answer = _converse(address, asker, next(iter(asker.proof_keys)))
         if answer.other_key is not None and answer.other_key.key_id in asker.proof_keys:
             answer = _converse(address, asker, answer.other_key.key_id)
+    except socket.gaierror as error:
+        log.warning("cannot resolve %s, so it is assumed to be down: %s", address, error)
+        return None
     except (OSError, ValueError) as error:
         if not isinstance(error, ConnectionRefusedError | TimeoutError):
             log.warning("%s answers, but not as a node that this one can ask: %s", address, error)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import socket
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -87,3 +88,18 @@ def test_what_answers_but_says_nothing_is_told(
     with caplog.at_level(logging.WARNING):
         assert ask(one, one.address, ASKER) == []
     assert "but not as a node that this one can ask" in caplog.text
+
+
+def test_unresolved_name_is_not_reported_as_a_response(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The names of stopped pods do not resolve during a restore on Kubernetes."""
+
+    def fail_to_resolve(*_: object) -> None:
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", fail_to_resolve)
+    with caplog.at_level(logging.WARNING):
+        assert probe(["heroctl-1.heroctl:23451"], ASKER) == []
+    assert "cannot resolve heroctl-1.heroctl:23451" in caplog.text
+    assert "answers" not in caplog.text
