@@ -26,7 +26,7 @@ def is_from_node(head: Head, document: object, target: str) -> bool:
     if _NODE_HEADER in head.headers:
         return True
     if not isinstance(document, dict):
-        return target.startswith("/metrics") and media_type(head) == "text/plain"
+        return target.startswith("/metrics") and media_type(head) in ("text/plain", "")
     return target.startswith(_OTHER_ROUTES) or not _NODE_KEYS.isdisjoint(document)
 
 
