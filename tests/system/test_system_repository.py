@@ -63,9 +63,10 @@ class Backups:
         with self.configure(directory, size) as cluster:
             cluster.start(bootstrap=True)
             cluster.wait_whole()
-            leader = cluster.nodes[cluster.wait_leader()]
-            take_snapshot(leader)
-            yield leader
+            # Wait for the scheduled snapshot. It would otherwise follow a manual one, and cover
+            # writes that a test expects to find only in segments.
+            wait(lambda: self.list_keys(".tar.gz"))
+            yield cluster.nodes[cluster.wait_leader()]
             cluster.kill()
         shutil.rmtree(directory)
 
