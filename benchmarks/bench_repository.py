@@ -1,0 +1,254 @@
+"""How much is lost with `every_s: 1`, and how fast a restore is planned from a week of segments.
+
+Both parts use MinIO over TLS on this machine; `scripts/test --system` installs it. First, three
+nodes are killed under load and deleted, and a new node restores from the bucket. Then commands run
+against a bucket with a snapshot for each day and one write in each segment. The segments before the
+last daily snapshot are placeholders with proper names: commands can list them but not use them.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+from benchmarks.cluster import free_addresses
+from benchmarks.day import DAY_S, EVERY_S
+from benchmarks.filled import CLUSTER, job_name, job_spec
+from benchmarks.report import Line, show
+from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_core.backup.changes.cutter import cut, piece_of
+from heroctl_core.backup.facts import archive_of, metadata_of
+from heroctl_core.backup.names import piece_name
+from heroctl_core.backup.save import write_view
+from heroctl_core.backup.storage.factory import open_changes, open_storage
+from heroctl_core.client.http_client import Client
+from heroctl_core.codec import pack_canonical
+from heroctl_core.config.values import tree
+from heroctl_core.control_plane import ControlPlane
+from heroctl_core.crypto.keys import generate_key_file, load_key_file
+from heroctl_core.errors import HeroctlError
+from heroctl_core.snapshot.archive import outline
+from heroctl_core.snapshot.manifest import ManifestHeader
+from heroctl_core.snapshot.piece import PieceHead, write_piece
+from heroctl_core.state.commands import PutJob
+from heroctl_core.state.envelope import Envelope, encode
+from heroctl_core.state.machine import StateMachine
+from heroctl_core.state.outcome import Applied, Stamp
+from tests.harness.minio_server import minio
+from tests.harness.replicator import InMemoryReplicator
+from tests.harness.s3_server import S3Server
+
+LOSS_ROUNDS: Final = 3
+WRITES_PER_S: Final = 100
+SEGMENTS: Final = 65_000
+SEGMENTS_PER_DAY: Final = DAY_S // EVERY_S
+LONG_TAIL: Final = SEGMENTS % SEGMENTS_PER_DAY  # segments after the last daily snapshot
+SHORT_TAIL: Final = 3600 // EVERY_S
+COMMAND_ROUNDS: Final = 3
+RESTORE: Final = ("snapshot", "restore", "--latest")
+LINES: Final = (
+    Line("lost_max_s", "every_s 1, all nodes destroyed: most lost", "s", at_most=2),
+    Line("lost_median_s", "median lost", "s"),
+    Line("short_s", f"restore plan, {SHORT_TAIL:,} segments after the snapshot", "s", at_most=2),
+    Line("short_cpu_s", "its CPU", "s"),
+    Line("short_pages", "its listings of segments", "pages"),
+    Line("long_s", f"restore plan, {LONG_TAIL:,} segments after the snapshot", "s", at_most=2),
+    Line("long_cpu_s", "its CPU", "s"),
+    Line("long_pages", "its listings of segments", "pages"),
+    Line("doctor_s", "backup doctor", "s"),
+    Line("doctor_cpu_s", "its CPU", "s"),
+    Line("doctor_pages", "its listings of segments", "pages"),
+    Line("segments", "segments in a complete listing of the bucket", ""),
+)
+
+# The command line, with one line on stderr for each HTTP request.
+_TRACED_CLI: Final = """
+import os, urllib3
+from heroctl_cli.main import main
+send = urllib3.HTTPConnectionPool.urlopen
+def urlopen(pool, method, url, *arguments, **options):
+    os.write(2, f"request {method} {url}\\n".encode())
+    return send(pool, method, url, *arguments, **options)
+urllib3.HTTPConnectionPool.urlopen = urlopen
+main()
+"""
+
+
+def main(as_json: bool) -> int:
+    """Print the figures."""
+    with (
+        tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name,
+        minio(Path(name)) as store,
+    ):
+        buckets = [store.bucket(f"loss-{number}") for number in range(LOSS_ROUNDS)]
+        lost = [_measure_loss(Path(name, each.bucket), each) for each in buckets]
+        figures = {"lost_max_s": max(lost), "lost_median_s": statistics.median(lost)}
+        figures |= _measure_week(Path(name, "week"), store.bucket("week"))
+    return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json)
+
+
+def _measure_loss(directory: Path, bucket: S3Server) -> float:
+    """Return the time from the first acknowledged write that was lost until the nodes died."""
+    directory.mkdir()
+    acknowledged_s: list[float] = []
+    storage = tree(bucket.storage()) | {"secret_access_key": bucket.secret_access_key}
+    backup = {"enabled": True, "continuous": {"every_s": 1}, "storage": storage}
+    with LocalCluster(directory / "old", name=CLUSTER, blocks={"backup": backup}) as cluster:
+        shutil.copy(cluster.key_file, directory / "key")
+        cluster.start(bootstrap=True)
+        cluster.wait_whole()
+        snapshots = open_storage(bucket.storage())
+        cluster.wait(lambda: list(snapshots.list()), "the first snapshot is stored")
+        socket = cluster.nodes[cluster.wait_leader()].socket
+        writer = threading.Thread(target=_write_jobs, args=(socket, acknowledged_s))
+        writer.start()
+        time.sleep(4 + random.random())  # the kill may fall anywhere in the interval
+        if not writer.is_alive():
+            raise RuntimeError("the writer failed before the nodes were killed")
+        killed_s = time.monotonic()
+        cluster.kill()
+        writer.join()
+    shutil.rmtree(cluster.folder)
+    _run_command(_write_config(directory, bucket), *RESTORE, "--yes", "--confirm-cluster", CLUSTER)
+    with ControlPlane.open(directory / "server.yaml") as plane:
+        restored = {job.name for job in plane.jobs.list()}
+    lost = (at_s for number, at_s in enumerate(acknowledged_s) if job_name(number) not in restored)
+    return max(0.0, killed_s - next(lost, killed_s))
+
+
+def _write_jobs(socket: Path, acknowledged_s: list[float]) -> None:
+    """Write numbered jobs until the node is gone, and record when each was acknowledged."""
+    with Client(f"unix:{socket}", timeout_s=5.0) as client:
+        while True:
+            number = len(acknowledged_s)
+            path, body = f"/v1/jobs/{job_name(number)}", {"spec": job_spec(number)}
+            try:
+                client.write("PUT", path, body, retry=False)
+            except HeroctlError:
+                return
+            acknowledged_s.append(time.monotonic())
+            time.sleep(1 / WRITES_PER_S)
+
+
+def _measure_week(directory: Path, bucket: S3Server) -> dict[str, float]:
+    directory.mkdir()
+    generate_key_file(directory / "key")
+    config, changes = _write_config(directory, bucket), open_changes(bucket.storage())
+    placeholders, segments = _generate_history(directory)
+    _store_placeholders(bucket, placeholders)
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(changes.put_bytes, segments, segments.values()))
+    *daily, recent = sorted(directory.glob("*.snapshot"))
+    figures: dict[str, float] = {}
+    for key, snapshots in (("long", daily), ("short", [recent])):
+        for path in snapshots:
+            found = outline(path)
+            open_storage(bucket.storage()).put(archive_of(found).name, path, metadata_of(found))
+        figures |= _measure_command(key, config, *RESTORE, "--dry-run", expect=f"{SEGMENTS}")
+    figures |= _measure_command("doctor", config, "backup", "doctor", "--config", str(config))
+    figures["segments"] = sum(1 for _ in changes.list())
+    return figures
+
+
+def _generate_history(directory: Path) -> tuple[list[str], dict[str, bytes]]:
+    """Write the snapshots to `directory`. Return the names of the segments before the last daily
+    one, and the later segments by name."""
+    placeholders, segments = list[str](), dict[str, bytes]()
+    key, machine = load_key_file(directory / "key"), StateMachine()
+    replicator, journal = InMemoryReplicator(machine=machine), machine.keep_journal()
+    start_ms = time.time_ns() // 1_000_000 - SEGMENTS * EVERY_S * 1000
+    cluster_id, lineage = "0" * 32, ((1, "0" * 16),)
+    for number in range(SEGMENTS):
+        before, now_ms = machine.revision, start_ms + number * EVERY_S * 1000
+        if number % SEGMENTS_PER_DAY == 0 or number == SEGMENTS - SHORT_TAIL:
+            position = machine.epoch, before, 1, 1, now_ms, machine.time_ms or now_ms
+            header = ManifestHeader(CLUSTER, cluster_id, lineage, *position, "node-1")
+            path, audit_head = directory / f"{number:06}.snapshot", machine.audit.copy().head()
+            write_view(path, machine.view(), header, [key], None, directory, audit_head)
+        put = PutJob(job_name(number % 500), pack_canonical(job_spec(number)), {}, None)
+        envelope = Envelope(os.urandom(16), now_ms, "bench", "local", put)
+        outcome = machine.apply(encode(envelope), Stamp(1, now_ms))
+        assert isinstance(outcome, Applied), outcome
+        head = PieceHead(cluster_id, lineage, machine.epoch, before, machine.revision)
+        if number < SEGMENTS - LONG_TAIL:
+            placeholders.append(piece_name(head, "0" * 64))
+            continue
+        segment = replace(piece_of(cut(replicator, journal, before)), head=head, real_ms=now_ms)
+        data = write_piece(segment, None, [key], lambda _: None)
+        segments[piece_name(head, sha256(data).hexdigest())] = data
+    return placeholders, segments
+
+
+def _store_placeholders(bucket: S3Server, names: list[str]) -> None:
+    """Upload one object and copy its directory on MinIO's disk, which saves minutes of requests."""
+    storage = bucket.storage()
+    open_changes(storage).put_bytes(names[0], b"placeholder")
+    directory = bucket.folder / bucket.bucket / storage.prefix / "changes"
+    content = (directory / names[0] / "xl.meta").read_bytes()  # a small object is inline
+    for name in names[1:]:
+        (directory / name).mkdir()
+        (directory / name / "xl.meta").write_bytes(content)
+
+
+def _write_config(directory: Path, bucket: S3Server) -> Path:
+    """Write the server.yaml of a new machine that has the key and can reach the bucket."""
+    path, (raft, api) = directory / "server.yaml", free_addresses(2)
+    path.touch(0o600)
+    path.write_text(
+        f"cluster: {{name: {CLUSTER}}}\n"
+        f"node: {{name: new, data_dir: {directory / 'data'}}}\n"
+        f"raft: {{listen: '{raft}'}}\napi: {{listen: '{api}'}}\n"
+        f"backup: {{enabled: true, continuous: {{every_s: {EVERY_S}}},"
+        f" encryption_key_file: {directory / 'key'}, storage: {bucket.entry()}}}\n"
+    )
+    return path
+
+
+def _measure_command(key: str, config: Path, *words: str, expect: str = "") -> dict[str, float]:
+    """Return a command's time and CPU, including Python's start, and its pages of segments."""
+    times_s, before = [], os.times()
+    for _ in range(COMMAND_ROUNDS):
+        started = time.monotonic()
+        output = _run_command(config, *words)
+        times_s.append(time.monotonic() - started)
+    if expect not in "".join(line for line in output if not line.startswith("request ")):
+        raise RuntimeError(f"heroctl {' '.join(words)} did not print {expect}")
+    cpu_s = sum(os.times()[2:4]) - sum(before[2:4])  # of child processes
+    return {
+        f"{key}_s": statistics.median(times_s),
+        f"{key}_cpu_s": cpu_s / COMMAND_ROUNDS,
+        f"{key}_pages": _count_pages(output),
+    }
+
+
+def _count_pages(output: list[str]) -> int:
+    """Count the requests that list segments. Each returns at most 1,000 names."""
+    return sum(line.startswith("request GET") and "changes%2F" in line for line in output)
+
+
+def _run_command(config: Path, *words: str) -> list[str]:
+    """Run `heroctl`, and return the lines of both its outputs."""
+    result = subprocess.run(
+        [sys.executable, "-c", _TRACED_CLI, *words],
+        env=os.environ | {"HEROCTL_CONFIG": str(config)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    lines = (result.stdout + result.stderr).splitlines()
+    if result.returncode:
+        message = "\n".join(line for line in lines if not line.startswith("request "))
+        raise RuntimeError(f"heroctl {' '.join(words)} exited with {result.returncode}: {message}")
+    return lines
