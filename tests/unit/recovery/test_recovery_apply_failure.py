@@ -105,9 +105,7 @@ def test_restore_replaces_a_log_that_cannot_be_applied(
     (old,) = node.path.glob("generations/*")
     old_files = files_of(old)
     report = restore(archive, node.local(), RestoreOptions(force_bootstrap=force))
-    restored = rows(node.view())
-    assert (restored.pop(("backups", "origin"), None) is not None) == force
-    assert restored == archived
+    assert rows(node.view()) == archived
     assert files_of(old) == old_files
     assert any(f"log entry {index} " in warning for warning in report.plan.warnings)
     assert str(report.no_safety_copy).endswith(f"stay in generations/{old.name}")
