@@ -133,11 +133,11 @@ def test_a_run_is_asked_for_once(
     known(served)
     answer_of, asked = calls.answer_of, []
 
-    def lose(head: Head, data: bytes) -> Answer:
+    def lose(head: Head, data: bytes, target: str) -> Answer:
         if not asked:
             asked.append(data)
             raise Lost("connection reset by peer")
-        return answer_of(head, data)
+        return answer_of(head, data, target)
 
     monkeypatch.setattr(calls, "answer_of", lose)
     unknown = cli("task", "run", "invoices")
