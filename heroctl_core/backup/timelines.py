@@ -167,10 +167,13 @@ def select_timeline(points: Sequence[Point], query: Query) -> Timeline | None:
         return None
     selected = find_running(started, query)
     if selected is None:
-        remaining = find_survivors(started)
+        pruned = find_pruned(timelines, query)
+        remaining = find_survivors([each for each in timelines if each in (*started, *pruned)])
         if len(remaining) > 1:
             remaining = break_tie(remaining, timelines, query)
         selected = require_single(remaining or started)
+        if selected in pruned:
+            return None
     refuse_reverted(selected, query)
     return selected
 
@@ -216,6 +219,24 @@ def filter_requested(points: Sequence[Point], query: Query) -> list[Point]:
 def has_started(timeline: Timeline, query: Query) -> bool:
     """Return whether the timeline has a snapshot at or before the target."""
     return any(map(query.includes, timeline.snapshots))
+
+
+def find_pruned(timelines: Sequence[Timeline], query: Query) -> list[Timeline]:
+    """Return the timelines that existed at the requested time, but have only later snapshots left.
+
+    An earlier snapshot of another timeline proves that they existed. They still compete, or else a
+    rehearsal would win as soon as production's older snapshots are deleted.
+    """
+    if query.at_ms is None:
+        return []
+    earlier = (point for each in timelines for point in each.snapshots if query.includes(point))
+    known = {
+        timeline_id
+        for point in earlier
+        for timeline_id in (*list_ancestry(point.cluster_id, point.lineage), *point.replaces)
+    }
+    existing = (each for each in timelines if each.id in known and each.snapshots)
+    return [each for each in existing if not has_started(each, query)]
 
 
 def find_running(timelines: Sequence[Timeline], query: Query) -> Timeline | None:

@@ -198,3 +198,15 @@ def test_some_scenario_fails_without_each_rule(rule: str, monkeypatch: pytest.Mo
     with pytest.raises((AssertionError, ValueError)):
         for scenario in SCENARIOS:
             scenario()
+
+
+@pytest.mark.parametrize("records", [True, False])
+def test_rehearsal_does_not_win_after_older_snapshots_are_deleted(records: bool) -> None:
+    production = Cluster().save("deleted", DAY)
+    production.restore(records=records).save("rehearsal", 2 * DAY)
+    production.record().save("kept", 4 * DAY)
+    assert production.select(Query(at_ms=3 * DAY)) == "deleted"
+    del production.points[0]
+    assert production.select(Query(at_ms=3 * DAY)) is None
+    assert production.select(Query(at_ms=3 * DAY, ancestry=production.ancestry)) is None
+    assert production.select(Query(at_ms=4 * DAY)) == "kept"
