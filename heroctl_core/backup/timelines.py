@@ -286,11 +286,15 @@ def require_single(timelines: Sequence[Timeline]) -> Timeline:
 
 
 def refuse_reverted(timeline: Timeline, query: Query) -> None:
-    """Raise TimelineConflict if a lower revision is newer than the highest one up to the target."""
-    *earlier, highest = filter(query.includes, timeline.points)
-    newer = [point for point in earlier if contradicts(point, highest)]
-    if newer:
-        raise TimelineConflict([timeline], (highest, newer[-1]))
+    """Raise TimelineConflict if a lower revision is newer than the highest one up to the target.
+
+    The base snapshot is checked too, because the segments of a reverted disk can overtake it.
+    """
+    *earlier, last = filter(query.includes, timeline.points)
+    for highest in (last, select_snapshot(timeline, query)):
+        newer = [point for point in earlier if contradicts(point, highest)]
+        if newer:
+            raise TimelineConflict([timeline], (highest, newer[-1]))
 
 
 def contradicts(lower: Point, higher: Point) -> bool:

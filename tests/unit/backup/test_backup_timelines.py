@@ -210,3 +210,12 @@ def test_rehearsal_does_not_win_after_older_snapshots_are_deleted(records: bool)
     assert production.select(Query(at_ms=3 * DAY)) is None
     assert production.select(Query(at_ms=3 * DAY, ancestry=production.ancestry)) is None
     assert production.select(Query(at_ms=4 * DAY)) == "kept"
+
+
+def test_reverted_disk_is_refused_after_its_segments_overtake_the_old_snapshot() -> None:
+    cluster = Cluster().save("image", DAY).save("skipped", DAY + 1).save("given up", 2 * DAY)
+    cluster.revision = 1
+    cluster.save("reverted", 3 * DAY)
+    cluster.points.append(Point(cluster.cluster_id, cluster.lineage, 9, 4 * DAY, 4 * DAY))
+    assert cluster.select() == REFUSED
+    assert cluster.select(Query(timeline="reverted")) == "reverted"
