@@ -6,6 +6,7 @@ again; the exit code is then 1. With `--without guard` or `--without sync` a pro
 away, to see that the simulator notices. `--generations` runs restores and old nodes that come back
 instead (tests/harness/simulated_generations.py); `--without fencing` means that world. `--locks`
 runs processes that want one lock (tests/harness/simulated_locks.py), as `--without lock-...` does.
+`--backups` and `--without backup-...` check restores (tests/harness/simulated_backups.py).
 """
 
 from __future__ import annotations
@@ -25,11 +26,13 @@ from pathlib import Path
 from typing import Final
 
 from .invariants import Violation
+from .simulated_backups import BackupModel
 from .simulated_generations import Generations
 from .simulated_links import UNFENCED, Fencing
 from .simulated_locks import run_world
 from .simulator import DEFECTS, World
 from .weakened import WITHOUT, Parts
+from .weakened_backups import BACKUPS_WITHOUT, remove_rule
 from .weakened_locks import LOCKS_WITHOUT, Rules
 
 SECONDS: Final = 20.0  # simulated, with faults; then it has to calm down
@@ -48,7 +51,7 @@ class Run:
     violation: str | None
     stats: Counter[str]
     digest: str
-    world: str = ""  # "", "generations" or "locks"
+    world: str = ""  # "", "generations", "locks" or "backups"
 
     def command(self, without: str | None = None) -> str:
         """What shows it again."""
@@ -99,7 +102,23 @@ def run_locks(seed: int, without: str | None = None) -> Run:
     return Run(seed, violation, world.stats, world.digest(), "locks")
 
 
-_WORLDS: Final = {"": run_seed, "generations": run_generations, "locks": run_locks}
+def run_backups(seed: int, without: str | None = None) -> Run:
+    """Check the restores of one random backup history."""
+    with tempfile.TemporaryDirectory(prefix="heroctl-sim-") as directory, remove_rule(without):
+        model, violation = BackupModel(seed, Path(directory)), None
+        try:
+            model.run()
+        except DEFECTS as error:
+            violation = str(error) if isinstance(error, Violation) else f"a defect: {error!r}"
+        return Run(seed, violation, model.stats, model.digest(), "backups")
+
+
+_WORLDS: Final = {
+    "": run_seed,
+    "generations": run_generations,
+    "locks": run_locks,
+    "backups": run_backups,
+}
 
 
 def run_seeds(
@@ -123,7 +142,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--start", type=int, default=0, metavar="S", help="the first (0)")
     parser.add_argument(
         "--without",
-        choices=sorted({*WITHOUT, *LOCKS_WITHOUT, FENCING}),
+        choices=sorted({*WITHOUT, *LOCKS_WITHOUT, *BACKUPS_WITHOUT, FENCING}),
         help="take a protection away",
     )
     parser.add_argument(
@@ -134,6 +153,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--locks", dest="world", action="store_const", const="locks", help="who has a lock"
     )
     parser.add_argument(
+        "--backups", dest="world", action="store_const", const="backups",
+        help="which state a restore selects",
+    )  # fmt: skip
+    parser.add_argument(
         "--jobs", type=int, default=min(2, os.cpu_count() or 1), metavar="J", help="processes"
     )
     given = parser.parse_args(arguments)
@@ -142,6 +165,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     failed = 0
     seeds = range(given.start, given.start + given.seeds)
     own = "generations" if given.without == FENCING else "locks"
+    own = "backups" if given.without in BACKUPS_WITHOUT else own
     world = given.world or ("" if given.without in {None, *WITHOUT} else own)
     if given.without is not None and world != ("" if given.without in WITHOUT else own):
         parser.error(f"--without {given.without} is for another world: leave --{world} out")

@@ -1,0 +1,49 @@
+"""The rules by which `BackupRepository` selects a state, each with a way to remove it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
+from typing import Final
+from unittest.mock import patch
+
+from heroctl_core.backup import timelines
+from heroctl_core.backup.timelines import Point, Timeline, is_superseded
+from heroctl_core.recovery.replay import Replay
+from heroctl_core.recovery.repository import _Recovery
+
+
+def _supersede_any_cluster(old: Timeline, new: Timeline) -> bool:
+    def adopt(point: Point) -> Point:
+        return replace(point, cluster_id=new.first.cluster_id)
+
+    return is_superseded(Timeline(tuple(map(adopt, old.points))), new)
+
+
+def _supersede_despite_record(old: Timeline, new: Timeline) -> bool:
+    return is_superseded(old, Timeline(tuple(replace(each, replaces={}) for each in new.points)))
+
+
+BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] = {
+    "backup-replaces": (timelines, "is_replaced", lambda *_: False),
+    "backup-replaces-revision": (timelines, "is_replaced", lambda old, new: old.id in new.replaces),
+    "backup-takeover": (timelines, "is_superseded", lambda *_: False),
+    "backup-takeover-cluster": (timelines, "is_superseded", _supersede_any_cluster),
+    "backup-takeover-record": (timelines, "is_superseded", _supersede_despite_record),
+    "backup-takeover-grace": (timelines, "has_stopped_in_time", lambda *_: True),
+    "backup-conflict": (timelines, "require_single", lambda candidates: candidates[-1]),
+    "backup-reverted-disk": (timelines, "refuse_reverted", lambda *_: None),
+    "backup-started": (timelines, "has_started", lambda timeline, _: bool(timeline.snapshots)),
+    "backup-pruned": (timelines, "find_pruned", lambda *_: []),
+    "backup-running-cluster": (timelines, "find_running", lambda *_: None),
+    "backup-lineage": (timelines, "break_tie", lambda tied, *_: tied),
+    "backup-gap": (Replay, "refuse_unreached", lambda _: None),
+    "backup-former-versions": (Replay, "_list_former", lambda _: {}),
+    "backup-stored-end": (_Recovery, "_check_end", lambda *_, **__: None),
+}
+
+
+def remove_rule(name: str | None) -> AbstractContextManager[object]:
+    """Return a context in which the named rule does not apply. None removes nothing."""
+    return nullcontext() if name is None else patch.object(*BACKUPS_WITHOUT[name])

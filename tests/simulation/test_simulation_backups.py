@@ -1,0 +1,54 @@
+"""Every restore of a random backup history gives the right state or a justified refusal."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from tests.harness.simulate import main, run_backups
+from tests.harness.weakened_backups import BACKUPS_WITHOUT
+
+SEEDS = 10
+WRONG, REFUSED = "wrong state", "needless refusal"
+# After a change to the model, find new seeds with: scripts/simulate --seeds 500 --without RULE
+CAUGHT_BY = {
+    "backup-replaces": (100002, REFUSED),
+    "backup-replaces-revision": (100003, WRONG),
+    "backup-takeover": (100016, REFUSED),
+    "backup-takeover-cluster": (100132, WRONG),
+    "backup-takeover-record": (100078, WRONG),
+    "backup-takeover-grace": (100026, WRONG),
+    "backup-conflict": (100003, WRONG),
+    "backup-reverted-disk": (100065, WRONG),
+    "backup-started": (100001, "a defect"),
+    "backup-pruned": (100200, WRONG),
+    "backup-running-cluster": (100200, WRONG),
+    "backup-lineage": (100215, REFUSED),
+    "backup-gap": (100027, WRONG),
+    "backup-former-versions": (100181, REFUSED),
+    "backup-stored-end": (100027, WRONG),
+}
+
+
+def test_random_histories_mostly_give_the_right_state_and_never_a_wrong_one() -> None:
+    stats = Counter[str]()
+    for seed in range(SEEDS):
+        run = run_backups(seed)
+        assert run.violation is None, run.command()
+        stats.update(run.stats)
+    assert stats["right states"] > stats["refusals"] + stats["earlier states"]
+    assert stats["refusals"] > 0
+
+
+@pytest.mark.parametrize("rule", BACKUPS_WITHOUT)
+def test_removing_a_rule_is_caught(rule: str) -> None:
+    seed, symptom = CAUGHT_BY[rule]
+    assert run_backups(seed).violation is None
+    assert str(run_backups(seed, rule).violation).startswith(symptom)
+
+
+def test_command_prints_how_to_repeat_a_failed_seed(capsys: pytest.CaptureFixture[str]) -> None:
+    seed, _ = CAUGHT_BY["backup-conflict"]
+    assert main(["--seeds", "1", "--start", str(seed), "--without", "backup-conflict"]) == 1
+    assert f"--start {seed} --backups --without backup-conflict" in capsys.readouterr().out
