@@ -29,9 +29,12 @@ if TYPE_CHECKING:
 
 Connect = Callable[[], Client]
 
+_NODE_TOO_OLD = "no server.yaml names a destination, and the node is too old to read the backups"
 
-class ExportUnsupported(UsageError):
-    """The node runs release 0.5.0 or older, which cannot select a stored state."""
+
+def is_export_unsupported(error: UsageError) -> bool:
+    """Return whether `error` means that the node (0.5.0 or older) cannot select a stored state."""
+    return error.message == _NODE_TOO_OLD
 
 
 def locate(connect: Connect, flush: bool) -> ClusterPosition | None:
@@ -78,10 +81,8 @@ def export(
     except CommandRejected as error:
         if error.reason != "not_found":
             raise
-        raise ExportUnsupported(
-            "no server.yaml names a destination, and the node is too old to read the backups",
-            hint="name it in HEROCTL_CONFIG, or upgrade the node",
-        ) from error
+        hint = "name it in HEROCTL_CONFIG, or upgrade the node"
+        raise UsageError(_NODE_TOO_OLD, hint=hint) from error
     for warning in summary["warnings"]:
         output.warn(warning)
     for note in summary["notes"]:

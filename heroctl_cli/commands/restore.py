@@ -156,8 +156,8 @@ def _choose(
         return wanted
     try:
         return stack.enter_context(states.choose(wanted, here, connect))
-    except running.ExportUnsupported:
-        if isinstance(wanted, str) or connect is None:
+    except UsageError as error:
+        if not running.is_export_unsupported(error) or isinstance(wanted, str) or connect is None:
             raise
         with connect() as node:
             return running.find_snapshot_on_old_node(node, wanted)
