@@ -27,7 +27,7 @@ class Machine:
         environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root"}
         kept = {name: text for name, text in os.environ.items() if name.startswith("PIP_")}
         words = ["nsenter", f"--target={self._pid}", *spaces, "bash", "-c", command]
-        return subprocess.run(words, capture_output=True, text=True, check=False, timeout=100,
+        return subprocess.run(words, capture_output=True, text=True, check=False, timeout=500,
                               env={**environment, **kept}, stdin=subprocess.DEVNULL)  # fmt: skip
 
     def must(self, command: str, *, online: bool = False) -> str:

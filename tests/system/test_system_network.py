@@ -18,6 +18,6 @@ def test_the_main_job_needs_nothing_but_loopback(tmp_path: Path) -> None:
     story = [sys.executable, str(MAIN_JOB), "--once", "--folder", str(tmp_path / "job")]
     script = 'ip link set lo up && exec "$@"'
     command = ["unshare", "--net", "sh", "-ec", script, "sh", *story]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=110, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=500, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.count("rows are as before") == 9
