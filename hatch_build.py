@@ -32,7 +32,7 @@ PICTURE = re.compile(r"!\[[^\]]*\]\((?!\w+:)[^)]*\)\n*")
 RELATIVE_LINK = re.compile(r"\[([^\]]*)\]\((?!\w+:)([^)\s]+)\)")
 
 COMPILED: Final = (
-    "heroctl_core/codec.py",
+    "heroctl_core/base/codec.py",
     *(
         f"heroctl_core/state/{name}.py"
         for name in (

@@ -23,7 +23,7 @@ from benchmarks.cluster import in_new_process, run_on_leader
 from benchmarks.filled import CLUSTER, job_name, job_spec
 from benchmarks.memory import peak_of
 from benchmarks.report import Line, show
-from heroctl_core.codec import pack_canonical
+from heroctl_core.base.codec import pack_canonical
 from heroctl_core.config.model import Backup, Continuous, Storage
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file

@@ -20,7 +20,7 @@ from typing import Final
 from benchmarks.filled import CLUSTER, filled_machine, job_name, secret_name
 from benchmarks.report import Line, show
 from heroctl_core.backup.save import keyring_of, write_view
-from heroctl_core.codec import pack, pack_canonical, unpack
+from heroctl_core.base.codec import pack, pack_canonical, unpack
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.command_kinds import Command

@@ -13,8 +13,8 @@ from typing import Final
 
 from benchmarks.report import Line, show
 from heroctl_core import limits
+from heroctl_core.base.codec import pack, unpack
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.codec import pack, unpack
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.state.metrics import block_key, block_start_ms, series_key
 from tests.harness.clock import ManualClock

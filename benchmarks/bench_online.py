@@ -18,8 +18,8 @@ from benchmarks.cluster import in_new_process
 from benchmarks.filled import NEARLY_FULL, job_name
 from benchmarks.report import Line, show
 from heroctl_core.backup.save import write_view
-from heroctl_core.catalogue.access import OPERATOR
-from heroctl_core.codec import pack, pack_canonical
+from heroctl_core.base.codec import pack, pack_canonical
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.recovery.facts import RestoreOptions

@@ -18,7 +18,7 @@ from typing import Final
 from benchmarks.cluster import keep_to_one_core
 from benchmarks.load import VALUE, Put, blocking, medians, pipelined
 from benchmarks.report import Line, show
-from heroctl_core import codec
+from heroctl_core.base import codec
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.interpreter import leave_out_of_collections, let_threads_alternate
 

@@ -28,20 +28,20 @@ from benchmarks.day import DAY_S, EVERY_S
 from benchmarks.filled import CLUSTER, job_name, job_spec
 from benchmarks.report import Line, show
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.backup.changes.cutter import cut, piece_of
-from heroctl_core.backup.facts import archive_of, metadata_of
+from heroctl_core.backup.continuous.segment_writer import cut, piece_of
 from heroctl_core.backup.names import piece_name
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.save import write_view
 from heroctl_core.backup.storage.factory import open_changes, open_storage
+from heroctl_core.base.codec import pack_canonical
 from heroctl_core.client.http_client import Client
-from heroctl_core.codec import pack_canonical
 from heroctl_core.config.values import tree
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import HeroctlError
 from heroctl_core.snapshot.archive import outline
+from heroctl_core.snapshot.change_segment import PieceHead, write_piece
 from heroctl_core.snapshot.manifest import ManifestHeader
-from heroctl_core.snapshot.piece import PieceHead, write_piece
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine

@@ -19,7 +19,7 @@ from benchmarks.cluster import in_new_process, wait_until_ready
 from benchmarks.filled import CLUSTER, fill_folders, job_name, job_spec, secret_name
 from benchmarks.memory import peak_mb, reset_peak, resident_mb
 from benchmarks.report import Line, show
-from heroctl_core.codec import pack_canonical
+from heroctl_core.base.codec import pack_canonical
 from heroctl_core.config.model import Backup, Cluster, Config, Node
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file

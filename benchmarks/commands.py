@@ -24,8 +24,8 @@ from benchmarks.filled import job_name, job_spec, secret_name
 from benchmarks.report import Line
 from heroctl_core.backup.names import archive_name, parse_name
 from heroctl_core.backup.retention import DAY_MS
+from heroctl_core.base.clock import rfc3339
 from heroctl_core.client.http_client import Client
-from heroctl_core.clock import rfc3339
 from heroctl_core.config.model import Backup
 from heroctl_core.config.yaml_text import dump
 

@@ -11,15 +11,15 @@ from typing import Final
 
 from benchmarks.bench_online import saved_machine
 from benchmarks.filled import NEARLY_FULL, job_name, job_spec
-from heroctl_core.backup.changes.cutter import cut, piece_of
-from heroctl_core.backup.facts import archive_of, metadata_of
+from heroctl_core.backup.continuous.segment_writer import cut, piece_of
 from heroctl_core.backup.names import piece_name
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.storage.factory import open_changes, open_storage
-from heroctl_core.codec import pack_canonical
+from heroctl_core.base.codec import pack_canonical
 from heroctl_core.config.model import Storage
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.snapshot.archive import outline
-from heroctl_core.snapshot.piece import write_piece
+from heroctl_core.snapshot.change_segment import write_piece
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.outcome import Applied, Stamp

@@ -14,12 +14,12 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from heroctl_core.codec import pack_canonical
+from heroctl_core.base.codec import pack_canonical
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.limits import ROWS
+from heroctl_core.raft.datadir.directory import DataFolder
 from heroctl_core.raft.dumps.writer import write_dump
-from heroctl_core.raft.folder.data_folder import DataFolder
 from heroctl_core.raft.log.entry_log import Log
 from heroctl_core.state.command_kinds import Command
 from heroctl_core.state.commands import AppendMetrics, PutJob, PutKeyring, PutSecret

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from heroctl_core.base.redaction import HIDDEN
 from heroctl_core.errors import HeroctlError, Interrupted, UsageError
 from heroctl_core.interpreter import without_collections
-from heroctl_core.redaction import HIDDEN
 
 from .terminal import output, streams
 

@@ -18,8 +18,9 @@ from typing import Any, Final
 
 import click
 
+from heroctl_core.base.clock import rfc3339
+from heroctl_core.base.formatting import in_command
 from heroctl_core.client.http_client import Event, path_of
-from heroctl_core.clock import rfc3339
 from heroctl_core.errors import (
     CommandRejected,
     Compacted,
@@ -31,7 +32,6 @@ from heroctl_core.errors import (
     UsageError,
     WatchEnded,
 )
-from heroctl_core.words import in_command
 
 from .cluster import connection
 from .cluster.names import name_argument
@@ -154,7 +154,8 @@ def _query(selector: str) -> dict[str, str]:
     themselves: nodes of older releases know no other way."""
     if not selector:
         return {}
-    from heroctl_core.catalogue.selectors import terms_of  # each command would wait for it
+    # each command would wait for it
+    from heroctl_core.catalogue.resources.selectors import terms_of
 
     terms = terms_of(selector)
     if all(term.values and len(term.values) == 1 and not term.is_negated for term in terms):

@@ -12,16 +12,21 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from .alerts.alert import Alert, Severity
     from .alerts.alerts import Alerts
-    from .alerts.teller import Delivery
-    from .backup.changes.flush import ContinuousBackup
+    from .alerts.notifier import Delivery
+    from .backup.continuous.flush import ContinuousBackup
     from .backup.destination_doctor import Finding
     from .backup.destination_doctor import Level as FindingLevel
     from .backup.planned import Planned
     from .backup.position import ClusterPosition
     from .backup.save import Snapshot
     from .backup.stored_archives import StoredBackups
-    from .catalogue.access import OPERATOR, Actor
-    from .catalogue.acl import Acl
+    from .base.log_handler import NonBlockingLogHandler
+    from .cache.async_cache import AsyncLocalCopy
+    from .cache.blocking_cache import LocalCopy
+    from .catalogue.access_control.acl import Acl
+    from .catalogue.access_control.authorization import OPERATOR, Actor
+    from .catalogue.access_control.policies import Policies, Roles
+    from .catalogue.access_control.tokens import Tokens
     from .catalogue.audit import AuditLog, AuditRecord
     from .catalogue.backup_records import Acknowledgement, Check, RestoreTest, RetentionHold
     from .catalogue.backup_records import Archive as BackupArchive
@@ -33,22 +38,20 @@ if TYPE_CHECKING:
     from .catalogue.backup_records import Verdict as RestoreTestVerdict
     from .catalogue.backups import Backups
     from .catalogue.extensions import ExtensionTable
-    from .catalogue.ingress import Ingress
-    from .catalogue.jobs import Jobs
     from .catalogue.locks import Leases, Locks
     from .catalogue.members import Members
     from .catalogue.metrics import Metrics
-    from .catalogue.nodes import Nodes
-    from .catalogue.policies import Policies, Roles
     from .catalogue.reads import Consistency
+    from .catalogue.resources.ingress import Ingress
+    from .catalogue.resources.jobs import Jobs
+    from .catalogue.resources.nodes import Nodes
+    from .catalogue.resources.secrets import Secrets
+    from .catalogue.resources.settings import Settings
     from .catalogue.rotation import Progress as RotationProgress
     from .catalogue.rotation import Rotation
-    from .catalogue.secrets import Secrets
-    from .catalogue.settings import Settings
     from .catalogue.tasks import Tasks
-    from .catalogue.tokens import Tokens
-    from .catalogue.watch import Watch
-    from .catalogue.watches import Watches
+    from .catalogue.watching.registry import Watches
+    from .catalogue.watching.watch import Watch
     from .catalogue.writes import new_request_id
     from .client.aio.client import AsyncClient
     from .client.blocking.client import Client
@@ -59,8 +62,6 @@ if TYPE_CHECKING:
     from .config.model import Keep as RetentionPeriods
     from .config.retention_policy import Policy as RetentionPolicy
     from .control_plane import ControlPlane
-    from .copies.async_copy import AsyncLocalCopy
-    from .copies.local_copy import LocalCopy
     from .crypto.keys import BackupKey, generate_key_file
     from .errors import (
         ArchiveError,
@@ -95,13 +96,12 @@ if TYPE_CHECKING:
     from .interpreter import let_threads_alternate
     from .locks.election import Election
     from .locks.lock import Lock
-    from .log_handler import NonBlockingLogHandler
     from .node.doctor import Doctor
-    from .node.drill_host import DrillHost
     from .node.lifecycle import Lifecycle
+    from .node.restore_test_host import DrillHost
     from .node.snapshots import Snapshots, restore
-    from .raft.port import CommitTimes, Member, Mode, RaftStatus
-    from .recovery.evidence import Evidence
+    from .raft.interface import CommitTimes, Member, Mode, RaftStatus
+    from .recovery.audit_report import Evidence
     from .recovery.facts import ArchiveFacts, Loss, RestoreOptions
     from .recovery.facts import Refusal as RestoreRefusal
     from .recovery.plan import RestorePlan
@@ -120,7 +120,7 @@ if TYPE_CHECKING:
     from .state.points import Sample
     from .state.table_view import TableView
     from .tasks.runner import ActiveRun
-    from .values.rights import Decision, Policy, Role, Rule, Token, TokenWritten
+    from .values.permissions import Decision, Policy, Role, Rule, Token, TokenWritten
     from .values.rows import (
         Change,
         ExtensionRow,
@@ -143,40 +143,40 @@ _HOMES: Final = {
     for module, names in {
         "alerts.alerts": "Alerts",
         "alerts.alert": "Alert Severity",
-        "alerts.teller": "Delivery",
+        "alerts.notifier": "Delivery",
         "backup.destination_doctor": "Finding FindingLevel",
         "backup.planned": "Planned",
         "catalogue.backup_records": (
             "Acknowledgement BackupArchive BackupCopy BackupCopyState BackupRun BackupRunState "
             "Check PrunedArchive RestoreTest RestoreTestVerdict RetentionHold"
         ),
-        "backup.changes.flush": "ContinuousBackup",
+        "backup.continuous.flush": "ContinuousBackup",
         "backup.position": "ClusterPosition",
         "recovery.repository": "BackupRepository RecoveredState RecoveryRequest",
         "recovery.timeline_report": "TimelineReport",
         "recovery.verification": "VerificationReport",
         "backup.save": "Snapshot",
         "backup.stored_archives": "StoredBackups",
-        "catalogue.access": "OPERATOR Actor",
-        "catalogue.acl": "Acl",
+        "catalogue.access_control.authorization": "OPERATOR Actor",
+        "catalogue.access_control.acl": "Acl",
         "catalogue.audit": "AuditLog AuditRecord",
         "catalogue.backups": "Backups",
         "catalogue.extensions": "ExtensionTable",
-        "catalogue.ingress": "Ingress",
-        "catalogue.jobs": "Jobs",
+        "catalogue.resources.ingress": "Ingress",
+        "catalogue.resources.jobs": "Jobs",
         "catalogue.locks": "Leases Locks",
         "catalogue.members": "Members",
         "catalogue.metrics": "Metrics",
-        "catalogue.nodes": "Nodes",
-        "catalogue.policies": "Policies Roles",
+        "catalogue.resources.nodes": "Nodes",
+        "catalogue.access_control.policies": "Policies Roles",
         "catalogue.reads": "Consistency",
         "catalogue.rotation": "Rotation RotationProgress",
-        "catalogue.secrets": "Secrets",
-        "catalogue.settings": "Settings",
+        "catalogue.resources.secrets": "Secrets",
+        "catalogue.resources.settings": "Settings",
         "catalogue.tasks": "Tasks",
-        "catalogue.tokens": "Tokens",
-        "catalogue.watch": "Watch",
-        "catalogue.watches": "Watches",
+        "catalogue.access_control.tokens": "Tokens",
+        "catalogue.watching.watch": "Watch",
+        "catalogue.watching.registry": "Watches",
         "catalogue.writes": "new_request_id",
         "client.aio.client": "AsyncClient",
         "client.blocking.client": "Client",
@@ -186,9 +186,9 @@ _HOMES: Final = {
         "config.model": "Config RetentionPeriods",
         "config.retention_policy": "RetentionPolicy",
         "control_plane": "ControlPlane",
-        "copies.async_copy": "AsyncLocalCopy",
-        "copies.local_copy": "LocalCopy",
-        "log_handler": "NonBlockingLogHandler",
+        "cache.async_cache": "AsyncLocalCopy",
+        "cache.blocking_cache": "LocalCopy",
+        "base.log_handler": "NonBlockingLogHandler",
         "crypto.keys": "BackupKey generate_key_file",
         "errors": (
             "ArchiveError Busy CommandRejected Compacted ConfigError Damaged EpochChanged "
@@ -200,11 +200,11 @@ _HOMES: Final = {
         "locks.election": "Election",
         "locks.lock": "Lock",
         "node.doctor": "Doctor",
-        "node.drill_host": "DrillHost",
+        "node.restore_test_host": "DrillHost",
         "node.lifecycle": "Lifecycle",
         "node.snapshots": "Snapshots restore",
-        "raft.port": "CommitTimes Member Mode RaftStatus",
-        "recovery.evidence": "Evidence",
+        "raft.interface": "CommitTimes Member Mode RaftStatus",
+        "recovery.audit_report": "Evidence",
         "recovery.facts": "ArchiveFacts Loss RestoreOptions RestoreRefusal",
         "recovery.plan": "RestorePlan",
         "recovery.plan_json": "RestoreReport RestoreReportJson",
@@ -219,7 +219,7 @@ _HOMES: Final = {
         "state.points": "Sample",
         "state.table_view": "TableView",
         "tasks.runner": "ActiveRun",
-        "values.rights": "Decision Policy Role Rule Token TokenWritten",
+        "values.permissions": "Decision Policy Role Rule Token TokenWritten",
         "values.rows": (
             "Change ExtensionRow HeldLock IngressRoute Job MetricSeries Node NodeStatus Secret "
             "Setting Written"

@@ -11,8 +11,8 @@ import threading
 from functools import cached_property
 from typing import TYPE_CHECKING, Self
 
-from .catalogue.access import OPERATOR, Actor
-from .clock import Clock, SystemClock
+from .base.clock import Clock, SystemClock
+from .catalogue.access_control.authorization import OPERATOR, Actor
 from .node.coordination import Coordination
 
 if TYPE_CHECKING:
@@ -22,17 +22,17 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from .alerts.alerts import Alerts
-    from .backup.changes.flush import ContinuousBackup
+    from .backup.continuous.flush import ContinuousBackup
     from .backup.planned import Planned
     from .backup.save import Snapshots as Saving
     from .backup.stored_archives import StoredBackups
-    from .catalogue.watch import Watch
+    from .base.periodic import Duties, Duty
+    from .catalogue.watching.watch import Watch
     from .config.model import Config
     from .crypto.sealed import Keyring
-    from .duties import Duties, Duty
     from .errors import HeroctlError
     from .node.doctor import Doctor
-    from .node.drill_host import DrillHost
+    from .node.restore_test_host import DrillHost
     from .node.snapshots import Snapshots
     from .recovery.repository import BackupRepository
     from .recovery.restore_tests import RestoreTests
@@ -49,9 +49,9 @@ class ControlPlane(Coordination):
     ) -> None:
         """Use `open`. `alone`: an embedded node without listener and peers."""
         # Here, as a program that imports ControlPlane may open it much later, or never.
+        from .base.periodic import INTERVAL_S, Duties
         from .catalogue.catalogue import Catalogue
         from .catalogue.rotation import KeyringSource, Rotation
-        from .duties import INTERVAL_S, Duties
         from .node.backups import NodeBackups
         from .node.first_start import check_first_start
         from .node.hooks import Hooks
@@ -59,7 +59,7 @@ class ControlPlane(Coordination):
         from .node.lifecycle import Lifecycle
         from .node.opening import checked, raft_settings
         from .node.serving import Serving
-        from .raft.folder.data_folder import DataFolder
+        from .raft.datadir.directory import DataFolder
         from .raft.network.credentials import Trust
         from .raft.runtime import Runtime
 
@@ -259,7 +259,7 @@ class ControlPlane(Coordination):
     @cached_property
     def drill_host(self) -> DrillHost:
         """Tests the backups of other clusters, where this one says that it may be wiped."""
-        from .node.drill_host import DrillHost
+        from .node.restore_test_host import DrillHost
 
         return DrillHost(
             lambda: self.config,
@@ -288,9 +288,9 @@ class ControlPlane(Coordination):
 
     def status(self) -> Status:
         """What this node last knew of itself and the cluster; at once, also without a quorum."""
-        from .file_limit import accept_failures
-        from .files import is_unit
-        from .log_handler import count_dropped_lines, list_drop_warnings
+        from .base.file_limit import accept_failures
+        from .base.files import is_unit
+        from .base.log_handler import count_dropped_lines, list_drop_warnings
         from .node.keys import tls_status
         from .server.status import Status
         from .state.rows import KINDS
@@ -415,9 +415,9 @@ class ControlPlane(Coordination):
 
     def _new_duties(self) -> Duties:
         """What this node does on its own, often enough to see a lost machine in time."""
-        from .catalogue.upkeep import Upkeep
-        from .duties import INTERVAL_S, Duties, unless
-        from .node.measures import Measures
+        from .base.periodic import INTERVAL_S, Duties, unless
+        from .catalogue.maintenance import Upkeep
+        from .node.self_metrics import Measures
 
         silence_s = self.config.limits.node_silence_s
         upkeep = Upkeep(self._runtime, self._catalogue, silence_s)

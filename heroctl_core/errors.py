@@ -27,8 +27,8 @@ from __future__ import annotations
 from typing import ClassVar, Final
 
 from . import limits
-from .quoting import shorten
-from .redaction import redact
+from .base.quoting import shorten
+from .base.redaction import redact
 
 REJECT_REASONS: Final = {
     # reason: (exit code, HTTP status)

@@ -23,12 +23,12 @@ from .control_plane import ControlPlane
 from .crypto.keys import BackupKey, generate_key_file, load_key_file
 from .errors import FileFault, HeroctlError, LogFault, LogFull, NotApplied
 from .node import offline
-from .node.drill_host import TEST_JOB
+from .node.restore_test_host import TEST_JOB
 from .recovery.chain import Target
 from .recovery.checks import check_state, examine
 from .recovery.facts import RestoreOptions
-from .recovery.port import DrillResult
 from .recovery.replay import rebuild
+from .recovery.target import DrillResult
 from .server.wire import problem
 
 _NICE: Final = 10  # the live node comes first

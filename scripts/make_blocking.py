@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import Final
 
 CLIENT: Final = Path(__file__).resolve().parents[1] / "heroctl_core" / "client"
-OWN: Final = ("ground.py", "coordination.py")
+OWN: Final = ("backend.py", "coordination.py")
 WORDS: Final = {
     r"async (def|for|with) ": r"\1 ",
     r"\bawait ": "",
     r"\bAwaitable\[(\w+)\]": r"\1",
     r"\b(Awaitable, |, Awaitable\b)": "",
     r"\bAsync(Client|Iterator|LocalCopy|Lock)\b": r"\1",
-    r"\bcopies\.async_copy\b": "copies.local_copy",
+    r"\bcache\.async_cache\b": "cache.blocking_cache",
     r"__a(enter|exit|iter|next)__": r"__\1__",
     r"\bStopAsyncIteration\b": "StopIteration",
     r"\bfor one task\b": "for one thread",

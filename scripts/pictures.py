@@ -25,8 +25,8 @@ from heroctl_cli.cluster.local_cluster import LocalCluster  # noqa: E402
 from heroctl_cli.console import web  # noqa: E402
 from heroctl_cli.main import run  # noqa: E402
 from heroctl_core import ControlPlane  # noqa: E402
+from heroctl_core.base.clock import rfc3339  # noqa: E402
 from heroctl_core.client.http_client import Client  # noqa: E402
-from heroctl_core.clock import rfc3339  # noqa: E402
 from tests.harness.backup_history import drilled  # noqa: E402
 from tests.harness.browser import chromium  # noqa: E402
 from tests.harness.skewed_clock import SkewedClocks  # noqa: E402

@@ -17,14 +17,14 @@ ROOT = Path(__file__).resolve().parents[1]
 # From the ground up: a module imports from its own folder and from those named before it. The
 # ground is every module that lies directly in heroctl_core/, but for those on top.
 LAYERS = (
-    *("ground", "state", "values", "crypto", "config", "snapshot", "raft", "locks", "tasks"),
-    *("copies", "catalogue", "client", "backup", "alerts", "recovery", "server", "node", "top"),
+    *("base", "state", "values", "crypto", "config", "snapshot", "raft", "locks", "tasks"),
+    *("cache", "catalogue", "client", "backup", "alerts", "recovery", "server", "node", "top"),
     "heroctl_cli",
 )
 TOP = {"heroctl_core", "cluster", "control_plane", "scratch_process"}
 # These know the engine by its port, so that tests and other engines can take its place.
 ENGINE_BY_PORT = {"catalogue", "backup", "alerts", "server"}
-PORT = {"raft.port", "raft.members.membership"}
+PORT = {"raft.interface", "raft.members.membership"}
 
 # Library → the modules that may import it, at the top or inside a function.
 DOORS: dict[str, tuple[str, ...]] = {
@@ -32,14 +32,14 @@ DOORS: dict[str, tuple[str, ...]] = {
     "boto3": ("backup.storage.s3_client",),
     "botocore": ("backup.storage.s3_client",),
     "click": ("heroctl_cli.*",),
-    "croniter": ("schedule",),
+    "croniter": ("base.schedule",),
     "cryptography": ("crypto.*",),
-    "httptools": ("client.reading", "server.http.request"),
-    "jinja2": ("heroctl_cli.console.templates",),
-    "msgpack": ("codec",),
+    "httptools": ("client.response_parser", "server.http.request"),
+    "jinja2": ("heroctl_cli.console.rendering",),
+    "msgpack": ("base.codec",),
     "pydantic": ("config.schema", "config.load", "config.explain"),
     "pydantic_core": ("config.explain",),
-    "pysyncobj": ("raft.engine",),
+    "pysyncobj": ("raft.pysyncobj_adapter",),
     "yaml": ("config.yaml_text",),
     "zstandard": ("snapshot.sections",),
 }
@@ -64,7 +64,8 @@ class Import:
 
 
 def module_name(path: Path) -> str:
-    """`raft.engine` for heroctl_core/raft/engine.py; a folder's `__init__` is the folder's name."""
+    """`raft.pysyncobj_adapter` for heroctl_core/raft/pysyncobj_adapter.py; a folder's `__init__` is
+    the folder's name."""
     parts = list(path.relative_to(ROOT).with_suffix("").parts)
     if parts[-1] == "__init__":
         parts.pop()
@@ -85,7 +86,7 @@ def layer_of(module: str) -> str:
     folder, _, name = module.partition(".")
     if module in TOP:
         return "top"
-    return folder if name or folder in LAYERS else "ground"
+    return folder if name or folder in LAYERS else "base"
 
 
 def imports(module: str, source: str, known: set[str], *, is_package: bool) -> Iterator[Import]:
@@ -136,7 +137,7 @@ def _wall(layer: str, target: str) -> Iterator[str]:
     if LAYERS.index(other) > LAYERS.index(layer):
         yield f"imports {target}: {layer} is below {other}"
     elif layer in ENGINE_BY_PORT and other == "raft" and target not in {"raft", *PORT}:
-        yield f"imports {target}: {layer} knows the engine by raft.port"
+        yield f"imports {target}: {layer} knows the engine by raft.interface"
     elif layer == "heroctl_cli" and other in ("state", "raft"):
         yield f"imports {target}: the command line uses the public surface and the client"
 
@@ -175,7 +176,7 @@ def test_every_module_keeps_to_the_walls_and_doors() -> None:
 def test_every_folder_is_a_layer() -> None:
     """Who makes a folder decides where it stands; a layer without a folder would be dead."""
     folders = {path.parent.name for path in (ROOT / "heroctl_core").glob("*/__init__.py")}
-    assert folders | {"ground", "top", "heroctl_cli"} == set(LAYERS)
+    assert folders | {"base", "top", "heroctl_cli"} == set(LAYERS)
 
 
 def test_tests_sleep_in_one_place() -> None:
@@ -185,7 +186,15 @@ def test_tests_sleep_in_one_place() -> None:
     assert files == {ROOT / "tests/harness/polling.py"}
 
 
-KNOWN = {"errors", "codec", "state.rules", "raft", "raft.port", "raft.engine", "catalogue.jobs"}
+KNOWN = {
+    "errors",
+    "base.codec",
+    "state.rules",
+    "raft",
+    "raft.interface",
+    "raft.pysyncobj_adapter",
+    "catalogue.resources.jobs",
+}
 
 
 @pytest.mark.parametrize(
@@ -194,16 +203,24 @@ KNOWN = {"errors", "codec", "state.rules", "raft", "raft.port", "raft.engine", "
         ("state.rules", "import time", "values to values"),
         ("state.rules", "def f():\n    from random import choice", "values to values"),
         ("state.rules", "def f():\n    return open('x')", "no I/O"),
-        ("state.rules", "from ..raft.port import Mode", "is below"),
+        ("state.rules", "from ..raft.interface import Mode", "is below"),
         ("errors", "from .catalogue import jobs", "is below"),
-        ("catalogue.jobs", "from ..raft.engine import Engine", "by raft.port"),
-        ("server.routes", "from ..raft import engine", "by raft.port"),
-        ("raft.log.entry_log", "import pysyncobj.journal", "whose door is raft.engine"),
+        (
+            "catalogue.resources.jobs",
+            "from ...raft.pysyncobj_adapter import Engine",
+            "by raft.interface",
+        ),
+        ("server.routes", "from ..raft import pysyncobj_adapter", "by raft.interface"),
+        ("raft.log.entry_log", "import pysyncobj.journal", "whose door is raft.pysyncobj_adapter"),
         ("control_plane", "def f():\n    import boto3", "whose door is backup.storage.s3"),
-        ("codec", "from pickle import loads", "unpickled"),
-        ("raft.engine", "import pysyncobj.pickle", "unpickled"),
+        ("base.codec", "from pickle import loads", "unpickled"),
+        ("raft.pysyncobj_adapter", "import pysyncobj.pickle", "unpickled"),
         ("client.http_client", "import requests", "without a door"),
-        ("heroctl_cli.main", "from heroctl_core.raft.engine import Engine", "public surface"),
+        (
+            "heroctl_cli.main",
+            "from heroctl_core.raft.pysyncobj_adapter import Engine",
+            "public surface",
+        ),
     ],
 )
 def test_a_breach_is_found(module: str, line: str, words: str) -> None:
@@ -217,9 +234,9 @@ def test_a_breach_is_found(module: str, line: str, words: str) -> None:
     ("module", "line"),
     [
         ("state.rules", "import hashlib\nfrom ..errors import ConfigError"),
-        ("raft.engine", "from pysyncobj import SyncObj\nfrom .port import Mode"),
-        ("catalogue.jobs", "from ..raft.port import Mode"),
-        ("control_plane", "from .raft.engine import Engine"),
+        ("raft.pysyncobj_adapter", "from pysyncobj import SyncObj\nfrom .interface import Mode"),
+        ("catalogue.resources.jobs", "from ...raft.interface import Mode"),
+        ("control_plane", "from .raft.pysyncobj_adapter import Engine"),
         ("heroctl_cli.main", "import click\nfrom heroctl_core.errors import UsageError"),
     ],
 )

@@ -11,11 +11,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, Final
 
+from heroctl_core.base.files import faults
+from heroctl_core.base.formatting import in_command, size
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import UsageError
-from heroctl_core.files import faults
 from heroctl_core.snapshot.archive import Outline, called
-from heroctl_core.words import in_command, size
 
 from ..cluster import local
 from ..terminal import output

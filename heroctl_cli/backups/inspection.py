@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from heroctl_core.base.formatting import counted, in_command
 from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, path_of, with_query
 from heroctl_core.errors import ArchiveError, CommandRejected, StorageError, UsageError, WrongKey
-from heroctl_core.words import counted, in_command
 
 from ..cluster import connection, local
 from ..terminal import output, progress

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import click
 
+from heroctl_core.base.files import write_atomic
+from heroctl_core.base.formatting import age, counted, in_command, rows_of
 from heroctl_core.errors import RecoveryError, UsageError
-from heroctl_core.files import write_atomic
-from heroctl_core.words import age, counted, in_command, rows_of
 
 from ..terminal import output
 
@@ -64,7 +64,7 @@ def report_option(function: F) -> F:
     """Adds `--report FILE`; the file must not be there yet."""
 
     def check(_: click.Context, __: click.Parameter, path: Path | None) -> Path | None:
-        from heroctl_core.recovery.evidence import FORMS
+        from heroctl_core.recovery.audit_report import FORMS
 
         if path is not None and path.suffix not in FORMS:
             endings = ", ".join(FORMS)
@@ -86,7 +86,7 @@ def report_option(function: F) -> F:
 def write_report(path: Path | None, evidence: dict[str, Any]) -> None:
     """Writes what was asked for with --report."""
     if path is not None:
-        from heroctl_core.recovery.evidence import rendered
+        from heroctl_core.recovery.audit_report import rendered
 
         text = rendered(evidence, path.suffix)
         write_atomic(path, text.encode(errors="backslashreplace"), overwrite=False)
@@ -105,7 +105,7 @@ def decide(plan: PlanJson, options: RestoreOptions, *, dry_run: bool, yes: bool)
 
 def confirm(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -> None:
     """Returns when the operator means this cluster; UsageError otherwise, and nothing is done."""
-    from heroctl_core.recovery.refusals import (  # loads half of the library
+    from heroctl_core.recovery.preflight import (  # loads half of the library
         ID_CHARACTERS_MIN,
         confirms,
     )

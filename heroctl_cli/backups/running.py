@@ -7,8 +7,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from heroctl_core.base.clock import rfc3339
+from heroctl_core.base.files import faults
 from heroctl_core.client.http_client import Client, path_of
-from heroctl_core.clock import rfc3339
 from heroctl_core.errors import (
     CommandRejected,
     NotApplied,
@@ -18,7 +19,6 @@ from heroctl_core.errors import (
     Unreachable,
     UsageError,
 )
-from heroctl_core.files import faults
 from heroctl_core.snapshot.archive import FileKeys
 
 from ..terminal import output, progress

@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 
+from heroctl_core.base.files import AtomicFile, faults
+from heroctl_core.base.formatting import counted
 from heroctl_core.catalogue.backup_records import LOCAL
 from heroctl_core.client.http_client import Client, Received, Sink, path_of
 from heroctl_core.client.wire import error_of
 from heroctl_core.errors import Damaged, Interrupted, NotApplied, PartialCopy, Unreachable
-from heroctl_core.files import AtomicFile, faults
 from heroctl_core.snapshot.archive import outline
-from heroctl_core.words import counted
 
 from ..cluster import connection, local
 from ..terminal import output, progress

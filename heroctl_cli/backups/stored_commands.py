@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import click
 
+from heroctl_core.base.formatting import counted, in_command, size
 from heroctl_core.client.http_client import (
     DESTINATIONS_TIMEOUT_S,
     TRANSFER_TIMEOUT_S,
@@ -16,7 +17,6 @@ from heroctl_core.client.http_client import (
     with_query,
 )
 from heroctl_core.errors import PartialCopy, StorageDenied, StorageError, Unreachable
-from heroctl_core.words import counted, in_command, size
 
 from ..cluster import connection, local
 from ..terminal import output

@@ -3,7 +3,7 @@
 Order: --addr or --context, HEROCTL_ADDR, HEROCTL_CONTEXT, then the unix socket of the node on this
 machine. A token comes from HEROCTL_TOKEN or HEROCTL_TOKEN_FILE, never from the command line, where
 `ps` would show it. For TLS HEROCTL_CACERT names who signed the node's certificate.
-heroctl_core/client/finding.py knows all but what was typed.
+heroctl_core/client/discovery.py knows all but what was typed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from heroctl_core.client import finding
+from heroctl_core.client import discovery
 from heroctl_core.client.http_client import TIMEOUT_S, Client, first_reachable
 from heroctl_core.client.wire import Answer
 from heroctl_core.errors import ConfigError, NotApplied, UsageError
@@ -32,7 +32,9 @@ _TOLD = "heroctl told which cluster decides"  # in the context of a command that
 def complete(_: click.Context, __: click.Parameter, begin: str) -> list[str]:
     """The names that begin so, for a shell."""
     try:
-        return [name for name in finding.contexts(finding.config_file()) if name.startswith(begin)]
+        return [
+            name for name in discovery.contexts(discovery.config_file()) if name.startswith(begin)
+        ]
     except ConfigError:
         return []
 
@@ -71,13 +73,13 @@ def connect(
         given = (
             None
             if context.token_file is None
-            else finding.token_in(context.token_file, "token_file")
+            else discovery.token_in(context.token_file, "token_file")
         )
-        addresses = finding.parts(context.addr)
+        addresses = discovery.parts(context.addr)
         return first_reachable(addresses, token=given, tls=context.tls, timeout_s=timeout_s)
     if addr:
         return first_reachable(
-            finding.parts(addr), token=finding.token(), tls=finding.tls(), timeout_s=timeout_s
+            discovery.parts(addr), token=discovery.token(), tls=discovery.tls(), timeout_s=timeout_s
         )
     return connect_here(data_dir, timeout_s)
 
@@ -100,7 +102,7 @@ def process_name() -> str:
 
 def connect_here(data_dir: Path | None = None, timeout_s: float = TIMEOUT_S) -> Client:
     """A client of the node on this machine, whatever else the environment names."""
-    here = [f"unix:{path}" for path in dict.fromkeys(finding.sockets(data_dir))]
+    here = [f"unix:{path}" for path in dict.fromkeys(discovery.sockets(data_dir))]
     return first_reachable(here, timeout_s=timeout_s)
 
 
@@ -117,14 +119,14 @@ def refuse_typed_cluster(hint: str) -> None:
         raise UsageError(message, hint=hint)
 
 
-def _context(addr: str | None) -> finding.Context | None:
+def _context(addr: str | None) -> discovery.Context | None:
     """The context that was asked for, unless something before it in the order was."""
     typed = _typed("addr", "data_dir")
     name = _typed_context()
     if name is not None and typed:
         raise UsageError(f"{typed[0]} and --context name two places; give one of them")
     name = name or (None if addr or typed else os.environ.get("HEROCTL_CONTEXT"))
-    return finding.chosen(name) if name else None
+    return discovery.chosen(name) if name else None
 
 
 def _tell_what_decides() -> None:

@@ -101,7 +101,7 @@ class Here:
 
     def probe(self, stopped: Local) -> Probe:
         """Asks addresses who serves there, as this machine's node would."""
-        from heroctl_core.clock import SystemClock
+        from heroctl_core.base.clock import SystemClock
         from heroctl_core.node.probing import probe_peers
 
         name, keys = stopped.cluster_name or "", stopped.all_keys()

@@ -20,13 +20,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Self, TypeVar
 
+from heroctl_core.base.files import write_atomic
 from heroctl_core.client.http_client import Client
 from heroctl_core.config.documents import read_documents, text_of
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.crypto.pki import CA_CERTIFICATE, issue, make_authority
 from heroctl_core.errors import HeroctlError, NodeFault, UsageError
-from heroctl_core.files import write_atomic
 
 T = TypeVar("T")
 

@@ -9,11 +9,11 @@ from typing import Any, Final
 
 import click
 
+from heroctl_core.base.files import give_to_owner
 from heroctl_core.client.http_client import path_of
 from heroctl_core.client.local_socket import login_name
 from heroctl_core.config.model import Api
 from heroctl_core.errors import REJECT_REASONS, NotApplied, Unreachable, UsageError
-from heroctl_core.files import give_to_owner
 
 from ..cluster import connection, local
 from ..cluster.names import name_argument
@@ -76,7 +76,7 @@ def _reset_stopped(here: local.Here) -> dict[str, Any]:
     member of a larger cluster needs a majority, as for every write: NotApplied without it.
     """
     from heroctl_core import ControlPlane  # loads half of the library
-    from heroctl_core.server.http.callers import local as operator
+    from heroctl_core.server.http.auth import local as operator
 
     config, folder = here.config, here.data_dir
     if config is not None and config.node.data_dir != folder:

@@ -9,9 +9,9 @@ from typing import Final
 
 import click
 
+from heroctl_core.base.formatting import counted, in_command
 from heroctl_core.client.http_client import Client
 from heroctl_core.errors import HeroctlError, OutcomeUnknown, UsageError
-from heroctl_core.words import counted, in_command
 
 from ..cluster import connection
 from ..documents import applying, owned, reading, records

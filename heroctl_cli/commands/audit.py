@@ -11,9 +11,9 @@ from typing import Any, Final
 import click
 
 from heroctl_core import limits
+from heroctl_core.base.formatting import counted
 from heroctl_core.client.http_client import path_of
 from heroctl_core.errors import UsageError
-from heroctl_core.words import counted
 
 from ..backups import archives, stored_names
 from ..cluster import connection, local

@@ -8,9 +8,9 @@ from typing import Any
 
 import click
 
+from heroctl_core.base.formatting import age
 from heroctl_core.client.http_client import path_of, with_query
 from heroctl_core.errors import RecoveryError, Unreachable
-from heroctl_core.words import age
 
 from ..backups.restores import typed_name
 from ..cluster import connection, local

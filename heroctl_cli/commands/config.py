@@ -12,17 +12,17 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from heroctl_core.clock import SystemClock, rfc3339
+from heroctl_core.base.clock import SystemClock, rfc3339
+from heroctl_core.base.formatting import age
+from heroctl_core.base.json_text import HIDDEN
+from heroctl_core.base.redaction import redact
+from heroctl_core.base.schedule import Schedule
 from heroctl_core.config.keys import json_schema
 from heroctl_core.config.load import Loaded, load_with_origins
 from heroctl_core.config.model import DEFAULT_CONFIG_FILE
 from heroctl_core.config.values import leaves, shown, tree
 from heroctl_core.crypto.keys import load_key_file
-from heroctl_core.json_text import HIDDEN
 from heroctl_core.node.keys import read_credentials
-from heroctl_core.redaction import redact
-from heroctl_core.schedule import Schedule
-from heroctl_core.words import age
 
 from ..terminal import output
 

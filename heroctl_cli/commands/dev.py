@@ -12,13 +12,13 @@ from queue import SimpleQueue
 import click
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_core.base.files import faults, write_atomic
+from heroctl_core.base.formatting import counted, in_command
+from heroctl_core.base.secret_files import read_secret
 from heroctl_core.client.dialing import ClientTls
 from heroctl_core.client.http_client import Client, first_reachable
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from heroctl_core.errors import Busy, Unreachable
-from heroctl_core.files import faults, write_atomic
-from heroctl_core.secret_files import read_secret
-from heroctl_core.words import counted, in_command
 
 from ..console import web
 from ..terminal import output, signals

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import click
 
+from heroctl_core.base.clock import rfc3339
+from heroctl_core.base.files import AtomicFile
+from heroctl_core.base.formatting import size
 from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S
-from heroctl_core.clock import rfc3339
 from heroctl_core.errors import UsageError
-from heroctl_core.files import AtomicFile
-from heroctl_core.words import size
 
 from ..backups import archives, states
 from ..cluster import connection, local

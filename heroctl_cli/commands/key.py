@@ -15,10 +15,10 @@ from typing import Any, Final
 import click
 
 from heroctl_core import limits
+from heroctl_core.base.formatting import counted
 from heroctl_core.client.http_client import path_of
 from heroctl_core.crypto.keys import BackupKey, generate_key_file, load_key_file, parse_key
 from heroctl_core.errors import NoKey, UsageError
-from heroctl_core.words import counted
 
 from ..cluster import connection, local
 from ..terminal import output

@@ -10,10 +10,10 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from heroctl_core.base.clock import rfc3339, span_s
+from heroctl_core.base.formatting import counted
 from heroctl_core.client.http_client import with_query
-from heroctl_core.clock import rfc3339, span_s
 from heroctl_core.errors import CommandRejected, UsageError
-from heroctl_core.words import counted
 
 from .. import resource
 from ..cluster import connection

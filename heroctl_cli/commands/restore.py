@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING
 
 import click
 
+from heroctl_core.base.files import has_unit
 from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client, first_reachable
 from heroctl_core.config.model import SOCKET_NAME
 from heroctl_core.errors import Busy, NoKey, Unreachable, UsageError, WrongKey
-from heroctl_core.files import has_unit
 from heroctl_core.interpreter import without_collections
-from heroctl_core.recovery.port import FILE_KEY_HEADER
+from heroctl_core.recovery.target import FILE_KEY_HEADER
 from heroctl_core.snapshot.archive import open_archive
 
-from ..backups import archives, by_node, restores, running, states, stored_names
+from ..backups import archives, online_restore, restores, running, states, stored_names
 from ..cluster import connection, local
 from ..terminal import output, progress
 
@@ -128,8 +128,8 @@ def restore(
         source = _choose(stack, wanted, here, connect if online else None)
         if isinstance(source, str):
             with connect() as node:
-                ask = by_node.fetching(node, source)
-                done = by_node.restore(node, ask, options, dry_run=dry_run, yes=yes)
+                ask = online_restore.fetching(node, source)
+                done = online_restore.restore(node, ask, options, dry_run=dry_run, yes=yes)
         else:
             options, archive = replace(options, archive_name=source.name), source.path
             client = _running_node(here) if force_bootstrap else None
@@ -138,8 +138,8 @@ def restore(
             if client is not None:
                 with client:
                     key = _key_of(archive, here)
-                    ask = by_node.uploading(client, archive, key, online=online)
-                    done = by_node.restore(client, ask, options, dry_run=dry_run, yes=yes)
+                    ask = online_restore.uploading(client, archive, key, online=online)
+                    done = online_restore.restore(client, ask, options, dry_run=dry_run, yes=yes)
             else:
                 done = _offline(archive, here, options, dry_run=dry_run, yes=yes)
     restores.emit(done, report, dry_run=dry_run, yes=yes)
@@ -175,7 +175,7 @@ def _offline(
     """The report of a restore into a stopped folder, or of its dry run the plan."""
     from heroctl_core.node.offline import open_restore
     from heroctl_core.recovery.plan_json import shown_plan
-    from heroctl_core.recovery.refusals import STOP
+    from heroctl_core.recovery.preflight import STOP
 
     stopped = here.stopped()
     try:
@@ -255,7 +255,7 @@ def undo_restore(
     from heroctl_core.node.offline import open_undo  # loads half of the library
     from heroctl_core.recovery.facts import RestoreOptions
     from heroctl_core.recovery.plan_json import shown_plan
-    from heroctl_core.recovery.refusals import STOP
+    from heroctl_core.recovery.preflight import STOP
 
     here = local.resolve(data_dir, key_files)
     stopped = here.stopped()

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import click
 
+from heroctl_core.base.formatting import as_last_argument, counted
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
 from heroctl_core.snapshot.archive import open_archive
-from heroctl_core.words import as_last_argument, counted
 
 from ..backups import archives, states, stored_names
 from ..cluster import connection, local

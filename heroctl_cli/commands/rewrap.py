@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from heroctl_core.base.formatting import counted, in_command
 from heroctl_core.client.http_client import path_of
 from heroctl_core.config.retention_policy import Policy
 from heroctl_core.errors import ArchiveError, HeroctlError, StorageDenied, StorageError, UsageError
 from heroctl_core.snapshot.archive import rewrap as rewrap_file
-from heroctl_core.words import counted, in_command
 
 from ..backups import stored_names
 from ..cluster import connection, local

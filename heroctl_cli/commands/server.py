@@ -15,7 +15,7 @@ from typing import Final
 
 import click
 
-from heroctl_core.clock import Clock, SystemClock
+from heroctl_core.base.clock import Clock, SystemClock
 from heroctl_core.config.load import load_with_origins
 from heroctl_core.config.values import changes, reloaded
 from heroctl_core.control_plane import ControlPlane

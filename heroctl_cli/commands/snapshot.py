@@ -14,9 +14,9 @@ from typing import Any
 
 import click
 
+from heroctl_core.base.formatting import size
 from heroctl_core.errors import UsageError
 from heroctl_core.snapshot.archive import open_archive, outline
-from heroctl_core.words import size
 
 from ..backups import archives, restores, saves, stored_commands, stored_names
 from ..cluster import connection, local

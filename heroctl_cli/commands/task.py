@@ -13,14 +13,14 @@ from typing import Any, Final
 
 import click
 
+from heroctl_core.base.formatting import as_last_argument
 from heroctl_core.client.http_client import Client, path_of
 from heroctl_core.client.remote_locks import RemoteLocks, RemoteTasks
 from heroctl_core.errors import HeroctlError, Interrupted, NotApplied, OutcomeUnknown
 from heroctl_core.locks.election import Election
 from heroctl_core.locks.session import Session
-from heroctl_core.tasks.agenda import Holder, plan_of
 from heroctl_core.tasks.runner import ActiveRun, TaskRunner
-from heroctl_core.words import as_last_argument
+from heroctl_core.tasks.scheduling import Holder, plan_of
 
 from ..cluster import connection
 from ..cluster.names import name_argument

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from heroctl_core.node.about import about
+from heroctl_core.node.release_info import about
 
 from ..terminal import output
 

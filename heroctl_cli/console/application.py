@@ -12,16 +12,16 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from heroctl_core.base.clock import SystemClock
 from heroctl_core.client.http_client import Client
-from heroctl_core.clock import SystemClock
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
 
 from . import guards
 from .cluster import Cluster
-from .frame import Frame, describe_copy_age, frame
+from .layout import Frame, describe_copy_age, frame
 from .page import Page, Request
 from .pages import access, audit, backups, ingress, job, jobs, locks, machines, overview, secrets
-from .templates import render
+from .rendering import render
 
 Read = Callable[[Cluster, Request], Page]
 Act = Callable[[Cluster, Request], None]

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from .copies import on_nodes
+from .formatting import ago, day, due
+from .health_summary import Status, alerts_of, count_spare_voters, in_words, voters
 from .page import Tone
-from .verdict import Status, alerts_of, count_spare_voters, in_words, voters
-from .written import ago, day, due
 
 Answer = Mapping[str, Any]
 _COPIES: Final = 3

@@ -9,8 +9,8 @@ from typing import Any, Final, Literal
 from heroctl_core.client.http_client import path_of
 
 from .cluster import Cluster
+from .formatting import number, query
 from .page import Request, State
-from .written import number, query
 
 PER_PAGE: Final = 25
 _OTHERS: Final = frozenset("=!()")  # a selector has one of them, a name that is looked for none

@@ -7,13 +7,13 @@ from dataclasses import dataclass
 from threading import Lock
 from typing import Any, Final
 
+from heroctl_core.base.formatting import age, in_command
 from heroctl_core.errors import HeroctlError
-from heroctl_core.words import age, in_command
 
 from .cluster import Cluster
 from .copies import Backup
+from .formatting import number
 from .recovery import last_recovery_s
-from .written import number
 
 _PLAN_MS: Final = 10 * 60_000  # a plan is shown for so long
 # What comes back and is lost, as people call it; metrics come every minute.

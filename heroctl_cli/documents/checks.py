@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterator, Sequence, Set
 from typing import Any, Final
 
 from heroctl_core import limits
+from heroctl_core.base.formatting import counted
 from heroctl_core.client.http_client import Client, path_of
 from heroctl_core.client.wire import error_of
 from heroctl_core.errors import CommandRejected, HeroctlError
-from heroctl_core.words import counted
 
 from ..cluster.rows import Row, Told, silent
 from ..terminal import output

@@ -18,9 +18,9 @@ from typing import Any, Final
 
 import click
 
+from heroctl_core.base.formatting import as_last_argument, in_command
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.errors import HeroctlError, UsageError
-from heroctl_core.words import as_last_argument, in_command
 
 from ..terminal import output
 from . import reading

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Final, Literal
 
-from heroctl_core.clock import unix_ms
-from heroctl_core.json_text import HIDDEN, differences, is_same
-from heroctl_core.text import from_base64
+from heroctl_core.base.clock import unix_ms
+from heroctl_core.base.json_text import HIDDEN, differences, is_same
+from heroctl_core.base.text import from_base64
 
 from ..terminal.output import in_one_line
 from .reading import KINDS, Document

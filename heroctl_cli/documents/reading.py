@@ -15,13 +15,13 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from heroctl_core.base.formatting import counted, did_you_mean, type_of
+from heroctl_core.base.redaction import HIDDEN
 from heroctl_core.client.http_client import path_of
 from heroctl_core.errors import ConfigError
-from heroctl_core.redaction import HIDDEN
-from heroctl_core.words import counted, did_you_mean, type_of
 
 from ..terminal import output
-from .folders import Skipped, files_of, summary
+from .directories import Skipped, files_of, summary
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -248,7 +248,7 @@ def _lines(text: str) -> list[int]:
 def _document(value: object, wanted: str | None, file: str, text: str, number: int) -> Document:
     """One checked document; ValueError says what is wrong with it."""
     if not isinstance(value, dict):
-        from heroctl_core.config.yaml_mistakes import describe_non_mapping
+        from heroctl_core.config.yaml_hints import describe_non_mapping
 
         raise ValueError(f"must be a mapping with the key kind; {describe_non_mapping(value)}")
     _check_keys(value)

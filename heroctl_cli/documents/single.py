@@ -13,13 +13,14 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core import json_text, limits
+from heroctl_core import limits
+from heroctl_core.base import json_text
+from heroctl_core.base.files import faults
+from heroctl_core.base.formatting import in_command
+from heroctl_core.base.secret_files import check_is_path
+from heroctl_core.base.text import Unreadable
 from heroctl_core.client.http_client import Client
 from heroctl_core.errors import CommandRejected, UsageError
-from heroctl_core.files import faults
-from heroctl_core.secret_files import check_is_path
-from heroctl_core.text import Unreadable
-from heroctl_core.words import in_command
 
 from ..cluster import connection
 from ..terminal import output

@@ -17,9 +17,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
+from heroctl_core.base.log_handler import NonBlockingLogHandler
+from heroctl_core.base.redaction import redact
 from heroctl_core.config.model import Log
-from heroctl_core.log_handler import NonBlockingLogHandler
-from heroctl_core.redaction import redact
 
 from .output import in_one_line
 

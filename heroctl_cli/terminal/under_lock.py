@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from heroctl_core.clock import awake_s
+from heroctl_core.base.clock import awake_s
 from heroctl_core.errors import LockLost
 from heroctl_core.locks.lock import RENEWALS, Lock
 

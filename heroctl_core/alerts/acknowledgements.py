@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import replace
 from hashlib import sha256
 
-from ..catalogue.access import Actor
+from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import Acknowledgement
 from ..catalogue.backups import ALERTS, Backups
 from .alert import Alert

@@ -18,18 +18,18 @@ from pathlib import Path
 from typing import Final
 
 from ..backup.rehearsal import refuse_in_rehearsal
-from ..catalogue.access import OPERATOR, Actor, check_right
-from ..clock import Clock
-from ..deprecation import warn_renamed
-from ..duties import INTERVAL_S, Duties, Duty
+from ..base.clock import Clock
+from ..base.deprecation import warn_renamed
+from ..base.periodic import INTERVAL_S, Duties, Duty
+from ..catalogue.access_control.authorization import OPERATOR, Actor, check_right
 from ..errors import CommandRejected
-from ..raft.port import RaftStatus, Replicator
+from ..raft.interface import RaftStatus, Replicator
 from .acknowledgements import Acknowledgements
 from .alert import Alert, Severity
 from .facts import Facts
 from .message import QUIET_MS, Channel, Event, Message, one_line
+from .notifier import Delivery, Evaluation, Teller
 from .rules import holding
-from .teller import Delivery, Evaluation, Teller
 from .visibility import redact_alert
 
 SETTLED_S: Final = 60.0  # what a node that starts does not know by then, it will not learn soon

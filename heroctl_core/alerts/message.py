@@ -13,7 +13,7 @@ from enum import StrEnum
 from hashlib import sha256
 from typing import Any, Final, Protocol
 
-from ..clock import rfc3339
+from ..base.clock import rfc3339
 from .alert import Alert, Severity
 from .facts import HOUR_MS
 

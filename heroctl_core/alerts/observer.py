@@ -10,21 +10,21 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ..backup.restore_test_history import filter_readable, find_failures
+from ..base.clock import is_misdated
+from ..base.files import faults, is_unit
+from ..base.isolation import Isolation
 from ..catalogue.backup_records import places_in_use, within_reach
 from ..catalogue.backups import CONFLICT, TROUBLE
 from ..catalogue.backups import Backups as Records
 from ..catalogue.tasks import Tasks
-from ..clock import is_misdated
 from ..config.model import Backup
-from ..files import faults, is_unit
-from ..isolation import Isolation
-from ..raft.port import Mode, Replicator
+from ..raft.interface import Mode, Replicator
 from ..state.rows import LOCKS
 from ..state.tasks import LOCK
 from .facts import DAY_MS, HOUR_MS, Backups, Facts, RestoreTests
 
 if TYPE_CHECKING:
-    from ..schedule import Schedule
+    from ..base.schedule import Schedule
 
 T = TypeVar("T")
 
@@ -154,7 +154,7 @@ class Observer:
         failed = tuple(failure.test for failure in find_failures(ended, readable))
         if not plan.enabled:
             return RestoreTests(max_age_ms=None, failed=failed) if failed else None
-        from ..backup.agenda import retest_ms  # croniter, only where something is scheduled
+        from ..backup.scheduling import retest_ms  # croniter, only where something is scheduled
 
         days = plan.max_age_days
         return RestoreTests(
@@ -166,7 +166,7 @@ class Observer:
 
     def _patience_ms(self, line: str) -> int:
         """How long a schedule may go without a success; an hour that clocks repeat has no run."""
-        from ..schedule import Schedule  # croniter, only where something is scheduled
+        from ..base.schedule import Schedule  # croniter, only where something is scheduled
 
         schedule, now_ms = Schedule(line, self.plan().timezone), self.replicator.clock_ms()
         patience_ms = INTERVALS_MAX * _longest_gap_ms(schedule)

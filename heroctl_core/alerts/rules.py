@@ -15,11 +15,11 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from ..isolation import Isolation
-from ..words import as_last_argument
-from . import about_backups as backups
-from . import about_nodes as nodes
-from . import about_tasks as tasks
+from ..base.formatting import as_last_argument
+from ..base.isolation import Isolation
+from . import backup_rules as backups
+from . import node_rules as nodes
+from . import task_rules as tasks
 from .alert import Alert, Fault, Found, Severity, action_of
 from .facts import Facts
 

@@ -15,17 +15,17 @@ from tempfile import TemporaryDirectory, TemporaryFile, gettempdir
 from typing import Any, Final
 
 from .. import limits
+from ..base.clock import rfc3339
+from ..base.files import faults
+from ..base.formatting import counted
 from ..catalogue.backup_records import LOCAL, Archive, Copy, CopyState
 from ..catalogue.backups import Backups
-from ..clock import rfc3339
 from ..config import model
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, ObjectMissing
-from ..files import faults
 from ..snapshot.archive import open_archive, outline
-from ..words import counted
-from .facts import archive_of, read_metadata
 from .names import NamedArchive, parse_name, without_version
+from .object_metadata import archive_of, read_metadata
 from .storage.base import Head, Listed, Storage
 from .storage.sources import fetch
 

@@ -20,18 +20,18 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
+from ..base.clock import Clock, is_misdated, rfc3339
+from ..base.files import faults, is_nearly_full
+from ..base.formatting import age, counted, size
+from ..base.schedule import Schedule
 from ..catalogue.backup_records import LOCAL, Archive, Copy, CopyState
-from ..clock import Clock, is_misdated, rfc3339
 from ..config.model import Backup
 from ..config.retention_policy import Policy
 from ..errors import HeroctlError, StorageDenied, StorageError
-from ..files import faults, is_nearly_full
-from ..schedule import Schedule
-from ..words import age, counted, size
 from .destination_contents import cover, places_of
-from .facts import KEY_IDS
 from .former_keys import find_former_key_use
 from .names import VERSION, NamedArchive, parse_name
+from .object_metadata import KEY_IDS
 from .retention import DAY_MS
 from .storage.base import Storage
 

@@ -9,10 +9,10 @@ from itertools import islice
 from typing import Final
 
 from .. import limits
-from ..clock import rfc3339
+from ..base.clock import rfc3339
+from ..base.formatting import counted
 from ..errors import ArchiveError, ObjectMissing
-from ..snapshot.piece import read_key_ids
-from ..words import counted
+from ..snapshot.change_segment import read_key_ids
 from .names import NamedArchive, names_up_to, parse_name, parse_piece_name
 from .retention import DAY_MS
 from .storage.base import Storage

@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from ..snapshot.piece import PieceHead
+    from ..snapshot.change_segment import PieceHead
 
 VERSION: Final = "?versionId="  # what follows it is the id that the store gave a former version
 _TIME: Final = "%Y%m%dT%H%M%SZ"

@@ -8,21 +8,21 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
-from ..catalogue.access import OPERATOR, Actor, check_right
+from ..base.clock import rfc3339
+from ..base.schedule import Schedule
+from ..catalogue.access_control.authorization import OPERATOR, Actor, check_right
 from ..catalogue.backup_records import Archive, Copy, Run, RunState, to_json
 from ..catalogue.backups import RUNS, Backups
 from ..catalogue.reads import check_type
 from ..catalogue.writes import own_id, parse_request_id
-from ..clock import rfc3339
 from ..config.model import Backup
 from ..errors import Busy, CommandRejected, RecoveryError, UsageError
-from ..raft.port import RaftStatus, Replicator
-from ..schedule import Schedule
+from ..raft.interface import RaftStatus, Replicator
 from ..state.envelope import request_stamp_ms
 from ..state.outcome import Applied
-from .agenda import stranded, times_ahead
 from .rehearsal import refuse_in_rehearsal
 from .run import ERROR_CHARACTERS, store_here
+from .scheduling import stranded, times_ahead
 from .storage.base import Storage
 
 _NEXT: Final = 5

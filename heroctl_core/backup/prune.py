@@ -13,21 +13,21 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Any, Final
 
-from ..catalogue.access import LEADER, Actor
+from ..base.clock import is_misdated, rfc3339
+from ..base.formatting import counted
+from ..catalogue.access_control.authorization import LEADER, Actor
 from ..catalogue.backup_records import LOCAL, Archive, CopyState, Pruned, RetentionHold, Run
 from ..catalogue.backups import ARCHIVES, CONFLICT, HOLD, RETENTION, RUNS, TESTS, Backups
-from ..clock import is_misdated, rfc3339
 from ..config.retention_policy import Policy
 from ..crypto.keys import BackupKey
 from ..errors import ObjectMissing, StorageDenied
-from ..raft.port import Replicator
+from ..raft.interface import Replicator
 from ..state.rows import BACKUPS
-from ..words import counted
 from .destination_contents import described, is_there, reconcile, why_unopened, without_copy
 from .names import VERSION, names_up_to
-from .piece_retention import PiecePlan, delete_some, plan_pieces
 from .restore_test_history import filter_readable
 from .retention import DAY_MS, Plan, holds_segments, plan_retention, plan_versions
+from .segment_retention import PiecePlan, delete_some, plan_pieces
 from .storage.base import Storage
 
 log: Final = logging.getLogger("heroctl.backup")

@@ -9,14 +9,14 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
+from ..base.clock import is_misdated
+from ..base.formatting import age
 from ..catalogue.backup_records import Archive, CopyState
-from ..clock import is_misdated
 from ..config.model import Storage
-from ..words import age
 from .restore_test_history import is_write_only
 
 if TYPE_CHECKING:
-    from .changes.outlook import Outlook
+    from .continuous.lag_summary import Outlook
 
 _SECONDS_TOLD: Final = 120
 # These name no destination, because callers without permission to list destinations see them.

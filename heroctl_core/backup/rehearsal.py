@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ..errors import RecoveryError
-from ..raft.port import Replicator
+from ..raft.interface import Replicator
 
 
 def refuse_in_rehearsal(replicator: Replicator) -> None:

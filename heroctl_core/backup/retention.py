@@ -12,14 +12,14 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from ..base.clock import SLACK_MS, is_misdated, rfc3339
+from ..base.formatting import counted
 from ..catalogue.backup_records import RestoreTest, RetentionHold, Run
-from ..clock import SLACK_MS, is_misdated, rfc3339
 from ..config.model import Keep
 from ..config.retention_policy import Policy
-from ..words import counted
 from .names import NamedArchive, parse_name, without_version
-from .piece_retention import PiecePlan
 from .restore_test_history import Failure, find_failures
+from .segment_retention import PiecePlan
 
 DAY_MS: Final = 86_400_000
 

@@ -19,10 +19,11 @@ from itertools import product
 from pathlib import Path
 from typing import Final
 
-from ..catalogue.access import LEADER
+from ..base.clock import Clock
+from ..base.files import faults
+from ..catalogue.access_control.authorization import LEADER
 from ..catalogue.backup_records import Archive, Copy, CopyState, Run, RunState, with_copy
 from ..catalogue.backups import Backups
-from ..clock import Clock
 from ..crypto.keys import BackupKey
 from ..errors import (
     ArchiveError,
@@ -35,10 +36,9 @@ from ..errors import (
     StorageError,
     StorageUnavailable,
 )
-from ..files import faults
-from ..raft.port import Replicator
+from ..raft.interface import Replicator
 from ..snapshot.archive import Wrapper, outline, rewrap
-from .facts import DIGEST, KEY_IDS, archive_of, metadata_of
+from .object_metadata import DIGEST, KEY_IDS, archive_of, metadata_of
 from .save import Snapshots
 from .storage.base import Progress, Storage, no_progress
 

@@ -16,24 +16,24 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from ..catalogue.access import OPERATOR, Actor, check_right
+from ..base.codec import pack, unpack
+from ..catalogue.access_control.authorization import OPERATOR, Actor, check_right
 from ..catalogue.backups import REPLACES
 from ..catalogue.reads import between_entries
 from ..catalogue.writes import Writer
-from ..codec import pack, unpack
 from ..config.retention_policy import Policy
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, Damaged, HeroctlError, NoKey, NotApplied, ReadOnly, UsageError
 from ..interpreter import PausesWhileBusy, let_others_run
-from ..raft.port import RaftStatus, Replicator
+from ..raft.interface import RaftStatus, Replicator
 from ..snapshot.archive import Pause, Saved, Section, Wrapper, no_pause, write_archive
 from ..snapshot.manifest import DIGESTS, SECTIONS, ManifestHeader
 from ..state.audit import Audit
 from ..state.cluster_commands import SaveSnapshot
 from ..state.extensions import Extension, is_extension
 from ..state.machine import View
-from ..state.rights import POLICY_PREFIX
+from ..state.permissions import POLICY_PREFIX
 from ..state.rows import BACKUPS
 from ..state.secrets import KEYRING_KEY, sealed_texts
 from ..state.versions import HISTORY

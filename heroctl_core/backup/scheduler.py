@@ -17,14 +17,14 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
+from ..base.schedule import Schedule
 from ..catalogue.backup_records import Copy, CopyState, Run, RunState, with_copy
 from ..catalogue.backups import Backups
 from ..errors import CommandRejected, HeroctlError, NotApplied
-from ..raft.port import Mode, RaftStatus, Replicator
-from ..schedule import Schedule
+from ..raft.interface import Mode, RaftStatus, Replicator
 from ..state.rows import BACKUPS
-from .agenda import next_run, plan_key_change_run, scheduled_ms, stranded, times_ahead
 from .run import Runner, Tally
+from .scheduling import next_run, plan_key_change_run, scheduled_ms, stranded, times_ahead
 
 _INTERVAL_S: Final = 1.0
 _RETRY_S: Final = 30.0

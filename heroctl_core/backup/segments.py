@@ -18,6 +18,7 @@ from shutil import disk_usage
 from typing import Final
 
 from .. import limits
+from ..base.files import faults
 from ..crypto.keys import BackupKey
 from ..errors import (
     ArchiveError,
@@ -29,9 +30,8 @@ from ..errors import (
     UnsupportedVersion,
     WrongKey,
 )
-from ..files import faults
+from ..snapshot.change_segment import Piece, read_key_ids, read_piece
 from ..snapshot.manifest import ManifestHeader
-from ..snapshot.piece import Piece, read_key_ids, read_piece
 from .names import PieceName, names_up_to, parse_piece_name, piece_name, without_version
 from .storage.base import Listed, Progress, Storage, no_progress
 from .timelines import format_timeline_id

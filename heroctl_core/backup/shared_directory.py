@@ -12,7 +12,7 @@ from typing import Final
 from ..catalogue.backup_records import CopyState
 from ..catalogue.backups import Backups
 from ..errors import StorageError
-from ..raft.port import Replicator
+from ..raft.interface import Replicator
 from .destination_doctor import Finding, Level, ok
 from .storage.base import Storage
 

@@ -12,7 +12,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from ..catalogue.access import OPERATOR, Actor, check_actor, check_right
+from ..base.clock import rfc3339
+from ..base.deprecation import warn_renamed
+from ..catalogue.access_control.authorization import OPERATOR, Actor, check_actor, check_right
 from ..catalogue.backup_records import (
     LOCAL,
     CopyState,
@@ -24,8 +26,6 @@ from ..catalogue.backup_records import (
 )
 from ..catalogue.backups import Backups
 from ..catalogue.reads import check_type
-from ..clock import rfc3339
-from ..deprecation import warn_renamed
 from ..errors import (
     CommandRejected,
     HeroctlError,
@@ -35,7 +35,7 @@ from ..errors import (
     StorageError,
     StorageUnavailable,
 )
-from ..raft.port import Replicator
+from ..raft.interface import Replicator
 from .destination_contents import (
     Coverage,
     Found,

@@ -13,12 +13,12 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
+from ..base.clock import Clock
 from ..catalogue.backup_records import Run, RunState
 from ..catalogue.backups import CONFLICT, ORIGIN, REPLACES, Backups
-from ..clock import Clock
 from ..crypto.keys import BackupKey
 from ..errors import HeroctlError, StorageDenied
-from ..raft.port import Replicator
+from ..raft.interface import Replicator
 from .catalog import Catalog, Location, ManifestCache
 from .scheduler import may_lead
 from .stored_archives import ask_all

@@ -18,9 +18,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from ..base.clock import Clock, rfc3339
+from ..base.files import faults
 from ..catalogue.backup_records import Archive, Copy, CopyState
 from ..catalogue.backups import Backups
-from ..clock import Clock, rfc3339
 from ..crypto.keys import BackupKey
 from ..errors import (
     ArchiveError,
@@ -31,15 +32,14 @@ from ..errors import (
     StorageDenied,
     StorageUnavailable,
 )
-from ..files import faults
-from ..raft.port import Replicator
+from ..raft.interface import Replicator
 from ..snapshot.archive import open_archive, outline
-from .agenda import is_to_be_opened, newer_state, past_of, retry_after_ms, to_store
 from .catalog import read_header
 from .destination_contents import archive_at
-from .facts import metadata_of
 from .names import parse_name
+from .object_metadata import metadata_of
 from .run import Tally, check_copy, note_copy, words_of
+from .scheduling import is_to_be_opened, newer_state, past_of, retry_after_ms, to_store
 from .storage.base import Storage
 
 log: Final = logging.getLogger("heroctl.backup")

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from itertools import islice, takewhile
 from typing import Any, Final
 
-from ..clock import rfc3339
+from ..base.clock import rfc3339
 from ..errors import Damaged, UsageError
 from ..state.audit import Audit, words_of
-from .access import OPERATOR, Actor, check_actor, check_right
+from .access_control.authorization import OPERATOR, Actor, check_actor, check_right
 from .reads import Consistency, Reader, check_limit, check_type, reading
 
 NEWEST: Final = 100

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field, fields, is_dataclass, replace
 from enum import StrEnum
 from typing import Any
 
+from ..base.quoting import escape_surrogates
 from ..config.retention_policy import Policy
-from ..quoting import escape_surrogates
 from ..values.value import record_of
 
 LOCAL = "local@"  # before the name of the node that keeps the archive in its data folder

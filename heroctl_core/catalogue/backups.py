@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
-from ..clock import is_misdated
-from ..codec import pack_canonical, unpack
+from ..base.clock import is_misdated
+from ..base.codec import pack_canonical, unpack
 from ..errors import CommandRejected
 from ..state.cluster_commands import DeleteBackupRecord, PutBackupRecord
 from ..state.rows import BACKUPS
-from .access import LEADER, Actor
+from .access_control.authorization import LEADER, Actor
 from .backup_records import (
     Acknowledgement,
     Archive,
@@ -43,7 +43,7 @@ TESTS: Final = "test/"
 RETENTION: Final = "retention/"
 HOLD: Final = "hold"  # see RetentionHold
 CHANGES: Final = "changes/"  # followed by a destination: how far continuous backup is there
-FLUSH: Final = "flush"  # see backup/changes/flush.py
+FLUSH: Final = "flush"  # see backup/continuous/flush.py
 ORIGIN: Final = "origin"  # of the restore that starts `epoch`: `forced`, or the `source` cluster id
 REPLACES: Final = "replaces"  # the timelines that were given up: see backup/timeline_monitor.py
 CONFLICT: Final = "conflict"  # exists while `restore --latest` would not select this cluster

@@ -10,34 +10,34 @@ from typing import TYPE_CHECKING, Any
 
 from ..crypto.sealed import Keyring
 from ..locks.lock import Fenced, Lock
-from ..raft.port import WRITE_TIMEOUT_S, Replicator
+from ..raft.interface import WRITE_TIMEOUT_S, Replicator
 from ..state.command_kinds import operation
 from ..state.commands import AppendMetrics, Command, Transaction
 from ..state.extensions import Extension
 from ..state.lock_commands import TakeLock
 from ..state.outcome import Outcome
 from ..values.rows import Written
-from .access import OPERATOR, Actor, check_actor
-from .acl import Acl
+from .access_control.acl import Acl
+from .access_control.authorization import OPERATOR, Actor, check_actor
+from .access_control.grants import ABOUT_RIGHTS
 from .audit import AuditLog
 from .backups import Backups
 from .extensions import ExtensionTable
-from .following import Followed, Followers
-from .grants import ABOUT_RIGHTS
-from .ingress import Ingress
-from .jobs import Jobs
 from .lock_shares import LockShares
 from .locks import Leases, Locks
 from .members import Members
 from .metrics import Metrics, SeriesShares
-from .nodes import Nodes
 from .reads import Consistency, Reader, check_type, reading
+from .resources.ingress import Ingress
+from .resources.jobs import Jobs
+from .resources.nodes import Nodes
+from .resources.secrets import Secrets
+from .resources.settings import Settings
 from .restores import Restores
-from .secrets import Secrets
-from .settings import Settings
 from .tasks import Tasks
 from .values import invalid
-from .watches import Watches
+from .watching.cache_source import Followed, Followers
+from .watching.registry import Watches
 from .writes import Writer, writing
 
 if TYPE_CHECKING:

@@ -11,9 +11,9 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING, TypeVar
 
-from ..clock import is_seconds
+from ..base.clock import is_seconds
+from ..base.quoting import quote
 from ..errors import UsageError
-from ..quoting import quote
 
 if TYPE_CHECKING:
     from ..locks.election import Election
@@ -102,8 +102,8 @@ class Coordinated:
         run that takes longer than `max_s` seconds counts as failed, and its `check()` says so.
         CommandRejected invalid for a schedule that is none.
         """
-        from ..tasks.agenda import plan_of  # croniter
         from ..tasks.runner import TaskRunner
+        from ..tasks.scheduling import plan_of  # croniter
         from .values import check_new_name
 
         check_new_name("task", name)

@@ -7,19 +7,19 @@ import operator
 from collections.abc import Callable
 from typing import Final
 
-from ..copies.local_copy import LocalCopy
+from ..base.quoting import quote
+from ..cache.blocking_cache import LocalCopy
 from ..errors import UsageError
-from ..quoting import quote
-from ..raft.port import Replicator
+from ..raft.interface import Replicator
 from ..state.commands import CallExtension, Command
 from ..state.extensions import CallStamp, Extension, answer_of
 from ..state.table_view import TableView
 from ..values.rows import ExtensionRow as ExtensionRow
 from ..values.rows import Written
-from .access import OPERATOR, Actor, check_actor, check_right
-from .following import Followers
+from .access_control.authorization import OPERATOR, Actor, check_actor, check_right
 from .reads import Consistency, Reader, check_page, reading
 from .values import invalid
+from .watching.cache_source import Followers
 from .writes import Writer, writing
 
 _FAILURE_CHARACTERS: Final = 200

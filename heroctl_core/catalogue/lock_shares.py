@@ -14,10 +14,10 @@ from contextlib import contextmanager
 
 from .. import limits
 from ..errors import CommandRejected
-from ..raft.port import Replicator
+from ..raft.interface import Replicator
 from ..state.lock_commands import TakeLock
-from .access import Actor
-from .command_rights import check_command
+from .access_control.authorization import Actor
+from .access_control.command_permissions import check_command
 
 
 def _exceeds_share(own: int, free: int) -> bool:

@@ -8,9 +8,9 @@ from concurrent.futures import Future
 from dataclasses import replace
 from typing import Final
 
+from ..base.quoting import as_text, quote
 from ..errors import NoLeader
-from ..quoting import as_text, quote
-from ..raft.port import READ_TIMEOUT_S, Renewal, Replicator, Waiter
+from ..raft.interface import READ_TIMEOUT_S, Renewal, Replicator, Waiter
 from ..state.commands import Command
 from ..state.lock_commands import BreakLock, DropLocks, TakeLock
 from ..state.locks import TTL_MS
@@ -19,9 +19,9 @@ from ..state.rows import LOCKS
 from ..values.rows import HeldLock as HeldLock
 from ..values.rows import Written
 from ..values.value import value_of
-from .access import OPERATOR, Actor, check_actor, check_right
+from .access_control.authorization import OPERATOR, Actor, check_actor, check_right
 from .reads import Consistency, Fields, Reader
-from .resource import Listed
+from .resources.base import Listed
 from .values import check_name, check_new_name, invalid
 from .writes import Writer, writing
 

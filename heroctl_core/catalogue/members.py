@@ -10,11 +10,11 @@ from typing import Any, Final
 
 from .. import limits
 from ..errors import CommandRejected, NotApplied, OutcomeUnknown
+from ..raft.interface import SYNC_TIME, Member, Order, Replicator
 from ..raft.members.membership import CERTIFICATE
-from ..raft.port import SYNC_TIME, Member, Order, Replicator
 from ..state.cluster_commands import RemoveMember, TransferLeader
 from ..state.lock_commands import DropLocks
-from .access import OPERATOR, Actor, check_right
+from .access_control.authorization import OPERATOR, Actor, check_right
 from .reads import Consistency, check_type
 from .writes import Writer
 

@@ -13,20 +13,20 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from .. import limits
-from ..awaited import while_awaited
-from ..codec import unpack
+from ..base.cancellation import while_awaited
+from ..base.codec import unpack
+from ..base.quoting import as_text, quote
 from ..errors import CommandRejected
-from ..quoting import as_text, quote
-from ..raft.port import Replicator
+from ..raft.interface import Replicator
 from ..state.commands import AppendMetrics, Command, DeleteMetrics, ExpireMetrics
 from ..state.metrics import BLOCK_MS, block_start_ms, samples_of, series_key, series_of
 from ..state.points import Sample, first_time_ms
 from ..values.rows import MetricSeries as MetricSeries
 from ..values.rows import Written
-from .access import OPERATOR, Actor, check_actor, check_right
-from .command_rights import check_command
+from .access_control.authorization import OPERATOR, Actor, check_actor, check_right
+from .access_control.command_permissions import check_command
 from .reads import Consistency, Fields, Reader, check_page, check_type, may_list, reading
-from .selectors import terms_of
+from .resources.selectors import terms_of
 from .values import invalid, text_map
 from .writes import Writer, writing
 

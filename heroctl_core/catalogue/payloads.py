@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from ..codec import is_canonical_json, pack, pack_canonical, unpack
+from ..base.codec import is_canonical_json, pack, pack_canonical, unpack
 from ..errors import CommandRejected
 from ..state import commands as c
 from ..state.cluster_commands import PutBackupRecord, StageRows

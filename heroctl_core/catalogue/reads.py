@@ -7,14 +7,14 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
-from ..awaited import while_awaited
-from ..codec import unpack
+from ..base.cancellation import while_awaited
+from ..base.codec import unpack
+from ..base.quoting import quote
 from ..errors import NoLeader, NotApplied, UsageError
-from ..quoting import quote
-from ..raft.port import READ_TIMEOUT_S, Replicator
+from ..raft.interface import READ_TIMEOUT_S, Replicator
 from ..state.audit import Audit
 from ..state.extensions import PREFIX
-from .access import Actor, check_actor
+from .access_control.authorization import Actor, check_actor
 from .values import check_type as check_type
 
 if TYPE_CHECKING:

@@ -8,12 +8,12 @@ import secrets
 from contextlib import suppress
 from typing import Final
 
-from ..duties import INTERVAL_S
+from ..base.periodic import INTERVAL_S
 from ..errors import CommandRejected, HeroctlError
-from ..raft.port import Member, RaftStatus, Replicator
+from ..raft.interface import Member, RaftStatus, Replicator
 from ..state.cluster_commands import AbortRestore, StageRows
 from ..state.staging import ABANDONED_MS
-from .access import LEADER, Actor
+from .access_control.authorization import LEADER, Actor
 from .writes import Writer
 
 log = logging.getLogger("heroctl.restore")

@@ -13,16 +13,16 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final
 
-from ..codec import unpack
+from ..base.codec import unpack
+from ..base.deprecation import warn_renamed
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
-from ..deprecation import warn_renamed
 from ..errors import CommandRejected
-from ..raft.port import WRITE_TIMEOUT_S, Replicator
+from ..raft.interface import WRITE_TIMEOUT_S, Replicator
 from ..state.commands import CloseKeyring, PutKeyring, ResealSecret
 from ..state.machine import View
 from ..state.secrets import KEYRING_KEY, data_key_of, sealed_texts
-from .access import OPERATOR, Actor, check_right
+from .access_control.authorization import OPERATOR, Actor, check_right
 from .reads import Fields, Reader
 from .writes import Writer
 

@@ -13,9 +13,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from .. import limits
-from ..codec import NotCanonical, unpack
+from ..base.codec import NotCanonical, unpack
+from ..base.formatting import as_last_argument
 from ..errors import CommandRejected, OutcomeUnknown, RecoveryError
-from ..raft.port import Replicator
+from ..raft.interface import Replicator
 from ..state.commands import DeleteTask, NoteTask, PutTask
 from ..state.extensions import TASKS
 from ..state.rows import LOCKS
@@ -25,15 +26,14 @@ from ..values.rows import Written
 from ..values.tasks import Task as Task
 from ..values.tasks import TaskRun, TaskRunState
 from ..values.value import value_of
-from ..words import as_last_argument
-from .access import OPERATOR, Actor, check_actor
+from .access_control.authorization import OPERATOR, Actor, check_actor
 from .reads import Consistency, Fields, Reader
-from .resource import Resource
+from .resources.base import Resource
 from .values import check_new_name, invalid
 from .writes import Writer, new_request_id, own_id, parse_request_id, writing
 
 if TYPE_CHECKING:
-    from ..tasks.agenda import Holder, Plan
+    from ..tasks.scheduling import Holder, Plan
 
 ERROR_CHARACTERS: Final = 500
 _UNREADABLE: Final[str | None] = "its record cannot be decoded by this release"
@@ -71,7 +71,7 @@ class Tasks(Resource[Task]):
         process has the task and no other run is under way, also while the task is paused.
         RecoveryError while the cluster is. The last ten requests of a task are known: under the
         same `request_id` one gets the run for which it asked first."""
-        from ..tasks.agenda import requested  # croniter, only where there are tasks
+        from ..tasks.scheduling import requested  # croniter, only where there are tasks
 
         check_actor(actor)
         if self._replicator.machine.is_paused:
@@ -101,7 +101,7 @@ class Tasks(Resource[Task]):
     @writing
     def resume(self, name: str, *, actor: Actor = OPERATOR) -> None:
         """The next due time has its run again. Those of meanwhile are not made up for."""
-        from ..tasks.agenda import resumed  # croniter, only where there are tasks
+        from ..tasks.scheduling import resumed  # croniter, only where there are tasks
 
         def change(record: Record) -> Record:
             is_paused = record.paused_by is not None
@@ -136,7 +136,7 @@ class Tasks(Resource[Task]):
         """The run that begins now; None: none does. For the process that holds the task's lock, to
         ask about every second while it runs nothing. Fails as every write; when the outcome was
         unknown the next call tells it."""
-        from ..tasks.agenda import decided  # croniter, only where there are tasks
+        from ..tasks.scheduling import decided  # croniter, only where there are tasks
 
         self._check("write", name, None, actor)
         status, machine = self._replicator.status(), self._replicator.machine
@@ -178,7 +178,7 @@ class Tasks(Resource[Task]):
     ) -> None:
         """Notes what became of a run that was claimed, also when its process has lost the task
         meanwhile. Fails as every write, and may be repeated."""
-        from ..tasks.agenda import ended  # croniter, only where there are tasks
+        from ..tasks.scheduling import ended  # croniter, only where there are tasks
 
         now_ms, told = (
             self._reader.clock_ms(),
@@ -224,7 +224,7 @@ class Tasks(Resource[Task]):
 
     def of_row(self, name: str, fields: Fields) -> Task:
         """The value of a decoded row."""
-        from ..tasks.agenda import find_problem, next_ms  # croniter, only where there are tasks
+        from ..tasks.scheduling import find_problem, next_ms  # croniter, only where there are tasks
 
         try:
             record = _record_of(name, fields)

@@ -7,12 +7,12 @@ from types import NoneType, UnionType
 from typing import Any, Final
 
 from .. import limits
-from ..codec import NotCanonical, advice, canonical, pack, unpack
+from ..base.codec import NotCanonical, advice, canonical, pack, unpack
+from ..base.formatting import type_of
+from ..base.quoting import as_text, quote
+from ..base.text import typed_fault
 from ..errors import CommandRejected, UsageError
-from ..quoting import as_text, quote
 from ..state.names import name_fault
-from ..text import typed_fault
-from ..words import type_of
 
 # What JSON and YAML have beside text.
 _IN_DOCUMENTS: Final[tuple[type, ...]] = (bool, int, float, list, dict, NoneType)

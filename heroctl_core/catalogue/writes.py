@@ -10,24 +10,24 @@ from hashlib import sha256
 from typing import Any, Final
 
 from .. import limits
-from ..clock import SystemClock
-from ..codec import unpack
+from ..base.clock import SystemClock
+from ..base.codec import unpack
+from ..base.request_ids import normalize_request_id
 from ..errors import CommandRejected, NotApplied, OutcomeUnknown
-from ..raft.port import WRITE_TIMEOUT_S, Replicator
-from ..request_ids import normalize_request_id
+from ..raft.interface import WRITE_TIMEOUT_S, Replicator
 from ..state import envelope as envelopes
 from ..state.acl_commands import DeleteToken
 from ..state.command_kinds import fills, operation
 from ..state.commands import Command, Expectation
 from ..state.envelope import REQUEST_ID_BYTES, encode_parts, request_stamp_ms
 from ..state.outcome import Outcome, Rejected
-from ..state.rights import TOKEN_PREFIX
+from ..state.permissions import TOKEN_PREFIX
 from ..state.validation import check_command_size, validate_command
 from ..values.rows import Written as Written
-from .access import Actor, check_actor
-from .command_rights import check_command
-from .conflicts import MAY_NAME_OTHERS, redact_future, redact_outcome
-from .grants import checked
+from .access_control.authorization import Actor, check_actor
+from .access_control.command_permissions import check_command
+from .access_control.conflict_redaction import MAY_NAME_OTHERS, redact_future, redact_outcome
+from .access_control.grants import checked
 from .payloads import validate_payloads
 from .reads import F, check_type, promising
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from ..errors import HeroctlError, UsageError
 from .dialing import Target, fault_of
-from .finding import Found, token_in
+from .discovery import Found, token_in
 from .local_socket import LOGIN_HEADER, login_name
 
 if TYPE_CHECKING:

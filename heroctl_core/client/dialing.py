@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from ..addresses import API_PORT, ApiUrl, check_loopback, parse_api_url, split_address
-from ..clock import EXPIRED, NOT_YET_VALID, clock_first, plain_refusal
+from ..base.addresses import API_PORT, ApiUrl, check_loopback, parse_api_url, split_address
+from ..base.clock import EXPIRED, NOT_YET_VALID, clock_first, plain_refusal
 from ..crypto import pem
 from ..errors import CommandRejected, ConfigError, HeroctlError, Unreachable, UsageError
 
@@ -158,7 +158,7 @@ def fault_of(error: OSError, target: Target, tls: ClientTls) -> HeroctlError:
 
 def _without_socket(path: Path) -> str | None:
     """What to do when a service carries the node of this folder and opened no socket."""
-    from ..files import process_in
+    from ..base.files import process_in
 
     if path.exists() or (process := process_in(path.parent)) is None:
         return None

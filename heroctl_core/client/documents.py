@@ -8,11 +8,12 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from ..codec import NotCanonical, canonical
+from ..base.codec import NotCanonical, canonical
+from ..base.formatting import type_of
+from ..base.quoting import quote
 from ..errors import CommandRejected
-from ..quoting import quote
 from ..tasks.records import run_of
-from ..values.rights import Policy, Role, Token, rules_of
+from ..values.permissions import Policy, Role, Token, rules_of
 from ..values.rows import (
     Change,
     ExtensionRow,
@@ -26,7 +27,6 @@ from ..values.rows import (
 )
 from ..values.tasks import Task, TaskRun
 from ..values.value import V, value_of
-from ..words import type_of
 
 Document = Mapping[str, Any]
 

@@ -14,15 +14,15 @@ from time import monotonic, sleep
 from typing import Any, Final, Protocol, Self
 
 from .. import limits
+from ..base.files import faults
 from ..errors import Damaged, HeroctlError, OutcomeUnknown, RightsChanged, Unreachable
-from ..files import faults
 from . import wire
 from .blocking.calls import Calls, Connection
 from .credentials import Credentials
 from .dialing import ClientTls, Target
-from .finding import Found
+from .discovery import Found
 from .intermediaries import media_type
-from .reading import Head
+from .response_parser import Head
 from .wire import Answer as Answer
 from .wire import Call, ForeignResponse, Lost, answer_of, call_of, problem_of, repr_digest
 from .wire import Event as Event

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from .reading import Head
+from .response_parser import Head
 
 _NODE_HEADER: Final = "x-heroctl-revision"
 # Keys of write results, pages and resources. They identify a node behind a gateway that drops the

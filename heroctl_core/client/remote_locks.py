@@ -6,11 +6,11 @@ from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final, TypeVar
 
+from ..base.files import tell_of_forks
 from ..errors import UsageError
-from ..files import tell_of_forks
-from ..raft.port import Renewal, Waiter
-from ..tasks.agenda import Holder, Plan
+from ..raft.interface import Renewal, Waiter
 from ..tasks.records import run_of
+from ..tasks.scheduling import Holder, Plan
 from ..values.tasks import TaskRun, TaskRunState
 from .blocking.calls import Calls
 from .wire import call_of, new_request_id, path_of

@@ -14,7 +14,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import quote, unquote, urlencode
 
-from .. import limits, quoting
+from .. import limits
+from ..base import quoting
+from ..base.request_ids import normalize_request_id
 from ..errors import (
     REJECT_REASONS,
     CommandRejected,
@@ -24,9 +26,8 @@ from ..errors import (
     Unreachable,
     UsageError,
 )
-from ..request_ids import normalize_request_id
 from .intermediaries import describe_response, is_from_node, parse_retry_after
-from .reading import BadAnswer, Head
+from .response_parser import BadAnswer, Head
 
 # Writes that a node does once, however often it gets them under one id; and what changes nothing
 # when it is told again. A test compares them with the server's routes.

@@ -11,14 +11,15 @@ import re
 from collections.abc import Callable, Iterator
 from typing import BinaryIO, Final
 
-from .. import json_text, limits
+from .. import limits
+from ..base import json_text
+from ..base.json_text import Path, Place
+from ..base.redaction import is_plain_word
+from ..base.text import Unreadable, decode, place
 from ..errors import ConfigError
-from ..json_text import Path, Place
-from ..redaction import is_plain_word
-from ..text import Unreadable, decode, place
 from . import yaml_text
 from .secret_paths import is_secret_path
-from .yaml_mistakes import LINE_BREAK
+from .yaml_hints import LINE_BREAK
 from .yaml_text import Document, Value, complaint, leaves
 
 _BETWEEN: Final = re.compile(r"(?:\s|---(?=\s)|[#%][^\n]*)*")  # documents

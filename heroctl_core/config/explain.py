@@ -9,9 +9,9 @@ from typing import Any, Final, get_args
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
-from ..json_text import Path, Place
-from ..redaction import HIDDEN, is_plain_word, looks_like_path
-from ..words import did_you_mean
+from ..base.formatting import did_you_mean
+from ..base.json_text import Path, Place
+from ..base.redaction import HIDDEN, is_plain_word, looks_like_path
 from .secret_paths import SECRET_KEYS, is_secret_path
 from .yaml_text import Document
 

@@ -15,18 +15,18 @@ from typing import Any, Final, get_args, get_type_hints
 
 from pydantic import ValidationError
 
-from ..addresses import is_loopback
+from ..base.addresses import is_loopback
+from ..base.formatting import in_command
+from ..base.json_text import HIDDEN
+from ..base.json_text import Path as KeyPath
+from ..base.schedule import Schedule
+from ..base.secret_files import is_exposed
+from ..base.text import check_name
 from ..errors import ConfigError
-from ..json_text import HIDDEN
-from ..json_text import Path as KeyPath
-from ..schedule import Schedule
-from ..secret_files import is_exposed
-from ..text import check_name
-from ..words import in_command
 from . import explain, model, schema, values
 from .documents import read_documents, text_of
 from .secret_paths import SECRET_KEYS, is_secret_path
-from .yaml_mistakes import describe_non_mapping
+from .yaml_hints import describe_non_mapping
 from .yaml_text import Document, Value, complaint, key_of, leaves, plain_value
 
 _VARIABLE: Final = re.compile(r"\$\{([^}]*)\}")

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Final
 
 from .. import limits
-from ..addresses import API_PORT as API_PORT
-from ..addresses import check_loopback as check_loopback
-from ..addresses import split_address as split_address
+from ..base.addresses import API_PORT as API_PORT
+from ..base.addresses import check_loopback as check_loopback
+from ..base.addresses import split_address as split_address
+from ..base.text import check_name
 from ..errors import ConfigError
-from ..text import check_name
 
 RAFT_PORT: Final = 7101
 DEFAULT_CONFIG_FILE: Final = Path("/etc/heroctl/server.yaml")

@@ -13,11 +13,12 @@ from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 
-from .. import limits, schedule
-from ..addresses import parse_api_url
+from .. import limits
+from ..base import schedule
+from ..base.addresses import parse_api_url
+from ..base.json_text import HIDDEN
+from ..base.text import check_name
 from ..crypto import recipients
-from ..json_text import HIDDEN
-from ..text import check_name
 from . import model
 from .s3_providers import check_bucket, endpoint_of
 

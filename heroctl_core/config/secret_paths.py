@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ..json_text import Path
-from ..words import did_you_mean
+from ..base.formatting import did_you_mean
+from ..base.json_text import Path
 
 SECRET_KEYS: Final = frozenset({"value", "secret_access_key", "url"})
 _SECRET_WORD: Final = re.compile(r"secret|passw|token|base64|key(?:_file)?$|^url", re.I)

@@ -11,8 +11,8 @@ from dataclasses import dataclass, fields, is_dataclass, replace
 from hashlib import sha256
 from typing import Any, Final
 
-from ..json_text import HIDDEN
-from ..redaction import redact
+from ..base.json_text import HIDDEN
+from ..base.redaction import redact
 from .model import Config, Secret
 
 _KEYS_WITHOUT_UNIT: Final = {"jitter_s": "jitter"}

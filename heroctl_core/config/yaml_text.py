@@ -16,11 +16,11 @@ from typing import Any, Final
 import yaml
 
 from .. import limits
-from ..json_text import Path, Place
+from ..base.json_text import Path, Place
+from ..base.text import Unreadable, called, place, stray_unquoted
 from ..state.names import has_hidden
-from ..text import Unreadable, called, place, stray_unquoted
 from .secret_paths import is_secret_path
-from .yaml_mistakes import LINE_BREAK, mistake
+from .yaml_hints import LINE_BREAK, mistake
 
 _INT: Final = re.compile(r"[-+]?(0|[1-9](_?[0-9]){0,99})")  # int() refuses thousands of digits
 _FLOAT: Final = re.compile(r"[-+]?([0-9]+\.[0-9]*|\.[0-9]+|[0-9]+)([eE][-+]?[0-9]+)?")

@@ -21,13 +21,13 @@ from cryptography.hazmat.primitives.keywrap import (
     aes_key_wrap,
 )
 
-from .. import secret_files
+from ..base import secret_files
+from ..base.files import write_atomic
+from ..base.formatting import in_command
+from ..base.secret_files import around, secret_in
+from ..base.secret_files import credential_path as credential_path
+from ..base.text import from_base64
 from ..errors import FileFault, NoKey, UsageError
-from ..files import write_atomic
-from ..secret_files import around, secret_in
-from ..secret_files import credential_path as credential_path
-from ..text import from_base64
-from ..words import in_command
 from . import recipients
 
 KEY_BYTES: Final = 32

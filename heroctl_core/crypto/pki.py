@@ -21,9 +21,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from .. import limits
+from ..base.files import faults, read_private, write_atomic
+from ..base.text import check_name
 from ..errors import ConfigError, HeroctlError, UsageError
-from ..files import faults, read_private, write_atomic
-from ..text import check_name
 from .pem import CERTIFICATE_SLACK_S, certificate_uri
 
 CA_CERTIFICATE: Final = "ca.crt"

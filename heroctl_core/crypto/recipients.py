@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.hazmat.primitives.keywrap import aes_key_unwrap, aes_key_wrap
 
-from ..text import from_base64
+from ..base.text import from_base64
 
 PUBLIC_BYTES: Final = 32
 _ID_BYTES: Final = 8

@@ -16,7 +16,7 @@ from typing import Final, Self
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from ..codec import pack, unpack
+from ..base.codec import pack, unpack
 from ..errors import Damaged, NoKey, WrongKey
 from .keys import KEY_BYTES, KEY_ID_BYTES, BackupKey
 

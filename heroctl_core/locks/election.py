@@ -9,8 +9,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from ..base.quoting import as_text
 from ..errors import CommandRejected, HeroctlError
-from ..quoting import as_text
 from ..state.names import name_fault
 from .lock import Lock
 from .session import Session

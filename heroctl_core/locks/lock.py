@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable
 from typing import Final, Protocol, runtime_checkable
 
-from ..clock import awake_s
+from ..base.clock import awake_s
 from ..errors import LockLost
 
 # Of the ttl, from when the last renewal was sent. Clocks differ, and the leader's begins later.

@@ -15,7 +15,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
 
-from ..clock import awake_s, is_seconds
+from ..base.clock import awake_s, is_seconds
+from ..base.files import tell_of_forks
+from ..base.quoting import quote
 from ..errors import (
     CommandRejected,
     HeroctlError,
@@ -24,9 +26,7 @@ from ..errors import (
     Unreachable,
     UsageError,
 )
-from ..files import tell_of_forks
-from ..quoting import quote
-from ..raft.port import Renewal, Waiter
+from ..raft.interface import Renewal, Waiter
 from .lock import RENEWALS, Lock
 
 ASK_S: Final = 1.0  # who waits says so this often

@@ -10,17 +10,17 @@ from ..alerts.acknowledgements import Acknowledgements
 from ..alerts.alerts import Alerts
 from ..alerts.message import Channel
 from ..alerts.observer import Observer
+from ..base.clock import Clock
+from ..base.formatting import in_command
+from ..base.secret_files import read_secret
+from ..base.text import from_base64
 from ..catalogue.backups import Backups
 from ..catalogue.tasks import Tasks
-from ..clock import Clock
 from ..config.model import AlertChannel, Config, Secret
 from ..errors import ChannelError, FileFault
-from ..raft.folder.data_folder import DataFolder
+from ..raft.datadir.directory import DataFolder
+from ..raft.interface import Replicator
 from ..raft.network.credentials import Credentials
-from ..raft.port import Replicator
-from ..secret_files import read_secret
-from ..text import from_base64
-from ..words import in_command
 from .backups import NodeBackups
 
 _KEY_PREFIX: Final = "whsec_"  # other senders of signed webhooks hand their keys out with it

@@ -9,10 +9,10 @@ from functools import partial
 from pathlib import Path
 
 from ..backup.catalog import Location
-from ..backup.changes.continuous import Continuous
-from ..backup.changes.cutter import Cutter
-from ..backup.changes.sender import Sender
-from ..backup.changes.spool import Spool
+from ..backup.continuous.segment_writer import Cutter
+from ..backup.continuous.sender import Sender
+from ..backup.continuous.service import Continuous
+from ..backup.continuous.spool import Spool
 from ..backup.prune import Retention
 from ..backup.run import Runner, Tally
 from ..backup.save import Snapshots
@@ -22,21 +22,21 @@ from ..backup.storage.base import Storage
 from ..backup.storage.factory import open_changes, open_storage
 from ..backup.timeline_monitor import Advance, TimelineMonitor
 from ..backup.upload import Uploads
+from ..base.clock import Clock, rfc3339
+from ..base.files import faults
+from ..base.schedule import Schedule
 from ..catalogue.backup_records import RestoreTest
 from ..catalogue.backups import Backups
 from ..catalogue.rotation import KeyringSource
-from ..clock import Clock, rfc3339
 from ..config.model import Config
 from ..crypto.keys import BackupKey, load_key_file
-from ..files import faults
-from ..raft.folder.data_folder import DataFolder
-from ..raft.port import Replicator
-from ..recovery.drill import Drills
-from ..recovery.evidence import of_test, store_report
-from ..recovery.online import StagingCluster
-from ..recovery.port import DrillTarget
+from ..raft.datadir.directory import DataFolder
+from ..raft.interface import Replicator
+from ..recovery.audit_report import of_test, store_report
+from ..recovery.online_target import StagingCluster
+from ..recovery.restore_test_runner import Drills
 from ..recovery.restore_tests import RestoreTests
-from ..schedule import Schedule
+from ..recovery.target import DrillTarget
 from .destinations import open_retention, own_folder
 from .keys import NodeKeys
 from .scratch_node import ScratchNode, ScratchRebuild

@@ -7,25 +7,25 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from ..backup.changes.outlook import Outlook
+from ..backup.continuous.lag_summary import Outlook
 from ..backup.recovery_point import RecoveryPoint, find_conditions, recovery_point_of
+from ..base.clock import Clock
 from ..catalogue.backup_records import LOCAL, Archive
 from ..catalogue.backups import HOLD, KEYS, ORIGIN, Backups
 from ..catalogue.rotation import KeyringSource
-from ..clock import Clock
 from ..config.model import Backup, Config
 from ..config.retention_policy import Policy
 from ..config.values import digest
 from ..errors import NotApplied
-from ..raft.folder.data_folder import DataFolder
-from ..raft.port import Replicator
+from ..raft.datadir.directory import DataFolder
+from ..raft.interface import Replicator
 from ..state.backups import REHEARSAL
 from ..state.rows import BACKUPS
 from .keys import NodeKeys
 
 if TYPE_CHECKING:
-    from ..backup.changes.continuous import Continuous
-    from ..backup.changes.flush import ContinuousBackup
+    from ..backup.continuous.flush import ContinuousBackup
+    from ..backup.continuous.service import Continuous
     from ..backup.save import Snapshots
     from ..backup.scheduler import Scheduler
     from ..backup.timeline_monitor import Advance
@@ -135,7 +135,7 @@ class NodeBackups:
 
     def open_continuous_backup(self) -> ContinuousBackup:
         """Return the interface for flushing, which follows changes of the configuration."""
-        from ..backup.changes.flush import ContinuousBackup
+        from ..backup.continuous.flush import ContinuousBackup
 
         return ContinuousBackup(
             self._replicator, self._backups, lambda: self._continuous, self._clock

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
+from ..catalogue.accessors import CatalogueParts
 from ..catalogue.coordination import Coordinated
-from ..catalogue.parts import CatalogueParts
 
 if TYPE_CHECKING:
     from ..catalogue.catalogue import Catalogue

@@ -16,8 +16,8 @@ from ..catalogue.backups import Backups
 from ..config.model import Config
 from ..config.retention_policy import Policy
 from ..crypto.keys import BackupKey
-from ..raft.folder.data_folder import DataFolder
-from ..raft.port import Replicator
+from ..raft.datadir.directory import DataFolder
+from ..raft.interface import Replicator
 
 
 def open_retention(

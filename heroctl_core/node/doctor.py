@@ -25,16 +25,16 @@ from ..backup.destination_doctor import (
 from ..backup.names import NamedArchive
 from ..backup.shared_directory import check_visibility
 from ..backup.storage.factory import open_changes, open_storage
-from ..backup.storage.s3_answers import Patience
-from ..catalogue.access import Actor, check_right
+from ..backup.storage.s3_errors import Patience
+from ..base.clock import Clock, SystemClock, rfc3339
+from ..base.deprecation import warn_renamed
+from ..catalogue.access_control.authorization import Actor, check_right
 from ..catalogue.backup_records import LOCAL
 from ..catalogue.backups import KEYS, Backups
-from ..clock import Clock, SystemClock, rfc3339
 from ..config.model import Backup, Config, Storage
 from ..config.s3_providers import lifecycle_rule
 from ..crypto.keys import load_key_file
 from ..crypto.recipients import Recipient
-from ..deprecation import warn_renamed
 from ..errors import HeroctlError, WrongKey
 
 _PATIENCE = Patience(silence_s=10.0, waits_s=())  # an operator waits for the answer

@@ -6,12 +6,12 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from ..clock import rfc3339
+from ..base.clock import rfc3339
+from ..base.formatting import in_command
 from ..config.model import Config
 from ..errors import UsageError
-from ..raft.folder.data_folder import DataFolder
-from ..raft.generations.marks import promise
-from ..words import in_command
+from ..raft.datadir.directory import DataFolder
+from ..raft.generations.markers import promise
 
 if TYPE_CHECKING:
     from ..backup.destination_contents import Found

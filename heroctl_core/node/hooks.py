@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from ..errors import HeroctlError
-from ..raft.port import Mode
+from ..raft.interface import Mode
 from ..state.extensions import Extension
 
 if TYPE_CHECKING:
@@ -92,7 +92,7 @@ def _is_restored(runtime: Runtime) -> bool:
     header, node = runtime.header, runtime.node
     if header is None or node is None or header.origin != "restore":
         return False
-    from ..recovery.onto_folder import FIRST_INDEX
+    from ..recovery.offline_target import FIRST_INDEX
 
     return node.log.entries[-1][1] == FIRST_INDEX
 

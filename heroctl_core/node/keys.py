@@ -7,17 +7,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from ..clock import Clock
-from ..codec import unpack
+from ..base.clock import Clock
+from ..base.codec import unpack
 from ..config.model import Config
 from ..crypto.keys import BackupKey, generate_key_file, load_key_file
 from ..crypto.recipients import Recipient
 from ..crypto.sealed import wrapped_key_id
 from ..errors import ConfigError, NoKey
-from ..raft.folder.data_folder import DataFolder
-from ..raft.folder.stored_state import read_stored
+from ..raft.datadir.directory import DataFolder
+from ..raft.datadir.stored_state import read_stored
+from ..raft.network.authentication import PROOF_LABEL, Certificate
 from ..raft.network.credentials import Credentials, TlsFiles
-from ..raft.network.greeting import PROOF_LABEL, Certificate
 from ..server.status import TlsStatus
 from ..state.secrets import KEYRING_KEY
 

@@ -16,26 +16,26 @@ from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from ..catalogue.access import LEADER, OPERATOR, Actor, check_right
+from ..base.clock import Clock
+from ..base.files import has_unit
+from ..catalogue.access_control.authorization import LEADER, OPERATOR, Actor, check_right
 from ..catalogue.backups import ORIGIN
 from ..catalogue.catalogue import Catalogue
-from ..clock import Clock
 from ..config.model import Config
 from ..crypto.keys import BackupKey
 from ..errors import Busy, CommandRejected, NodeFault, OutcomeUnknown, RecoveryError
-from ..files import has_unit
 from ..raft.generations.messages import HAS_QUORUM
-from ..raft.port import Mode
+from ..raft.interface import Mode
 from ..state.backups import PAUSED
-from .contests import Contests
+from .generation_conflicts import Contests
 from .keys import NodeKeys
 
 if TYPE_CHECKING:
-    from ..raft.folder.data_folder import DataFolder
+    from ..raft.datadir.directory import DataFolder
     from ..raft.runtime import Runtime
     from ..recovery.execution import PreparedRestore
     from ..recovery.facts import Peer, RestoreOptions, StoredEnds
-    from ..recovery.online import RunningCluster
+    from ..recovery.online_target import RunningCluster
     from ..recovery.plan import RestorePlan
     from ..recovery.plan_json import RestoreReport
     from ..snapshot.archive import Archive
@@ -187,7 +187,7 @@ class Lifecycle:
         self._catalogue.backups.change(PAUSED, lambda _: None, actor)
 
     def _running_cluster(self, actor: Actor, reports: Path | None = None) -> RunningCluster:
-        from ..recovery.online import RunningCluster
+        from ..recovery.online_target import RunningCluster
 
         config = self._config
         return RunningCluster(
@@ -284,7 +284,7 @@ class Lifecycle:
     def _prepared(
         self, opened: Archive, name: str, options: RestoreOptions, shown: RestorePlan | None = None
     ) -> PreparedRestore:
-        from ..recovery.onto_folder import FolderTarget
+        from ..recovery.offline_target import FolderTarget
         from ..recovery.restore import from_archive, prepare
 
         config = self._config

@@ -15,19 +15,19 @@ from pathlib import Path
 from typing import BinaryIO
 
 from ..backup.save import Snapshot, counts_of, keyring_of, write_view
+from ..base.clock import Clock, SystemClock
+from ..base.files import give_to_owner
 from ..client.local_socket import login_name
-from ..clock import Clock, SystemClock
 from ..crypto.keys import BackupKey, generate_key_file, load_key_file
 from ..crypto.recipients import Recipient
 from ..errors import NoKey, RecoveryError, UsageError
-from ..files import give_to_owner
-from ..raft.folder.checks import refuse_foreign
-from ..raft.folder.data_folder import DataFolder
-from ..raft.folder.identity import FILE
-from ..raft.folder.stored_state import StoredState, Unapplied, read_applicable
+from ..raft.datadir.checks import refuse_foreign
+from ..raft.datadir.directory import DataFolder
+from ..raft.datadir.identity import FILE
+from ..raft.datadir.stored_state import StoredState, Unapplied, read_applicable
 from ..recovery.execution import PreparedRestore
 from ..recovery.facts import RestoreOptions, StoredEnds
-from ..recovery.onto_folder import FolderTarget
+from ..recovery.offline_target import FolderTarget
 from ..recovery.restore import FindEnds, Probe, from_archive, prepare
 from ..snapshot.archive import Wrapper, open_archive
 from ..snapshot.manifest import ManifestHeader

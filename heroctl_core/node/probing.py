@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ..clock import Clock
+from ..base.clock import Clock
 from ..config.model import Config
 from ..crypto.keys import BackupKey
 from ..raft.network.probe import Asker, probe

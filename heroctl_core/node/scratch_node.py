@@ -19,7 +19,7 @@ from typing import Any
 from ..catalogue.backup_records import Check
 from ..client.wire import error_of
 from ..errors import NodeFault
-from ..recovery.port import DrillResult
+from ..recovery.target import DrillResult
 from ..snapshot.manifest import MadeOf
 
 
@@ -67,7 +67,7 @@ class ScratchNode:
         self.close = self._process.close  # a test that waits for it has no verdict
 
     def test(self, archive: Path) -> DrillResult:
-        """See recovery/port.py."""
+        """See recovery/target.py."""
         with TemporaryDirectory(prefix="restore-test-", dir=self._folder) as folder:
             found = self._process.run(archive=archive, folder=folder, key_files=self._key_files)
         return DrillResult(tuple(Check(**each) for each in found["checks"]), found["seconds"])
@@ -83,7 +83,7 @@ class ScratchRebuild:
         self.close = self._process.close
 
     def add(self, snapshot: Path, pieces: Path, file: Path) -> MadeOf | None:
-        """See recovery/port.py."""
+        """See recovery/target.py."""
         found = self._process.run(
             archive=snapshot, pieces=pieces, file=file, key_files=self._key_files
         )

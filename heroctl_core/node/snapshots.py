@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from ..backup.save import Snapshot
 from ..backup.save import Snapshots as Saving
-from ..catalogue.access import OPERATOR, Actor, check_right
+from ..catalogue.access_control.authorization import OPERATOR, Actor, check_right
 from ..config.model import Config
 from ..crypto.keys import load_key_file
 from ..errors import UsageError
@@ -124,7 +124,7 @@ def restore(
     Raises Busy while somebody has the folder, RecoveryError when a guard refuses, and ArchiveError
     for a file that cannot be used.
     """
-    from ..clock import SystemClock
+    from ..base.clock import SystemClock
     from ..recovery.facts import RestoreOptions
     from .offline import open_restore
     from .probing import probe_peers

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from .. import codec
+from ..base import codec
 from ..errors import NodeFault, StateDefect
 from ..state.envelope import request_id_of
 from ..state.outcome import Stamp

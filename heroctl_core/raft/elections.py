@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from .. import limits
-from ..clock import Clock
+from ..base.clock import Clock
 from ..errors import ReadOnly
 from .members.membership import Configuration
 from .members.roster import alive

@@ -15,10 +15,10 @@ from ..errors import CommandRejected, HeroctlError, NodeFault
 from ..state.envelope import open_envelope, request_id_of
 from ..state.validation import check_command_size, validate_command
 from . import guard
+from .admin_requests import WRITE, decode_refusal, encode, encode_refusal, split_renewal
 from .elections import up_to_date
-from .engine import CANDIDATE
-from .leader_orders import WRITE, decode_refusal, encode, encode_refusal, split_renewal
-from .port import Order, Renewal, Waiter
+from .interface import Order, Renewal, Waiter
+from .pysyncobj_adapter import CANDIDATE
 
 if TYPE_CHECKING:
     from .node import RaftNode

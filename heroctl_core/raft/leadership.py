@@ -10,7 +10,8 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from .. import codec, limits
+from .. import limits
+from ..base import codec
 from . import guard
 from .clocks import EntryTime
 from .members.membership import Configuration, next_change

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from .. import limits
-from .port import Waiter
+from .interface import Waiter
 
 CHECK_S: Final = 1.0  # how often all leases are looked at, beside when one may run out
 ASKS_S: Final = 2.0  # who did not ask for so long waits no more

@@ -24,30 +24,30 @@ from concurrent.futures import Future
 from operator import attrgetter
 from typing import Any, Final, cast
 
-from ..clock import Clock
+from ..base.clock import Clock
 from ..errors import HeroctlError, ReadOnly
 from ..state.envelope import OLDEST_SCHEMA, SCHEMA, schema_of
 from ..state.machine import StateMachine
 from ..state.outcome import Outcome
 from . import elections, guard, inbound
-from .changes import Changes
+from .admin_operations import Changes
+from .admin_requests import Orders
 from .clocks import Clocks
 from .compaction import Compaction
 from .core_callbacks import CoreCallbacks
 from .divergence import Divergence
 from .dumps.install import Dumps, Receiver, Sender
 from .elections import Elections, Timing
-from .engine import RaftCore
 from .generations.messages import SUSPENDED
-from .leader_orders import Orders
+from .interface import Member
 from .leadership import Leadership
-from .lock_duties import LockDuties
+from .lease_manager import LockDuties
 from .log.entry_log import Log
 from .members import roster
 from .members.compatibility import refusal_of
 from .members.membership import Candidate, Configuration, ConfigurationLog
-from .port import Member
 from .proposals import Proposals
+from .pysyncobj_adapter import RaftCore
 from .reads import Freshness, Reads
 from .replication import Replication
 from .reply import AnyReply, OutcomeFuture

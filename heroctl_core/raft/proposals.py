@@ -15,10 +15,10 @@ from concurrent.futures import InvalidStateError
 from typing import Final
 
 from .. import limits
-from ..clock import Clock
+from ..base.clock import Clock
 from ..errors import HeroctlError, NoLeader, OutcomeUnknown, Overloaded
 from ..state.outcome import Outcome
-from .port import COMMIT_BOUNDS_S, WRITE_TIMEOUT_S, CommitTimes
+from .interface import COMMIT_BOUNDS_S, WRITE_TIMEOUT_S, CommitTimes
 from .reply import Answerable, AnyReply, CallerQueue, Reply, fail
 
 # One entry is applied in one go: it is bounded in time, not only in bytes.

@@ -14,9 +14,9 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ..clock import Clock
+from ..base.clock import Clock
 from ..errors import HeroctlError, NoLeader
-from .port import READ_TIMEOUT_S
+from .interface import READ_TIMEOUT_S
 from .reply import EngineFuture, fail
 
 

@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from .. import limits
-from .engine import DurableLog, RaftCore
 from .guard import Entry
 from .members.membership import Configuration
+from .pysyncobj_adapter import DurableLog, RaftCore
 
 WINDOW_MESSAGES: Final = 64
 WINDOW_BYTES: Final = 8 * limits.MIB

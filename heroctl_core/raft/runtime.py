@@ -15,26 +15,26 @@ from collections.abc import Callable, Collection
 from concurrent.futures import Future
 from typing import Final, TypeVar, cast
 
-from .. import files
-from ..clock import Clock
+from ..base import files
+from ..base.clock import Clock
 from ..errors import FileLost, HeroctlError, LogFault, LogFull, NodeFault, ReadOnly, StateDefect
 from ..state.machine import StateMachine
 from ..state.outcome import Outcome
 from .calls import Calls, failed
+from .datadir.directory import DataFolder
+from .datadir.file_monitor import FileMonitor
+from .datadir.header import Header
 from .elections import Timing
-from .folder.data_folder import DataFolder
-from .folder.file_monitor import FileMonitor
-from .folder.header import Header
 from .generations import opening
 from .generations.actions import GenerationActions
 from .generations.neighbours import RaftSettings
 from .generations.opening import hand_over
+from .interface import Heard, Member, Order, RaftStatus, Renewal, Waiter
 from .log.entry_log import FreeSpace
 from .network.credentials import Trust
 from .network.dispatch import Dispatcher
 from .network.transport import Transport
 from .node import RaftNode
-from .port import Heard, Member, Order, RaftStatus, Renewal, Waiter
 from .status import Observed, news_of, observe
 
 __all__ = ["RaftSettings", "Runtime"]

@@ -6,13 +6,13 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from ..clock import Clock
+from ..base.clock import Clock
 from ..errors import HeroctlError
-from .engine import CANDIDATE, LEADER
 from .generations.actions import GenerationActions
+from .interface import Mode, RaftStatus
 from .members.roster import alive
 from .node import RaftNode
-from .port import Mode, RaftStatus
+from .pysyncobj_adapter import CANDIDATE, LEADER
 
 
 @dataclass(frozen=True, slots=True)

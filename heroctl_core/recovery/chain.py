@@ -12,7 +12,7 @@ from itertools import accumulate
 
 from ..backup.names import PieceName
 from ..errors import RecoveryError
-from ..snapshot.piece import Piece, Step
+from ..snapshot.change_segment import Piece, Step
 from ..state.tables import Table
 from .facts import METRICS
 

@@ -13,9 +13,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from ..base.clock import rfc3339
+from ..base.codec import unpack
+from ..base.formatting import counted
 from ..catalogue.backup_records import Check
-from ..clock import rfc3339
-from ..codec import unpack
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, WrongKey
@@ -26,7 +27,6 @@ from ..state.extensions import is_opaque
 from ..state.invariants import table_violations
 from ..state.machine import StateMachine, View
 from ..state.secrets import sealed_texts
-from ..words import counted
 from .content import side_of, view_of
 
 # Whoever records metrics does it every minute; so old ones say that the archive lacks the newest.

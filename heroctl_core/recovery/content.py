@@ -12,11 +12,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from ..codec import pack, pack_canonical, unpack
+from ..base.codec import pack, pack_canonical, unpack
+from ..base.json_text import is_same, replace_non_json
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, Damaged, StateDefect
-from ..json_text import is_same, replace_non_json
 from ..snapshot.archive import Archive
 from ..snapshot.diff import Side, UndecodableValue, written
 from ..snapshot.manifest import DIGESTS
@@ -25,8 +25,8 @@ from ..state.backups import PAUSED
 from ..state.extensions import is_opaque
 from ..state.machine import DumpState, Row, StateMachine, View
 from ..state.metrics import block_start_ms
+from ..state.permissions import TOKEN_PREFIX
 from ..state.requests import Requests
-from ..state.rights import TOKEN_PREFIX
 from ..state.rows import BACKUPS, LOCKS, NOT_ARCHIVED, label
 from ..state.secrets import KEYRING_KEY, sealed_texts
 from ..state.tables import FINGERPRINT_MASK, STAGED, digest_sum, row_digest

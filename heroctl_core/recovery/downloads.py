@@ -15,6 +15,7 @@ from ..backup.catalog import StoredSnapshot, list_former_snapshots
 from ..backup.names import parse_name, without_version
 from ..backup.storage.base import Progress, Storage, no_progress
 from ..backup.storage.sources import fetch
+from ..base.files import AtomicFile, faults
 from ..crypto.keys import BackupKey
 from ..errors import (
     ArchiveError,
@@ -25,7 +26,6 @@ from ..errors import (
     UnsupportedVersion,
     WrongKey,
 )
-from ..files import AtomicFile, faults
 from ..snapshot.archive import Outline, called, open_archive, outline
 
 _VERSIONS_NAMED: Final = 5

@@ -2,7 +2,7 @@
 
 The order makes it so: the new generation is written where nothing looks, moved in one rename, and
 counts from the rename of CURRENT on. Until then the old state is untouched, and it stays on disk
-afterwards. Knows folders only through recovery/port.py.
+afterwards. Knows folders only through recovery/target.py.
 """
 
 from __future__ import annotations
@@ -13,22 +13,22 @@ from pathlib import Path
 from typing import Final
 
 from ..backup.save import keyring_of, write_view
-from ..clock import Clock, rfc3339
+from ..base.clock import Clock, rfc3339
+from ..base.files import faults, old_copies
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, CommandRejected, FileFault, HeroctlError, RecoveryError
-from ..files import faults, old_copies
 from ..raft.apply_failure import describe_error
 from ..snapshot.manifest import ManifestHeader
 from ..state.audit import RESTORE, Audit, is_restore
 from ..state.machine import DumpState, View
 from ..state.outcome import Applied
+from .audit_report import store_report
 from .content import Content, losses, revived_tokens, state_for
-from .evidence import store_report
 from .facts import Loss
 from .initial_records import initial_records
 from .plan import COPY_PREFIX, RestorePlan, refuse_more_losses
 from .plan_json import RestoreReport
-from .port import RestoreTarget, Stored
+from .target import RestoreTarget, Stored
 
 Step = Callable[[str], None]
 STEPS: Final = ("prepare", "stage", "safety copy", "publish", "switch", "receipt")

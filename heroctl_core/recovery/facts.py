@@ -1,6 +1,6 @@
 """What is known before a restore: the archive's facts, the folder's, the peers', the operator's.
 
-Values only; plan.py makes a plan of them, refusals.py says what speaks against it.
+Values only; plan.py makes a plan of them, preflight.py says what speaks against it.
 """
 
 from __future__ import annotations

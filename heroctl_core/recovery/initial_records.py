@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from ..base.codec import unpack
 from ..catalogue.backup_records import RetentionHold, to_json
 from ..catalogue.backups import HOLD, ORIGIN
-from ..codec import unpack
 from ..state.backups import REHEARSAL
 from ..state.machine import View
 from ..state.rows import BACKUPS

@@ -8,7 +8,7 @@ from typing import Any, Final, Self
 
 from ..errors import UsageError
 from ..snapshot.diff import PLACES, Side, build_document
-from ..values.rights import matcher
+from ..values.permissions import matcher
 
 
 @dataclass(frozen=True, slots=True)

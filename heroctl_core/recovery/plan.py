@@ -1,7 +1,7 @@
 """What a restore would do, as a value: the dry run prints it, the executor takes it. Pure.
 
 Which generation comes next and what is to do afterwards; what speaks against it is decided in
-refusals.py. The facts come from the archive, the data folder and the peers; nothing here looks.
+preflight.py. The facts come from the archive, the data folder and the peers; nothing here looks.
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ from datetime import datetime
 from typing import Any, Final
 
 from ..backup.timelines import list_ancestry
-from ..clock import is_misdated, rfc3339
+from ..base.clock import is_misdated, rfc3339
+from ..base.formatting import age
 from ..errors import CommandRejected
 from ..raft.members.membership import EMPTY, Configuration
 from ..raft.network.handshake import Lineage, contains
 from ..snapshot.manifest import ManifestHeader
 from ..state.extensions import SETTINGS, is_extension
-from ..words import age
 from .facts import METRICS, ArchiveFacts, Loss, Peer, Present, Refusal, RestoreOptions, StoredEnds
-from .refusals import is_finishing, is_foreign, refusals_of, start_and_stop, warnings_of
+from .preflight import is_finishing, is_foreign, refusals_of, start_and_stop, warnings_of
 from .revisions import choose_revision
 
 _NOT_LISTED: Final = StoredEnds()

@@ -9,11 +9,11 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, TypedDict
 
+from ..base.clock import rfc3339
+from ..base.formatting import counted, named, rows_of
 from ..catalogue.backup_records import Check
-from ..clock import rfc3339
 from ..snapshot.manifest import ManifestHeader
-from ..words import counted, named, rows_of
-from .evidence import Evidence
+from .audit_report import Evidence
 from .facts import FATES, Loss
 from .plan import NOT_IN_ARCHIVE, RestorePlan
 

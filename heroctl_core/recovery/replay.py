@@ -11,13 +11,13 @@ from ..backup.names import PieceName
 from ..backup.save import write_view
 from ..backup.segments import Segments, SegmentStore, filter_following
 from ..backup.storage.base import Progress, no_progress
-from ..clock import rfc3339
+from ..base.clock import rfc3339
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import RecoveryError
 from ..snapshot.archive import open_archive
+from ..snapshot.change_segment import Piece
 from ..snapshot.manifest import DIGESTS, MadeOf, ManifestHeader
-from ..snapshot.piece import Piece
 from ..state.machine import View
 from ..state.secrets import KEYRING_KEY
 from ..state.tables import Table

@@ -19,14 +19,14 @@ from ..backup.position import ClusterPosition
 from ..backup.segments import SegmentStore, timeline_of
 from ..backup.storage.sources import fetch_first_intact
 from ..backup.timelines import Point, Query, group_timelines, has_started
+from ..base.clock import rfc3339
+from ..base.files import AtomicFile
+from ..base.formatting import counted
 from ..catalogue.reads import check_type
-from ..clock import rfc3339
 from ..config.model import Config
 from ..crypto.keys import BackupKey, load_key_file
 from ..errors import NoKey, RecoveryError, UsageError, WrongKey
-from ..files import AtomicFile
 from ..snapshot.archive import Outline, open_archive, outline
-from ..words import counted
 from .chain import Target
 from .downloads import Download, Downloader, Reporter, copy_archive, temporary_directory
 from .replay import Replay, Source, load_state, measure_clock_offset

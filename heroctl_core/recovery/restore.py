@@ -14,7 +14,8 @@ from hashlib import sha256
 from typing import Final
 
 from ..backup.save import counts_of, keyring_of
-from ..clock import Clock
+from ..base.clock import Clock
+from ..base.formatting import in_command
 from ..crypto.keys import BackupKey
 from ..errors import RecoveryError
 from ..raft.apply_failure import describe_error
@@ -22,12 +23,11 @@ from ..snapshot.archive import Archive
 from ..state.extensions import is_extension
 from ..state.invariants import violations
 from ..state.machine import View
-from ..words import in_command
 from .content import Content, read_content, revived_tokens, without
 from .execution import PreparedRestore, header_of, losses_of
 from .facts import METRICS, ArchiveFacts, Peer, Present, RestoreOptions, StoredEnds
 from .plan import RestorePlan, make_plan, refuse_other_plan
-from .port import RestoreTarget, Stored
+from .target import RestoreTarget, Stored
 
 Probe = Callable[[Sequence[str]], Sequence[Peer]]  # addresses → the nodes that answer there
 Source = Callable[[Stored], tuple[ArchiveFacts, Content]]  # what the folder holds → what comes

@@ -9,15 +9,15 @@ from collections.abc import Callable
 from typing import Final
 
 from ..backup.restore_test_history import is_repeat_due
-from ..catalogue.access import OPERATOR, Actor, check_right
+from ..base.deprecation import warn_renamed
+from ..base.schedule import Schedule
+from ..catalogue.access_control.authorization import OPERATOR, Actor, check_right
 from ..catalogue.backup_records import RestoreTest
 from ..catalogue.backups import TESTS, Backups
 from ..config.model import Backup
-from ..deprecation import warn_renamed
 from ..errors import Busy, HeroctlError
-from ..raft.port import Replicator
-from ..schedule import Schedule
-from .drill import Drills, due_ms
+from ..raft.interface import Replicator
+from .restore_test_runner import Drills, due_ms
 
 _CLOSE_S: Final = 5.0
 _POLL_S: Final = 0.1

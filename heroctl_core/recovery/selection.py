@@ -19,7 +19,8 @@ from ..backup.timelines import (
     select_snapshot,
     select_timeline,
 )
-from ..clock import rfc3339
+from ..base.clock import rfc3339
+from ..base.formatting import in_command
 from ..errors import (
     Damaged,
     HeroctlError,
@@ -28,7 +29,6 @@ from ..errors import (
     UnsupportedVersion,
     UsageError,
 )
-from ..words import in_command
 from .downloads import Download, Downloader, Reporter, suggest_former
 
 _LIST_HINT: Final = "look at all of them: heroctl snapshot list"

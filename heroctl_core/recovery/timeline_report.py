@@ -8,13 +8,13 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from typing import Any, Literal
 
-from ..awaited import while_awaited
 from ..backup.catalog import Catalog
 from ..backup.coverage import Gap, Span, measure_coverage
-from ..backup.facts import KEY_IDS
+from ..backup.object_metadata import KEY_IDS
 from ..backup.segments import Segments
 from ..backup.timelines import Query, TimelineConflict, select_timeline
-from ..clock import rfc3339
+from ..base.cancellation import while_awaited
+from ..base.clock import rfc3339
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, HeroctlError, NoKey, StorageError, WrongKey
 from .selection import explain_conflict

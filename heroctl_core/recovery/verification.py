@@ -8,13 +8,13 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from ..awaited import while_awaited
 from ..backup.catalog import Catalog, Location, point_of
 from ..backup.coverage import measure_coverage
 from ..backup.segments import Segments, SegmentStore
 from ..backup.storage.base import Storage
 from ..backup.storage.sources import fetch
 from ..backup.timelines import Point
+from ..base.cancellation import while_awaited
 from ..crypto.keys import BackupKey
 from ..errors import (
     ArchiveError,

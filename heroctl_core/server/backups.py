@@ -5,11 +5,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from ..catalogue.access import Actor
+from ..base.clock import rfc3339
+from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import RestoreTest, to_json
-from ..clock import rfc3339
-from ..recovery.evidence import of_test
-from . import documents, shapes
+from ..recovery.audit_report import of_test
+from . import documents, schemas
 from .node_interface import Node
 from .route import Route, Stream
 from .wire import Call, Reply
@@ -39,7 +39,7 @@ def ask(node: Node, actor: Actor, call: Call) -> Reply:
     return Reply(asked.to_json())
 
 
-_RUN: Final = shapes.answer(name=shapes.TEXT, state=shapes.TEXT, copies=shapes.MAP)
+_RUN: Final = schemas.answer(name=schemas.TEXT, state=schemas.TEXT, copies=schemas.MAP)
 
 
 def overview(node: Node, actor: Actor, _: Call) -> Reply:
@@ -76,10 +76,10 @@ def verify(node: Node, actor: Actor, call: Call) -> Reply:
     return Reply(node.repository.verify(call.query.get("dest")).to_json())
 
 
-_TIMELINES: Final = shapes.answer(timelines=shapes.listed(shapes.MAP))
-_VERIFIED: Final = shapes.answer(ok=shapes.FLAG, destinations=shapes.listed(shapes.MAP))
-_POSITION: Final = shapes.answer(
-    timeline=shapes.TEXT, stored=shapes.MAP, behind=shapes.listed(shapes.TEXT)
+_TIMELINES: Final = schemas.answer(timelines=schemas.listed(schemas.MAP))
+_VERIFIED: Final = schemas.answer(ok=schemas.FLAG, destinations=schemas.listed(schemas.MAP))
+_POSITION: Final = schemas.answer(
+    timeline=schemas.TEXT, stored=schemas.MAP, behind=schemas.listed(schemas.TEXT)
 )
 
 
@@ -121,7 +121,7 @@ def delete_archive(node: Node, actor: Actor, call: Call) -> Reply:
     return Reply({place: deleted.to_json() for place, deleted in done.items()})
 
 
-_DELETED: Final = shapes.answer(deleted=shapes.listed(shapes.TEXT), skipped=shapes.TEXTS)
+_DELETED: Final = schemas.answer(deleted=schemas.listed(schemas.TEXT), skipped=schemas.TEXTS)
 
 
 def list_tests(node: Node, actor: Actor, _: Call) -> Reply:
@@ -146,7 +146,7 @@ def shown_test(test: RestoreTest, cluster: str) -> dict[str, Any]:
     return {**told, "recovery_s": recovery_s, "evidence": of_test(test, cluster).to_json()}
 
 
-_TEST: Final = shapes.answer(name=shapes.TEXT, verdict=shapes.TEXT, started_at=shapes.TIME)
+_TEST: Final = schemas.answer(name=schemas.TEXT, verdict=schemas.TEXT, started_at=schemas.TIME)
 
 
 def examine(node: Node, actor: Actor, _: Call) -> Reply:
@@ -162,11 +162,11 @@ def confirm(node: Node, actor: Actor, call: Call) -> Reply:
     return Reply({"key_id": key_id})
 
 
-_FINDING: Final = shapes.answer(
-    level=shapes.one_of("ok", "warn", "fail"),
-    subject=shapes.TEXT,
-    text=shapes.TEXT,
-    action=shapes.TEXT,
+_FINDING: Final = schemas.answer(
+    level=schemas.one_of("ok", "warn", "fail"),
+    subject=schemas.TEXT,
+    text=schemas.TEXT,
+    action=schemas.TEXT,
 )
 
 
@@ -175,19 +175,19 @@ ROUTES: Final = (
         "GET",
         "/v1/backup/schedule",
         timetable,
-        answer=shapes.answer(words=shapes.TEXT, next_at=shapes.listed(shapes.TIME)),
+        answer=schemas.answer(words=schemas.TEXT, next_at=schemas.listed(schemas.TIME)),
     ),
-    Route("GET", "/v1/backup/runs", runs, answer=shapes.items(_RUN)),
+    Route("GET", "/v1/backup/runs", runs, answer=schemas.items(_RUN)),
     Route("GET", "/v1/backup/runs/{name}", run, answer=_RUN),
     Route(
         "POST",
         "/v1/backup/runs",
         ask,
         is_once=True,
-        body=shapes.body(accept_older=shapes.FLAG),
+        body=schemas.body(accept_older=schemas.FLAG),
         answer=_RUN,
     ),
-    Route("GET", "/v1/backup/status", overview, answer=shapes.answer(holds=shapes.FLAG)),
+    Route("GET", "/v1/backup/status", overview, answer=schemas.answer(holds=schemas.FLAG)),
     Route("GET", "/v1/backup/position", position, answer=_POSITION),
     Route("POST", "/v1/backup/flush", flush, answer=_POSITION),
     Route(
@@ -199,12 +199,12 @@ ROUTES: Final = (
     ),
     Route("GET", "/v1/backup/timeline", timeline, query="dest", answer=_TIMELINES),
     Route("POST", "/v1/backup/verify", verify, query="dest", answer=_VERIFIED),
-    Route("GET", "/v1/backup/archives", archives, query="dest", answer=shapes.items(shapes.MAP)),
+    Route("GET", "/v1/backup/archives", archives, query="dest", answer=schemas.items(schemas.MAP)),
     Route(
         "POST",
         "/v1/backup/archives",
         reconcile,
-        answer=shapes.answer(warnings=shapes.listed(shapes.TEXT)),
+        answer=schemas.answer(warnings=schemas.listed(schemas.TEXT)),
     ),
     Route(
         "DELETE",
@@ -213,29 +213,29 @@ ROUTES: Final = (
         query="dest newest",
         answer={"type": "object", "additionalProperties": _DELETED},
     ),
-    Route("GET", "/v1/backup/retention", plans, query="dest versions", answer=shapes.MAP),
+    Route("GET", "/v1/backup/retention", plans, query="dest versions", answer=schemas.MAP),
     Route(
         "POST",
         "/v1/backup/retention/{dest}",
         prune,
-        body=shapes.body(
+        body=schemas.body(
             "delete",
-            delete=shapes.listed(shapes.TEXT),
-            changes=shapes.TEXT,
-            versions=shapes.FLAG,
+            delete=schemas.listed(schemas.TEXT),
+            changes=schemas.TEXT,
+            versions=schemas.FLAG,
         ),
         answer=_DELETED,
     ),
-    Route("GET", "/v1/backup/tests", list_tests, answer=shapes.items(_TEST)),
-    Route("POST", "/v1/backup/tests", ask_test, answer=shapes.answer(name=shapes.TEXT)),
+    Route("GET", "/v1/backup/tests", list_tests, answer=schemas.items(_TEST)),
+    Route("POST", "/v1/backup/tests", ask_test, answer=schemas.answer(name=schemas.TEXT)),
     Route(
-        "POST", "/v1/backup/doctor", examine, answer=shapes.answer(items=shapes.listed(_FINDING))
+        "POST", "/v1/backup/doctor", examine, answer=schemas.answer(items=schemas.listed(_FINDING))
     ),
     Route(
         "POST",
         "/v1/backup/key-copies",
         confirm,
-        body=shapes.body("key_id", key_id=shapes.TEXT),
-        answer=shapes.answer(key_id=shapes.TEXT),
+        body=schemas.body("key_id", key_id=schemas.TEXT),
+        answer=schemas.answer(key_id=schemas.TEXT),
     ),
 )

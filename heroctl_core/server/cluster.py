@@ -11,12 +11,12 @@ from typing import Final
 
 from .. import limits
 from ..alerts.message import told_of
-from ..catalogue.access import Actor
+from ..catalogue.access_control.authorization import Actor
 from ..catalogue.audit import NEWEST
 from ..catalogue.members import shown
 from ..errors import UsageError
-from ..raft.port import Mode
-from . import documents, shapes
+from ..raft.interface import Mode
+from . import documents, schemas
 from .node_interface import Node
 from .status import member_warnings
 from .wire import Call, Reply
@@ -122,51 +122,51 @@ def yield_to(node: Node, actor: Actor, call: Call) -> Reply:
     return Reply({"done": node.lifecycle.yield_to(to, confirm_cluster=cluster)})
 
 
-MEMBER: Final = shapes.titled(
+MEMBER: Final = schemas.titled(
     "Member",
-    shapes.answer(
-        name=shapes.TEXT,
-        member_id=shapes.TEXT,
-        address=shapes.optional(shapes.TEXT),
-        role=shapes.one_of("voter", "learner"),
-        voter=shapes.FLAG,
-        is_leader=shapes.FLAG,
-        is_connected=shapes.FLAG,
-        match_index=shapes.optional(shapes.COUNT),
-        lag=shapes.optional(shapes.COUNT),
-        heard_s=shapes.optional(shapes.NUMBER),
-        clock_ahead_s=shapes.optional(shapes.NUMBER),
-        version=shapes.TEXT,
+    schemas.answer(
+        name=schemas.TEXT,
+        member_id=schemas.TEXT,
+        address=schemas.optional(schemas.TEXT),
+        role=schemas.one_of("voter", "learner"),
+        voter=schemas.FLAG,
+        is_leader=schemas.FLAG,
+        is_connected=schemas.FLAG,
+        match_index=schemas.optional(schemas.COUNT),
+        lag=schemas.optional(schemas.COUNT),
+        heard_s=schemas.optional(schemas.NUMBER),
+        clock_ahead_s=schemas.optional(schemas.NUMBER),
+        version=schemas.TEXT,
     ),
 )
-STATUS: Final = shapes.titled(
+STATUS: Final = schemas.titled(
     "Status",
-    shapes.answer(
+    schemas.answer(
         **dict.fromkeys(
-            ("cluster", "cluster_id", "node", "caller", "member_id", "version"), shapes.TEXT
+            ("cluster", "cluster_id", "node", "caller", "member_id", "version"), schemas.TEXT
         ),
-        mode=shapes.one_of(*Mode),
-        mode_since=shapes.TIME,
-        **dict.fromkeys(("has_quorum", "is_ready", "is_paused"), shapes.FLAG),
-        **dict.fromkeys(("role", "fencing"), shapes.TEXT),
-        **dict.fromkeys(("leader", "restore_id"), shapes.optional(shapes.TEXT)),
-        **dict.fromkeys(("term", "generation", "revision", "epoch"), shapes.COUNT),
-        age_s=shapes.optional(shapes.NUMBER),
-        members=shapes.listed(MEMBER),
-        rows=shapes.MAP,
-        alerts=shapes.listed(shapes.MAP),
-        warnings=shapes.listed(shapes.TEXT),
+        mode=schemas.one_of(*Mode),
+        mode_since=schemas.TIME,
+        **dict.fromkeys(("has_quorum", "is_ready", "is_paused"), schemas.FLAG),
+        **dict.fromkeys(("role", "fencing"), schemas.TEXT),
+        **dict.fromkeys(("leader", "restore_id"), schemas.optional(schemas.TEXT)),
+        **dict.fromkeys(("term", "generation", "revision", "epoch"), schemas.COUNT),
+        age_s=schemas.optional(schemas.NUMBER),
+        members=schemas.listed(MEMBER),
+        rows=schemas.MAP,
+        alerts=schemas.listed(schemas.MAP),
+        warnings=schemas.listed(schemas.TEXT),
     ),
 )
-AUDIT_RECORD: Final = shapes.titled(
+AUDIT_RECORD: Final = schemas.titled(
     "AuditRecord",
-    shapes.answer(
-        number=shapes.COUNT,
-        time=shapes.TIME,
-        actor=shapes.TEXT,
-        source=shapes.TEXT,
-        what=shapes.listed(shapes.TEXT),
-        result=shapes.TEXT,
-        revision=shapes.COUNT,
+    schemas.answer(
+        number=schemas.COUNT,
+        time=schemas.TIME,
+        actor=schemas.TEXT,
+        source=schemas.TEXT,
+        what=schemas.listed(schemas.TEXT),
+        result=schemas.TEXT,
+        revision=schemas.COUNT,
     ),
 )

@@ -10,12 +10,12 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, Final, Protocol
 
-from ..clock import rfc3339_ms, span_s, time_as_given, unix_ms
+from ..base.clock import rfc3339_ms, span_s, time_as_given, unix_ms
+from ..base.formatting import did_you_mean, type_of
+from ..base.json_text import replace_non_json
+from ..base.redaction import HIDDEN, is_plain_word
+from ..base.text import from_base64
 from ..errors import CommandRejected
-from ..json_text import replace_non_json
-from ..redaction import HIDDEN, is_plain_word
-from ..text import from_base64
-from ..words import did_you_mean, type_of
 from .wire import Call, encode, encode_if_valid
 
 # What the cluster knows of a resource: values, and times that end with _ms.

@@ -5,12 +5,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from ..catalogue.access import Actor
+from ..base.text import from_base64
+from ..catalogue.access_control.authorization import Actor
 from ..catalogue.extensions import ExtensionTable
 from ..errors import CommandRejected, UsageError
-from ..text import from_base64
 from ..values.rows import ExtensionRow
-from . import documents, resources, shapes
+from . import documents, resources, schemas
 from .node_interface import Node
 from .route import Route
 from .wire import Call, Reply
@@ -64,9 +64,9 @@ def _table(node: Node, actor: Actor, call: Call, *actions: str) -> ExtensionTabl
     return node.extensions[name]
 
 
-_BYTES: Final = {**shapes.TEXT, "contentEncoding": "base64"}
-_ROW: Final = shapes.titled(
-    "ExtensionRow", shapes.answer(kind=shapes.TEXT, name=shapes.NAME, row=_BYTES)
+_BYTES: Final = {**schemas.TEXT, "contentEncoding": "base64"}
+_ROW: Final = schemas.titled(
+    "ExtensionRow", schemas.answer(kind=schemas.TEXT, name=schemas.NAME, row=_BYTES)
 )
 
 ROUTES: Final = (
@@ -75,14 +75,14 @@ ROUTES: Final = (
         "/v1/extensions/{name}",
         rows,
         query="key prefix limit after consistency",
-        answer=shapes.page(_ROW),
+        answer=schemas.page(_ROW),
     ),
     Route(
         "POST",
         "/v1/extensions/{name}",
         call_extension,
         is_once=True,
-        body=shapes.body("payload", payload=_BYTES),
-        answer=shapes.WRITTEN,
+        body=schemas.body("payload", payload=_BYTES),
+        answer=schemas.WRITTEN,
     ),
 )

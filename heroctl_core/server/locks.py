@@ -8,14 +8,14 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from .. import limits
-from ..catalogue.access import Actor
+from ..catalogue.access_control.authorization import Actor
 from ..catalogue.values import check_name
 from ..errors import NoLeader
-from ..raft.port import READ_TIMEOUT_S, Waiter
+from ..raft.interface import READ_TIMEOUT_S, Waiter
 from ..state.commands import Command
 from ..state.lock_commands import DropLocks
 from ..state.names import has_hidden
-from . import documents, resources, shapes
+from . import documents, resources, schemas
 from .node_interface import Node
 from .route import Route
 from .wire import Call, Reply
@@ -82,26 +82,26 @@ def _id(field: str, text: Any) -> bytes:
     return bytes.fromhex(text)
 
 
-_LOCK: Final = shapes.titled(
+_LOCK: Final = schemas.titled(
     "Lock",
-    shapes.answer(
-        kind=shapes.one_of("lock"),
-        name=shapes.NAME,
-        holder=shapes.TEXT,
-        note=shapes.TEXT,
-        is_broken=shapes.FLAG,
-        waiting=shapes.listed(shapes.TEXT),
-        meta=shapes.META,
+    schemas.answer(
+        kind=schemas.one_of("lock"),
+        name=schemas.NAME,
+        holder=schemas.TEXT,
+        note=schemas.TEXT,
+        is_broken=schemas.FLAG,
+        waiting=schemas.listed(schemas.TEXT),
+        meta=schemas.META,
     ),
 )
 _HEX: Final = {"type": "string", "pattern": _ID.pattern}
-_HEXES: Final = shapes.listed(_HEX)
-_WAITER: Final = shapes.body(
+_HEXES: Final = schemas.listed(_HEX)
+_WAITER: Final = schemas.body(
     "waiter lock holder waited_ms",
     waiter=_HEX,
-    lock=shapes.NAME,
-    holder=shapes.TEXT,
-    waited_ms=shapes.COUNT,
+    lock=schemas.NAME,
+    holder=schemas.TEXT,
+    waited_ms=schemas.COUNT,
 )
 _NAMED: Final = "/v1/locks/{name:.+}"
 
@@ -111,7 +111,7 @@ ROUTES: Final = (
         "/v1/locks",
         resources.lists("lock", lambda node: node.locks),
         query="prefix limit after before consistency",
-        answer=shapes.page(_LOCK),
+        answer=schemas.page(_LOCK),
     ),
     Route(
         "GET",
@@ -126,25 +126,25 @@ ROUTES: Final = (
         take,
         is_quick=True,
         is_once=True,
-        body=shapes.body(
+        body=schemas.body(
             "lease holder ttl_s",
             lease=_HEX,
-            holder=shapes.TEXT,
+            holder=schemas.TEXT,
             ttl_s={"type": "number"},
-            note=shapes.optional(shapes.TEXT),
+            note=schemas.optional(schemas.TEXT),
         ),
-        answer=shapes.WRITTEN,
+        answer=schemas.WRITTEN,
     ),
-    Route("DELETE", _NAMED, drop, is_quick=True, is_once=True, query="now", answer=shapes.WRITTEN),
+    Route("DELETE", _NAMED, drop, is_quick=True, is_once=True, query="now", answer=schemas.WRITTEN),
     Route(
         "POST",
         "/v1/lock-renewals",
         renew,
-        body=shapes.body(
-            leases=shapes.optional({"type": "object", "additionalProperties": shapes.NAME}),
-            waiting=shapes.optional(shapes.listed(_WAITER)),
+        body=schemas.body(
+            leases=schemas.optional({"type": "object", "additionalProperties": schemas.NAME}),
+            waiting=schemas.optional(schemas.listed(_WAITER)),
         ),
-        answer=shapes.answer(alive=_HEXES, may_try=_HEXES),
+        answer=schemas.answer(alive=_HEXES, may_try=_HEXES),
     ),
     Route(
         "DELETE",
@@ -153,6 +153,6 @@ ROUTES: Final = (
         is_quick=True,
         is_once=True,
         query="lease",
-        answer=shapes.WRITTEN,
+        answer=schemas.WRITTEN,
     ),
 )

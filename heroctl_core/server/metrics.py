@@ -15,12 +15,12 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Final
 
-from ..catalogue.access import OPERATOR, Actor
+from ..base.clock import is_misdated
+from ..base.isolation import Isolation
+from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.backup_records import Archive, CopyState, RestoreTest, Verdict
 from ..catalogue.reads import may_see_table
-from ..clock import is_misdated
-from ..isolation import Isolation
-from ..raft.port import COMMIT_BOUNDS_S, CommitTimes, RaftStatus
+from ..raft.interface import COMMIT_BOUNDS_S, CommitTimes, RaftStatus
 from ..values.tasks import Task
 from .status import Status
 

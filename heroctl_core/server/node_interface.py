@@ -9,39 +9,39 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ..alerts.alerts import Alerts
-from ..catalogue.access import OPERATOR, Actor
-from ..catalogue.acl import Acl
+from ..catalogue.access_control.acl import Acl
+from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.audit import AuditLog
 from ..catalogue.backups import Backups
 from ..catalogue.extensions import ExtensionTable
-from ..catalogue.ingress import Ingress
-from ..catalogue.jobs import Jobs
 from ..catalogue.locks import Leases, Locks
 from ..catalogue.members import Members
 from ..catalogue.metrics import Metrics
-from ..catalogue.nodes import Nodes
 from ..catalogue.reads import Consistency
+from ..catalogue.resources.ingress import Ingress
+from ..catalogue.resources.jobs import Jobs
+from ..catalogue.resources.nodes import Nodes
+from ..catalogue.resources.secrets import Secrets
+from ..catalogue.resources.settings import Settings
 from ..catalogue.rotation import Rotation
-from ..catalogue.secrets import Secrets
-from ..catalogue.settings import Settings
 from ..catalogue.tasks import Tasks
-from ..catalogue.watches import Watches
+from ..catalogue.watching.registry import Watches
 from ..state.commands import Command
 from ..state.machine import View
 from ..state.outcome import Outcome
 from .status import Status
 
 if TYPE_CHECKING:
-    from ..backup.changes.flush import ContinuousBackup
+    from ..backup.continuous.flush import ContinuousBackup
     from ..backup.destination_doctor import Finding
     from ..backup.planned import Planned  # loads croniter
     from ..backup.save import Snapshot
     from ..backup.stored_archives import StoredBackups  # loads the formats of archives
     from ..crypto.keys import BackupKey
     from ..recovery.facts import RestoreOptions
-    from ..recovery.port import DrillResult
     from ..recovery.repository import BackupRepository
     from ..recovery.restore_tests import RestoreTests  # loads croniter
+    from ..recovery.target import DrillResult
 
 
 class Doctor(Protocol):

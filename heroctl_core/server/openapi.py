@@ -6,9 +6,9 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from ..request_ids import KEY_PATTERN
+from ..base.request_ids import KEY_PATTERN
 from ..version import __version__
-from . import shapes, wire
+from . import schemas, wire
 from .metrics import CONTENT_TYPE as PROMETHEUS
 from .operation_ids import operation_id
 from .route import Route, Stream
@@ -25,7 +25,7 @@ _ABOUT: Final = (
     "Every answer says in headers where the state of the node stands: X-Heroctl-Revision, "
     "-Generation, -Leader, and -Age in seconds when it may be stale."
 )
-_HEADERS: Final[dict[str, tuple[str, shapes.Schema]]] = {
+_HEADERS: Final[dict[str, tuple[str, schemas.Schema]]] = {
     "If-Match": (
         "the revision that the row must have",
         {"type": "string", "pattern": '^"[0-9]{1,18}"$'},
@@ -75,7 +75,7 @@ def _shared(part: Any, schemas: dict[str, Any]) -> Any:
     return {"$ref": f"#/components/schemas/{name}"}
 
 
-def _named(schema: shapes.Schema, name: str) -> shapes.Schema:
+def _named(schema: schemas.Schema, name: str) -> schemas.Schema:
     """An object that has no title gets this one."""
     return {"title": name, **schema} if schema.get("type") == "object" else schema
 
@@ -87,7 +87,7 @@ def _operation(route: Route) -> dict[str, Any]:
     title = name.title().replace("_", "")
     content = _CONTENT.get(route.function) or _CONTENT.get(route.path) or "application/json"
     answer = _named(route.answer, f"{title}Answer") or (
-        shapes.ANY if content == "application/json" else shapes.TEXT
+        schemas.ANY if content == "application/json" else schemas.TEXT
     )
     told: dict[str, Any] = {
         "operationId": name,
@@ -110,9 +110,9 @@ def _operation(route: Route) -> dict[str, Any]:
 
 def _parameters(route: Route) -> Iterable[dict[str, Any]]:
     for name in _PLACE.findall(route.template):
-        yield {"name": name, "in": "path", "required": True, "schema": shapes.NAME}
+        yield {"name": name, "in": "path", "required": True, "schema": schemas.NAME}
     for place, names, known in (
-        ("query", route.query.split(), shapes.QUERY),
+        ("query", route.query.split(), schemas.QUERY),
         ("header", route.headers, _HEADERS),
     ):
         for name in names:
@@ -123,5 +123,5 @@ def _parameters(route: Route) -> Iterable[dict[str, Any]]:
 def _problem() -> dict[str, Any]:
     return {
         "description": "Why it was not done, and what to do",
-        "content": {wire.PROBLEM_TYPE: {"schema": shapes.PROBLEM}},
+        "content": {wire.PROBLEM_TYPE: {"schema": schemas.PROBLEM}},
     }

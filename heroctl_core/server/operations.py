@@ -14,22 +14,22 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar, cast
 
 from .. import limits
-from ..catalogue.access import Actor
+from ..base.formatting import type_of
+from ..base.redaction import is_plain_word
+from ..catalogue.access_control.authorization import Actor
+from ..catalogue.accessors import CatalogueParts
 from ..catalogue.catalogue import Catalogue
-from ..catalogue.parts import CatalogueParts
-from ..catalogue.resource import Resource
+from ..catalogue.resources.base import Resource
 from ..catalogue.writes import written
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, CommandRejected, HeroctlError, NodeFault
-from ..raft.port import Heard, Member, Order, RaftStatus, Renewal, Waiter
-from ..redaction import is_plain_word
+from ..raft.interface import Heard, Member, Order, RaftStatus, Renewal, Waiter
 from ..state.command_kinds import operation
 from ..state.commands import Command, Expectation, Transaction
 from ..state.extensions import SETTINGS
 from ..state.machine import Row, StateMachine, View
 from ..state.outcome import Outcome, Stamp
-from ..words import type_of
-from . import documents, resources, shapes, wire
+from . import documents, resources, schemas, wire
 from .node_interface import Node
 from .route import Function
 from .validation import compile_schema
@@ -39,7 +39,7 @@ T = TypeVar("T")
 
 _VALIDATORS: Final = {
     validator.kind: validator
-    for schema in (*shapes.OPERATION["anyOf"], *shapes.CHECKED["anyOf"])
+    for schema in (*schemas.OPERATION["anyOf"], *schemas.CHECKED["anyOf"])
     if (validator := compile_schema(schema)) is not None
 }
 

@@ -10,12 +10,12 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
 from .. import limits
-from ..catalogue.access import Actor
-from ..catalogue.acl import ANONYMOUS
-from ..catalogue.jobs import lacks_copies
+from ..catalogue.access_control.acl import ANONYMOUS
+from ..catalogue.access_control.authorization import Actor
 from ..catalogue.reads import Fields
-from ..catalogue.resource import Listed, Resource
-from ..catalogue.versions import Versioned
+from ..catalogue.resources.base import Listed, Resource
+from ..catalogue.resources.jobs import lacks_copies
+from ..catalogue.resources.versions import Versioned
 from ..state.commands import Command
 from ..state.points import Sample
 from . import documents

@@ -9,8 +9,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from ..catalogue.access import Actor
-from ..files import faults
+from ..base.files import faults
+from ..catalogue.access_control.authorization import Actor
 from ..recovery.facts import RestoreOptions
 from .node_interface import Node
 from .wire import Call, Reply

@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from enum import Enum
 from urllib.parse import unquote
 
-from ..catalogue.access import Actor
+from ..catalogue.access_control.authorization import Actor
 from ..errors import CommandRejected, UsageError
 from ..state.commands import Command
-from . import shapes
+from . import schemas
 from .node_interface import Node
-from .shapes import Schema
+from .schemas import Schema
 from .validation import Validator, compile_schema
 from .wire import Call, Reply
 
@@ -50,8 +50,8 @@ class Route:
     is_conditional: bool = False
     is_once: bool = False
     query: str = ""
-    body: Schema = field(default_factory=lambda: shapes.ANY)
-    answer: Schema = field(default_factory=lambda: shapes.ANY)
+    body: Schema = field(default_factory=lambda: schemas.ANY)
+    answer: Schema = field(default_factory=lambda: schemas.ANY)
     _validator: Validator | None = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:

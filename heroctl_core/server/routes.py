@@ -12,26 +12,26 @@ from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ..catalogue.access import OPERATOR, Actor
-from ..catalogue.acl import ANONYMOUS
+from ..base.clock import SystemClock
+from ..catalogue.access_control.acl import ANONYMOUS
+from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.backup_records import places_in_use, within_reach
-from ..catalogue.resource import Resource
-from ..catalogue.versions import Versioned
-from ..clock import SystemClock
+from ..catalogue.resources.base import Resource
+from ..catalogue.resources.versions import Versioned
 from ..errors import CommandRejected, NodeFault, NotApplied, ReadOnly, UsageError
-from ..raft.port import Mode
+from ..raft.interface import Mode
 from . import (
     backups,
     cluster,
     extensions,
+    history,
     locks,
     metrics,
     openapi,
     operations,
     resources,
-    shapes,
+    schemas,
     tasks,
-    versions,
 )
 from .metrics import backup_samples, process_facts, restore_test_samples, task_samples
 from .node_interface import Node
@@ -158,8 +158,8 @@ def _resource(
     kind: str, path: str, of: Callable[[Node], Resource[Any]], put: Function
 ) -> tuple[Route, ...]:
     """The four routes that every kind has."""
-    named, shown = f"{path}/{{name:.+}}", shapes.shown(kind)
-    written = shapes.PUT_TOKEN if kind == "token" else shapes.WRITTEN
+    named, shown = f"{path}/{{name:.+}}", schemas.shown(kind)
+    written = schemas.PUT_TOKEN if kind == "token" else schemas.WRITTEN
     is_quick = kind in _QUICK
     delete = resources.drops(of) if is_quick else resources.deletes(of)
     write = partial(Route, is_conditional=True, is_once=True, is_quick=is_quick)
@@ -167,10 +167,10 @@ def _resource(
     if kind != "token":  # they are not kept by name
         paged += " before changed_since" + (" lacks_copies" if kind == "job" else "")
     return (
-        Route("GET", path, resources.lists(kind, of), query=paged, answer=shapes.page(shown)),
+        Route("GET", path, resources.lists(kind, of), query=paged, answer=schemas.page(shown)),
         Route("GET", named, resources.gets(of), query="consistency", answer=shown),
-        write("PUT", named, put, body=shapes.DOCUMENTS[kind], answer=written),
-        write("DELETE", named, delete, answer=shapes.WRITTEN),
+        write("PUT", named, put, body=schemas.DOCUMENTS[kind], answer=written),
+        write("DELETE", named, delete, answer=schemas.WRITTEN),
     )
 
 
@@ -179,8 +179,8 @@ def _versioned(
 ) -> tuple[Route, ...]:
     """Those and what former versions need."""
     lists, _, *writes = _resource(kind, path, of, put)
-    named, shown = "{name:.+}", shapes.shown(kind)
-    get, history = resources.gets_version(of), versions.history(kind, of)
+    named, shown = "{name:.+}", schemas.shown(kind)
+    get, list_versions = resources.gets_version(of), history.history(kind, of)
     return (
         lists,
         Route("GET", f"{path}/{named}", get, query="version consistency", answer=shown),
@@ -188,9 +188,9 @@ def _versioned(
         Route(
             "GET",
             f"/v1/{kind}-history/{named}",
-            history,
+            list_versions,
             query="consistency",
-            answer=shapes.page(shown),
+            answer=schemas.page(shown),
         ),
         Route(
             "POST",
@@ -198,8 +198,8 @@ def _versioned(
             resources.reverts(of),
             is_conditional=True,
             is_once=True,
-            body=shapes.REVERT,
-            answer=shapes.WRITTEN,
+            body=schemas.REVERT,
+            answer=schemas.WRITTEN,
         ),
     )
 
@@ -218,8 +218,8 @@ def rotate(node: Node, actor: Actor, call: Call) -> Reply:
 _QUICK: Final = ("job", "setting", "ingress", "node")
 _LABELLED: Final = ("job", "node")
 _SERIES: Final = "/v1/metrics/{name:.+}"
-_HEALTH: Final = shapes.answer(status=shapes.TEXT)
-_ALL_SERIES: Final = shapes.page(shapes.SERIES)
+_HEALTH: Final = schemas.answer(status=schemas.TEXT)
+_ALL_SERIES: Final = schemas.page(schemas.SERIES)
 _RESTORE: Final = (
     "confirm_cluster expect_sha256 unencrypted revoke_tokens paused archive_name without "
     "dry_run plan"
@@ -234,8 +234,8 @@ ROUTES: Final[tuple[Route, ...]] = (
         resources.put_job_status,
         is_quick=True,
         is_once=True,
-        body=shapes.JOB_STATUS,
-        answer=shapes.WRITTEN,
+        body=schemas.JOB_STATUS,
+        answer=schemas.WRITTEN,
     ),
     *_versioned("secret", "/v1/secrets", lambda node: node.secrets, resources.put_secret),
     *_versioned("setting", "/v1/settings", lambda node: node.settings, resources.put_setting),
@@ -248,27 +248,29 @@ ROUTES: Final[tuple[Route, ...]] = (
         "PUT",
         "/v1/node-heartbeat/{name:.+}",
         resources.heartbeat,
-        body=shapes.HEARTBEAT,
-        answer=shapes.answer(state=shapes.TEXT),
+        body=schemas.HEARTBEAT,
+        answer=schemas.answer(state=schemas.TEXT),
     ),
-    Route("POST", "/v1/acl/bootstrap", resources.bootstrap, answer=shapes.MADE),
-    Route("POST", "/v1/acl/reset", resources.reset, answer=shapes.MADE),
+    Route("POST", "/v1/acl/bootstrap", resources.bootstrap, answer=schemas.MADE),
+    Route("POST", "/v1/acl/reset", resources.reset, answer=schemas.MADE),
     Route(
         "GET",
         "/v1/acl/can",
         resources.can,
         query="token action resource name consistency",
-        answer=shapes.answer(allowed=shapes.FLAG, why=shapes.TEXT),
+        answer=schemas.answer(allowed=schemas.FLAG, why=schemas.TEXT),
     ),
     Route(
         "GET",
         "/v1/acl/who",
         resources.who,
         query="action resource name consistency",
-        answer=shapes.items(shapes.answer(token=shapes.TEXT, allowed=shapes.FLAG, why=shapes.TEXT)),
+        answer=schemas.items(
+            schemas.answer(token=schemas.TEXT, allowed=schemas.FLAG, why=schemas.TEXT)
+        ),
     ),
-    Route("GET", "/v1/keyring", rotation, answer=shapes.ROTATION),
-    Route("POST", "/v1/keyring/rotate", rotate, is_once=True, answer=shapes.ROTATION),
+    Route("GET", "/v1/keyring", rotation, answer=schemas.ROTATION),
+    Route("POST", "/v1/keyring/rotate", rotate, is_once=True, answer=schemas.ROTATION),
     Route(
         "GET", "/v1/metrics", resources.list_series, query="prefix consistency", answer=_ALL_SERIES
     ),
@@ -284,8 +286,8 @@ ROUTES: Final[tuple[Route, ...]] = (
         "/v1/metrics",
         resources.append_samples,
         is_once=True,
-        body=shapes.BATCH,
-        answer=shapes.answer(revision=shapes.COUNT, samples=shapes.COUNT),
+        body=schemas.BATCH,
+        answer=schemas.answer(revision=schemas.COUNT, samples=schemas.COUNT),
     ),
     Route(
         "DELETE",
@@ -293,46 +295,46 @@ ROUTES: Final[tuple[Route, ...]] = (
         resources.delete_series,
         is_once=True,
         query="label.KEY",
-        answer=shapes.WRITTEN,
+        answer=schemas.WRITTEN,
     ),
     Route(
         "POST",
         "/v1/transaction",
         operations.transact,
         is_once=True,
-        body=shapes.body("operations", operations=shapes.listed(shapes.OPERATION)),
-        answer=shapes.WRITTEN,
+        body=schemas.body("operations", operations=schemas.listed(schemas.OPERATION)),
+        answer=schemas.WRITTEN,
     ),
     Route(
         "POST",
         "/v1/read",
         operations.get,
         query="consistency",
-        body=shapes.body("operations", operations=shapes.listed(shapes.NAMED)),
-        answer=shapes.answer(
-            items=shapes.listed(shapes.MAP),
-            refused=shapes.listed(shapes.REFUSAL),
-            next=shapes.optional(shapes.COUNT),
+        body=schemas.body("operations", operations=schemas.listed(schemas.NAMED)),
+        answer=schemas.answer(
+            items=schemas.listed(schemas.MAP),
+            refused=schemas.listed(schemas.REFUSAL),
+            next=schemas.optional(schemas.COUNT),
         ),
     ),
     Route(
         "POST",
         "/v1/check",
         operations.check,
-        body=shapes.body("operations", operations=shapes.listed(shapes.CHECKED)),
-        answer=shapes.answer(items=shapes.listed(shapes.REFUSAL)),
+        body=schemas.body("operations", operations=schemas.listed(schemas.CHECKED)),
+        answer=schemas.answer(items=schemas.listed(schemas.REFUSAL)),
     ),
-    Route("GET", "/v1/watch", Stream.WATCH, query="prefix since rows", answer=shapes.EVENTS),
+    Route("GET", "/v1/watch", Stream.WATCH, query="prefix since rows", answer=schemas.EVENTS),
     Route("GET", "/v1/snapshot", Stream.SNAPSHOT, query="unencrypted upload"),
-    Route("POST", "/v1/snapshot", Stream.RESTORE_ONLINE, query=_RESTORE_ONLINE, answer=shapes.MAP),
-    Route("POST", "/v1/drill", Stream.DRILL, is_open=True, answer=shapes.MAP),
-    Route("POST", "/v1/restore", Stream.RESTORE, query=_RESTORE, answer=shapes.MAP),
+    Route("POST", "/v1/snapshot", Stream.RESTORE_ONLINE, query=_RESTORE_ONLINE, answer=schemas.MAP),
+    Route("POST", "/v1/drill", Stream.DRILL, is_open=True, answer=schemas.MAP),
+    Route("POST", "/v1/restore", Stream.RESTORE, query=_RESTORE, answer=schemas.MAP),
     Route(
         "POST",
         "/v1/backup/restore/{name}",
         restore_stored,
         query=_RESTORE_ONLINE.replace(" archive_name", ""),
-        answer=shapes.MAP,
+        answer=schemas.MAP,
     ),
     Route("GET", "/v1/status", status, answer=cluster.STATUS),
     Route(
@@ -340,88 +342,88 @@ ROUTES: Final[tuple[Route, ...]] = (
         "/v1/audit",
         cluster.audit_records,
         query="after limit rights contains consistency",
-        answer=shapes.items(cluster.AUDIT_RECORD),
+        answer=schemas.items(cluster.AUDIT_RECORD),
     ),
     Route(
         "GET",
         "/v1/audit/authors",
-        versions.authors,
+        history.authors,
         query="revisions",
-        answer=shapes.answer(authors=shapes.TEXTS),
+        answer=schemas.answer(authors=schemas.TEXTS),
     ),
     Route(
         "GET",
         "/v1/audit/chain",
         cluster.audit_chain,
         query="consistency",
-        answer=shapes.answer(chain=shapes.TEXT),
+        answer=schemas.answer(chain=schemas.TEXT),
     ),
     Route(
         "GET",
         "/v1/cluster/members",
         cluster.members,
         query="consistency",
-        answer=shapes.items(cluster.MEMBER),
+        answer=schemas.items(cluster.MEMBER),
     ),
     Route(
         "DELETE",
         "/v1/cluster/members/{name}",
         cluster.remove,
         query="revoke",
-        answer=shapes.answer(removed=shapes.TEXT),
+        answer=schemas.answer(removed=schemas.TEXT),
     ),
     Route(
         "POST",
         "/v1/cluster/transfer-leader",
         cluster.transfer_leader,
-        body=shapes.body(to=shapes.optional(shapes.TEXT)),
+        body=schemas.body(to=schemas.optional(schemas.TEXT)),
         answer=cluster.MEMBER,
     ),
     Route(
         "POST",
         "/v1/cluster/sync-time",
         cluster.sync_time,
-        answer=shapes.answer(moved_s=shapes.NUMBER),
+        answer=schemas.answer(moved_s=schemas.NUMBER),
     ),
     Route(
         "POST",
         "/v1/cluster/join",
         cluster.join,
-        body=shapes.body("address", address=shapes.TEXT),
-        answer=shapes.answer(joining=shapes.TEXT),
+        body=schemas.body("address", address=schemas.TEXT),
+        answer=schemas.answer(joining=schemas.TEXT),
     ),
     Route(
         "POST",
         "/v1/cluster/resume",
         cluster.resume,
-        body=shapes.body(others_destroyed=shapes.FLAG),
+        body=schemas.body(others_destroyed=schemas.FLAG),
         answer=cluster.STATUS,
     ),
     Route(
         "POST",
         "/v1/cluster/yield",
         cluster.yield_to,
-        body=shapes.body("to confirm_cluster", to=shapes.TEXT, confirm_cluster=shapes.TEXT),
-        answer=shapes.answer(done=shapes.TEXT),
+        body=schemas.body("to confirm_cluster", to=schemas.TEXT, confirm_cluster=schemas.TEXT),
+        answer=schemas.answer(done=schemas.TEXT),
     ),
     Route(
         "POST",
         "/v1/alerts/test",
         cluster.try_channels,
-        answer=shapes.answer(channels=shapes.listed(shapes.MAP)),
+        answer=schemas.answer(channels=schemas.listed(schemas.MAP)),
     ),
     Route(
         "POST",
         "/v1/alerts/acknowledge",
         cluster.acknowledge,
-        body=shapes.body("name", name=shapes.TEXT, subject=shapes.optional(shapes.TEXT)),
-        answer=shapes.MAP,
+        body=schemas.body("name", name=schemas.TEXT, subject=schemas.optional(schemas.TEXT)),
+        answer=schemas.MAP,
     ),
     *locks.ROUTES,
     *backups.ROUTES,
     *tasks.ROUTES,
     *extensions.ROUTES,
-    Route("GET", "/v1/openapi.json", description, is_open=True, answer=shapes.MAP),
+    Route("GET", "/v1/openapi.json", description, is_open=True, answer=schemas.MAP),
     Route("GET", "/livez", livez, is_open=True, answer=_HEALTH),
     Route("GET", "/readyz", readyz, is_open=True, answer=_HEALTH),
     Route("GET", "/metrics", prometheus, is_open=True, is_scrape=True),

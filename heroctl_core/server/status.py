@@ -9,19 +9,19 @@ from typing import Any, Final
 
 from ..alerts.alert import Alert
 from ..alerts.message import told_of
-from ..alerts.teller import Delivery
+from ..alerts.notifier import Delivery
 from ..alerts.visibility import visible_alerts
-from ..backup.changes.outlook import Outlook
+from ..backup.continuous.lag_summary import Outlook
 from ..backup.recovery_point import RecoveryPoint
-from ..catalogue.access import OPERATOR, Actor
-from ..catalogue.acl import ANONYMOUS
+from ..base.clock import rfc3339
+from ..base.formatting import counted
+from ..base.json_text import HIDDEN
+from ..catalogue.access_control.acl import ANONYMOUS
+from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.members import shown
 from ..catalogue.reads import may_see_table
-from ..clock import rfc3339
-from ..json_text import HIDDEN
-from ..raft.port import Member, Mode, RaftStatus
+from ..raft.interface import Member, Mode, RaftStatus
 from ..version import __version__
-from ..words import counted
 
 STALLED_AFTER_S: Final = 10.0
 _REHEARSAL: Final = (

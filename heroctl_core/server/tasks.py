@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from ..catalogue.access import Actor
+from ..catalogue.access_control.authorization import Actor
 from ..tasks.records import kept
 from ..values.tasks import TaskRun, TaskRunState
-from . import documents, resources, shapes
+from . import documents, resources, schemas
 from .node_interface import Node
 from .route import Route
 from .wire import Call, Reply
@@ -32,7 +32,7 @@ def pause(node: Node, actor: Actor, call: Call) -> Reply:
 
 def claim(node: Node, actor: Actor, call: Call) -> Reply:
     """The run that begins now, for who holds the task's lock; `run` is null when none does."""
-    from ..tasks.agenda import Holder, plan_of  # croniter, only where there are tasks
+    from ..tasks.scheduling import Holder, plan_of  # croniter, only where there are tasks
 
     body = documents.fields(call, "claim", "cron zone late_s on_lost runner fence")
     plan = plan_of(*(body.get(field) for field in ("cron", "zone", "late_s", "on_lost")))
@@ -61,41 +61,41 @@ def end(node: Node, actor: Actor, call: Call) -> Reply:
     return Reply({})
 
 
-_RUN: Final = shapes.titled(
+_RUN: Final = schemas.titled(
     "TaskRun",
-    shapes.answer(
-        due_at=shapes.TIME,
-        first_at=shapes.TIME,
-        noted_at=shapes.TIME,
-        ended_at=shapes.optional(shapes.TIME),
-        state=shapes.one_of(*TaskRunState),
-        runner=shapes.TEXT,
-        fence=shapes.COUNT,
-        attempt=shapes.COUNT,
-        by=shapes.optional(shapes.TEXT),
-        error=shapes.optional(shapes.TEXT),
+    schemas.answer(
+        due_at=schemas.TIME,
+        first_at=schemas.TIME,
+        noted_at=schemas.TIME,
+        ended_at=schemas.optional(schemas.TIME),
+        state=schemas.one_of(*TaskRunState),
+        runner=schemas.TEXT,
+        fence=schemas.COUNT,
+        attempt=schemas.COUNT,
+        by=schemas.optional(schemas.TEXT),
+        error=schemas.optional(schemas.TEXT),
     ),
 )
-_TASK: Final = shapes.titled(
+_TASK: Final = schemas.titled(
     "Task",
-    shapes.answer(
-        kind=shapes.one_of("task"),
-        name=shapes.NAME,
-        cron=shapes.TEXT,
-        zone=shapes.TEXT,
-        next_at=shapes.optional(shapes.TIME),
-        done_at=shapes.optional(shapes.TIME),
-        process=shapes.optional(shapes.TEXT),
-        paused_by=shapes.optional(shapes.TEXT),
-        runs=shapes.listed(_RUN),
-        meta=shapes.META,
+    schemas.answer(
+        kind=schemas.one_of("task"),
+        name=schemas.NAME,
+        cron=schemas.TEXT,
+        zone=schemas.TEXT,
+        next_at=schemas.optional(schemas.TIME),
+        done_at=schemas.optional(schemas.TIME),
+        process=schemas.optional(schemas.TEXT),
+        paused_by=schemas.optional(schemas.TEXT),
+        runs=schemas.listed(_RUN),
+        meta=schemas.META,
     ),
 )
 _PLAN: Final = {
-    "cron": shapes.TEXT,
-    "zone": shapes.TEXT,
-    "late_s": shapes.optional(shapes.COUNT),
-    "on_lost": shapes.one_of("leave", "again"),
+    "cron": schemas.TEXT,
+    "zone": schemas.TEXT,
+    "late_s": schemas.optional(schemas.COUNT),
+    "on_lost": schemas.one_of("leave", "again"),
 }
 
 ROUTES: Final = (
@@ -104,7 +104,7 @@ ROUTES: Final = (
         "/v1/tasks",
         resources.lists("task", lambda node: node.tasks),
         query="prefix limit after before consistency",
-        answer=shapes.page(_TASK),
+        answer=schemas.page(_TASK),
     ),
     Route(
         "GET",
@@ -119,41 +119,41 @@ ROUTES: Final = (
         resources.deletes(lambda node: node.tasks),
         is_conditional=True,
         is_once=True,
-        answer=shapes.WRITTEN,
+        answer=schemas.WRITTEN,
     ),
     Route(
         "POST",
         "/v1/task-run/{name:.+}",
         run,
         is_once=True,
-        answer=shapes.answer(due_at=shapes.TIME, state=shapes.TEXT, by=shapes.TEXT),
+        answer=schemas.answer(due_at=schemas.TIME, state=schemas.TEXT, by=schemas.TEXT),
     ),
     Route(
         "PUT",
         "/v1/task-pause/{name:.+}",
         pause,
-        body=shapes.body("paused", paused=shapes.FLAG),
-        answer=shapes.answer(paused=shapes.FLAG),
+        body=schemas.body("paused", paused=schemas.FLAG),
+        answer=schemas.answer(paused=schemas.FLAG),
     ),
     Route(
         "POST",
         "/v1/task-claim/{name:.+}",
         claim,
-        body=shapes.body("cron runner fence", runner=shapes.TEXT, fence=shapes.COUNT, **_PLAN),
-        answer=shapes.answer(run=shapes.optional(shapes.MAP)),
+        body=schemas.body("cron runner fence", runner=schemas.TEXT, fence=schemas.COUNT, **_PLAN),
+        answer=schemas.answer(run=schemas.optional(schemas.MAP)),
     ),
     Route(
         "POST",
         "/v1/task-end/{name:.+}",
         end,
-        body=shapes.body(
+        body=schemas.body(
             "due_ms attempt fence state",
-            due_ms=shapes.COUNT,
-            attempt=shapes.COUNT,
-            fence=shapes.COUNT,
-            state=shapes.one_of("done", "failed"),
-            error=shapes.optional(shapes.TEXT),
+            due_ms=schemas.COUNT,
+            attempt=schemas.COUNT,
+            fence=schemas.COUNT,
+            state=schemas.one_of("done", "failed"),
+            error=schemas.optional(schemas.TEXT),
         ),
-        answer=shapes.MAP,
+        answer=schemas.MAP,
     ),
 )

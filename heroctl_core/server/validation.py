@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from types import NoneType
 from typing import Any, Final
 
+from ..base.formatting import type_of
 from ..errors import CommandRejected
-from ..words import type_of
-from .shapes import Schema
+from .schemas import Schema
 
 # For each type of JSON Schema, its Python types and its name in a message.
 _TYPES: Final[dict[str, tuple[tuple[type, ...], str]]] = {

@@ -11,11 +11,11 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from ..base.json_text import load
+from ..base.request_ids import KEY_RULE, request_id_from_key
+from ..base.text import Unreadable, decode
 from ..catalogue.reads import Consistency
 from ..errors import CommandRejected, HeroctlError, UsageError
-from ..json_text import load
-from ..request_ids import KEY_RULE, request_id_from_key
-from ..text import Unreadable, decode
 
 if TYPE_CHECKING:
     from ..backup.save import Snapshot

@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
-from ..codec import shard_of, unpack
+from ..base.codec import shard_of, unpack
+from ..base.json_text import Pair, differences, replace_non_json
 from ..crypto.sealed import Keyring
 from ..errors import Damaged
-from ..json_text import Pair, differences, replace_non_json
 from ..state.extensions import SETTINGS, TASKS, is_opaque
 from ..state.rows import label
 from .manifest import DIGESTS

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from .. import limits
-from ..clock import rfc3339
+from ..base.clock import rfc3339
 from ..config.retention_policy import Policy
 from ..errors import Damaged, UnsupportedVersion
 from ..state.extensions import OWN, is_extension

@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Final, Self
 
 from .. import limits
+from ..base.files import faults
 from ..crypto.keys import BackupKey
 from ..crypto.stream import open_chunks
 from ..errors import ArchiveError, Damaged, NoKey, NotAnArchive, UsageError, WrongKey
-from ..files import faults
 from ..state.tables import FINGERPRINT_MASK, digest_sum
 from .container import (
     PIECE_BYTES,

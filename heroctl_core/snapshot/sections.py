@@ -13,7 +13,7 @@ from typing import Final
 import zstandard
 
 from .. import limits
-from ..codec import RecordPacker, RecordUnpacker, shard_of
+from ..base.codec import RecordPacker, RecordUnpacker, shard_of
 from ..errors import Damaged
 
 Record = tuple[str, bytes]

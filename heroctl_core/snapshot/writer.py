@@ -20,11 +20,11 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from ..codec import shard_of
+from ..base.codec import shard_of
+from ..base.files import AtomicFile, faults, give_to_owner
 from ..crypto.keys import BackupKey
 from ..crypto.stream import ChunkSealer
 from ..errors import Damaged, NoKey, UsageError
-from ..files import AtomicFile, faults, give_to_owner
 from ..state.tables import FINGERPRINT_MASK, row_digest
 from .container import SIZE_MAX, SUMS, ContainerWriter
 from .file_keys import FILE_KEY_BYTES, FileKeys, Wrapper

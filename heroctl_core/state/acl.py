@@ -9,9 +9,9 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from ..codec import unpack
-from . import rights
-from .rights import POLICY_PREFIX, ROLE_PREFIX, TOKEN_PREFIX, checked_rule, uses
+from ..base.codec import unpack
+from . import permissions
+from .permissions import POLICY_PREFIX, ROLE_PREFIX, TOKEN_PREFIX, checked_rule, uses
 from .rows import (
     References,
     Refused,
@@ -43,7 +43,7 @@ def put_policy(rows: Rows, body: list[Any]) -> None:
     old = rows.current("acl", key, expect)
     row = rows.stamped(old, {"rules": checked})
     changed = checked + (old["rules"] if old else [])
-    with rights.kept(rows, rights.affected(rows, key, changed)):
+    with permissions.kept(rows, permissions.affected(rows, key, changed)):
         rows.put("acl", key, row)
 
 
@@ -56,8 +56,8 @@ def put_role(rows: Rows, body: list[Any]) -> None:
     old = rows.current("acl", key, expect)
     row = rows.stamped(old, {"policies": policies})
     before = old["policies"] if old else []
-    changed = rights.rules_of(rows, {*policies, *before})
-    with rights.kept(rows, rights.affected(rows, key, changed)):
+    changed = permissions.rules_of(rows, {*policies, *before})
+    with permissions.kept(rows, permissions.affected(rows, key, changed)):
         rows.put("acl", key, row)
         _refer(rows, old, {"policies": policies})
 
@@ -82,8 +82,8 @@ def put_token(rows: Rows, body: list[Any]) -> None:
     }
     if roles := _existing(rows, place, "role", more[0] if more else []):
         fields["roles"] = roles
-    touched = map(rights.holding_of, (old, fields))
-    with rights.kept(rows, touched):
+    touched = map(permissions.holding_of, (old, fields))
+    with permissions.kept(rows, touched):
         rows.put("acl", key, rows.stamped(old, fields))
         _refer(rows, old, fields)
 
@@ -93,7 +93,7 @@ def delete_token(rows: Rows, body: list[Any]) -> None:
     accessor, expect = body
     _check_accessor(accessor)
     old = rows.existing("acl", TOKEN_PREFIX + accessor, expect)
-    with rights.kept(rows, [rights.holding_of(old)]):
+    with permissions.kept(rows, [permissions.holding_of(old)]):
         rows.delete("acl", TOKEN_PREFIX + accessor)
         _refer(rows, old, None)
 
@@ -113,7 +113,7 @@ def bootstrap(rows: Rows, body: list[Any]) -> None:
     put_policy(rows, [BOOTSTRAP, [EVERYTHING], None])
     put_token(rows, [accessor, BOOTSTRAP, secret_hash, [BOOTSTRAP], None, None])
     if revoke:  # not one by one as delete_token: there may be tens of thousands
-        for other in sorted(rights.tokens(rows)):
+        for other in sorted(permissions.tokens(rows)):
             if other != accessor:
                 rows.delete("acl", TOKEN_PREFIX + other)
         rebuild_references(rows)
@@ -138,7 +138,7 @@ def rebuild_references(rows: Rows) -> None:
         for key, row in part.items():
             if not key.startswith(POLICY_PREFIX):
                 _refer(rows, None, decode_row("acl", key, row))
-    rows.administrators = rights.among(rows, rows.holdings.counts)
+    rows.administrators = permissions.among(rows, rows.holdings.counts)
 
 
 def drop_unused(rows: Rows, noun: str, body: list[Any]) -> None:
@@ -157,11 +157,11 @@ def drop_unused(rows: Rows, noun: str, body: list[Any]) -> None:
 def _refer(rows: Rows, before: dict[str, Any] | None, after: dict[str, Any] | None) -> None:
     for key in uses(before or {}):
         rows.acl_references.drop(key)
-    if (holding := rights.holding_of(before)) is not None:
+    if (holding := permissions.holding_of(before)) is not None:
         rows.holdings.drop(holding)
     for key in uses(after or {}):
         rows.acl_references.add(key)
-    if (holding := rights.holding_of(after)) is not None:
+    if (holding := permissions.holding_of(after)) is not None:
         rows.holdings.add(holding)
 
 

@@ -18,7 +18,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 from .. import limits
-from ..codec import pack_frame, unpack
+from ..base.codec import pack_frame, unpack
 from . import acl_commands as acl
 from . import cluster_commands as cluster
 from . import commands as c

@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from .. import limits
-from ..codec import unpack
+from ..base.codec import unpack
 from .rows import BACKUPS, Refused, Rows, check_name, check_size, checked_bytes
 
 PAUSED: Final = "paused"  # a record while a restored cluster rests: see StateMachine.is_paused

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final, TypeGuard
 
-from ..codec import pack, unpack
+from ..base.codec import pack, unpack
 from .acl_commands import RESOURCES_OF_3, PutPolicy, PutToken
 from .cluster_commands import (
     AbortRestore,

@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from .. import limits
-from ..codec import pack, unpack
+from ..base.codec import pack, unpack
 from . import metrics
 from .extensions import OWN, SETTINGS, TASKS
 from .machine import View
 from .names import name_fault
-from .rights import POLICY_PREFIX, ROLE_PREFIX, TOKEN_PREFIX
+from .permissions import POLICY_PREFIX, ROLE_PREFIX, TOKEN_PREFIX
 from .rows import BACKUPS, KINDS, LOCKS, NOT_ARCHIVED, label
 from .tables import FINGERPRINT_MASK, STAGED, row_digest
 

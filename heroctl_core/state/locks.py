@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from .. import limits
-from ..codec import pack, unpack
+from ..base.codec import pack, unpack
 from .rows import LOCKS, Refused, Rows, check_name, checked_text, label, quote_field
 
 LEASE_BYTES: Final = 16

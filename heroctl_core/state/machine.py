@@ -170,7 +170,7 @@ class StateMachine:
     @property
     def administrators(self) -> frozenset[str]:
         """What the tokens name that can manage the cluster, empty when there is none; see
-        rights.py."""
+        permissions.py."""
         return frozenset(self._rows.administrators)
 
     @property

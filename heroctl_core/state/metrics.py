@@ -13,7 +13,7 @@ from hashlib import sha256
 from typing import Any, Final
 
 from .. import limits
-from ..codec import pack
+from ..base.codec import pack
 from . import points
 from .points import Sample
 from .rows import Refused, Rows, check_size, checked_labels, decode_row, quote_field

@@ -19,7 +19,7 @@ from itertools import islice
 from typing import Any, Final
 
 from .. import limits
-from ..codec import pack_list, unpack
+from ..base.codec import pack_list, unpack
 from .outcome import Applied, Outcome, Rejected
 
 _DUMP_BYTES_MAX: Final = 64 * limits.MIB

@@ -12,9 +12,9 @@ from functools import partial
 from typing import Any, Final
 
 from .. import limits
-from ..codec import pack, unpack
+from ..base.codec import pack, unpack
+from ..base.quoting import quote
 from ..errors import StateDefect
-from ..quoting import quote
 from .envelope import VERSION
 from .events import UNNOTED, Event
 from .extensions import OWN, SETTINGS, TASKS, Extension
@@ -153,7 +153,7 @@ class Rows:
         self.leases: dict[bytes, Lease] = {}  # of the locks that are held
         self.lock_changes = 0  # how many were taken or let go; on this node, since it began
         self.holdings = References()  # tokens that do not expire by what they name
-        self.administrators: set[str] = set()  # those holdings that make one: see rights.py
+        self.administrators: set[str] = set()  # those holdings that make one: see permissions.py
         # Keys of metric rows by series and labels: dicts, as the collector passes over these.
         self.series_blocks: dict[str, dict[str, None]] = {}
         self.series_labels: dict[str, dict[str, str]] = {}  # a cache: what somebody has looked for

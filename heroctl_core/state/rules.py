@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from .. import limits
-from ..codec import pack
+from ..base.codec import pack
 from ..errors import REJECT_REASONS, StateDefect
 from . import acl, backups, ingress, locks, metrics, secrets, staging, tasks, versions
 from . import acl_commands as grants

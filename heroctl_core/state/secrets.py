@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from ..codec import pack, unpack
+from ..base.codec import pack, unpack
 from . import versions
 from .rows import Refused, Rows, check_name, checked_bytes, checked_labels
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from .. import limits
-from ..codec import pack, unpack
+from ..base.codec import pack, unpack
 from . import acl, ingress, metrics
 from .backups import PAUSED
 from .envelope import are_versions

@@ -15,9 +15,9 @@ import re
 from typing import Any, Final
 
 from .. import limits
-from ..codec import pack
+from ..base.codec import pack
+from ..base.formatting import type_of
 from ..errors import CommandRejected
-from ..words import type_of
 from . import commands as c
 from .command_kinds import KINDS
 from .extensions import is_extension_name

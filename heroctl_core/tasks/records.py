@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
-from ..codec import pack_canonical, unpack
+from ..base.codec import pack_canonical, unpack
 from ..values.tasks import TaskRun as TaskRun
 from ..values.tasks import TaskRunState as TaskRunState
 from ..values.value import record_of

@@ -13,6 +13,7 @@ from datetime import datetime
 from typing import Final, Protocol
 from zoneinfo import ZoneInfo
 
+from ..base.quoting import escape_surrogates
 from ..errors import (
     HeroctlError,
     LockLost,
@@ -21,10 +22,9 @@ from ..errors import (
     Unreachable,
 )
 from ..locks.lock import Lock
-from ..quoting import escape_surrogates
 from ..state.tasks import LOCK
 from ..values.tasks import TaskRun, TaskRunState
-from .agenda import Holder, Plan
+from .scheduling import Holder, Plan
 
 _ASK_S: Final = 1.0
 

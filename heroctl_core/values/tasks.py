@@ -6,7 +6,7 @@ from dataclasses import asdict, dataclass
 from enum import StrEnum
 from typing import Any, Final
 
-from ..clock import rfc3339_ms, time_as_given
+from ..base.clock import rfc3339_ms, time_as_given
 from .value import shown
 
 # Those of a schedule are whole minutes.

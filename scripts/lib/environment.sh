@@ -43,7 +43,7 @@ ensure_environment() {
 
 # Has Python run HeroCtl as users get it, with machine code, in place of the checkout's sources.
 use_wheel() {
-  say "building what users get (half a minute when codec.py or state/ has changed)"
+  say "building what users get (half a minute when base/codec.py or state/ has changed)"
   "$venv/bin/uv" pip install --quiet --no-deps --compile-bytecode --reinstall-package heroctl \
     --python "$venv/bin/python" --target "$venv/wheel" "$root"
   export PYTHONPATH=$venv/wheel PYTHONSAFEPATH=1 # else -m heroctl_cli is that of the checkout

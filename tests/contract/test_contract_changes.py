@@ -9,10 +9,10 @@ from collections import deque
 import pytest
 
 from heroctl_core.backup.destination_doctor import Level, check_changes
-from heroctl_core.backup.piece_retention import delete_some
+from heroctl_core.backup.segment_retention import delete_some
 from heroctl_core.backup.storage.base import Storage
 from heroctl_core.backup.storage.factory import open_changes, open_storage
-from heroctl_core.backup.storage.s3_answers import Patience
+from heroctl_core.backup.storage.s3_errors import Patience
 from heroctl_core.config.model import Backup, Continuous
 from heroctl_core.errors import StorageDenied
 from tests.harness.minio_server import Minio

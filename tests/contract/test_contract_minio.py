@@ -13,10 +13,10 @@ import pytest
 
 from heroctl_core.backup.destination_doctor import check_destination
 from heroctl_core.backup.storage.s3 import S3Storage
-from heroctl_core.backup.storage.s3_answers import Patience
 from heroctl_core.backup.storage.s3_client import Client
+from heroctl_core.backup.storage.s3_errors import Patience
 from heroctl_core.backup.storage.s3_upload import PART_BYTES
-from heroctl_core.clock import SystemClock
+from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.s3_providers import lifecycle_rule
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable
 from tests.harness.minio_server import Minio

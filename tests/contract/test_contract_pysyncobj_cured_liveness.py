@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core import codec
+from heroctl_core.base import codec
 from heroctl_core.errors import OutcomeUnknown
 from heroctl_core.raft.members.membership import Candidate
 from heroctl_core.state.outcome import Applied, Outcome, Stamp

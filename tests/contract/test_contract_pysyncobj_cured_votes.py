@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.codec import unpack
+from heroctl_core.base.codec import unpack
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft.log.records import Base
 from heroctl_core.raft.network.handshake import Hello, Relation, judge

@@ -1,4 +1,4 @@
-"""The private names of pysyncobj that raft/engine.py overrides, sets and reads.
+"""The private names of pysyncobj that raft/pysyncobj_adapter.py overrides, sets and reads.
 
 A renamed attribute would not fail by itself: Python would make a new one and the core would go on
 with its own. So each override is shown to be called, and each value that is set to be obeyed.
@@ -31,7 +31,7 @@ from stock_pysyncobj import (
     patch,
 )
 
-from heroctl_core.raft import engine
+from heroctl_core.raft import pysyncobj_adapter
 
 OVERRIDDEN = (
     "_SyncObj__applyLogEntries",
@@ -41,11 +41,14 @@ OVERRIDDEN = (
     "_SyncObj__tryLogCompaction",
     "_checkCommandsToApply",
 )
-USED = sorted(set(re.findall(r"_SyncObj__\w+", Path(engine.__file__).read_text("utf-8"))))
+USED = sorted(
+    set(re.findall(r"_SyncObj__\w+", Path(pysyncobj_adapter.__file__).read_text("utf-8")))
+)
 
 
-# What raft/engine.py drives or derives from. When one differs, read what changed, above all in the
-# bodies of OVERRIDDEN, in `_onTick` and in `__onMessageReceived`; then put the new one here.
+# What raft/pysyncobj_adapter.py drives or derives from. When one differs, read what changed, above
+# all in the bodies of OVERRIDDEN, in `_onTick` and in `__onMessageReceived`; then put the new one
+# here.
 READ = {
     "syncobj.py": "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cfe4",
     "node.py": "e4a3f027cd8291f558334bb9c977e952f6b6989e7e1fa1588d3005ef0b990e2c",
@@ -100,13 +103,13 @@ def test_an_override_is_called(bench: Bench, name: str) -> None:
 
 def test_the_engine_overrides_nothing_else() -> None:
     """An override that is not in this file's list would be an untested one."""
-    ours = {name for name in vars(engine.RaftCore) if hasattr(SyncObj, name)}
+    ours = {name for name in vars(pysyncobj_adapter.RaftCore) if hasattr(SyncObj, name)}
     assert {name for name in ours if not name.endswith("__")} == set(OVERRIDDEN)
 
 
 @pytest.mark.parametrize("name", USED)
 def test_a_name_that_the_engine_uses_exists(bench: Bench, name: str) -> None:
-    """A stock core has every private name that raft/engine.py mentions."""
+    """A stock core has every private name that raft/pysyncobj_adapter.py mentions."""
     assert hasattr(bench.start("A", "BC").core, name)
 
 

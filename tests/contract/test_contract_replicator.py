@@ -1,4 +1,4 @@
-"""What every replicator promises (raft/port.py). An adapter joins with one line in FACTORIES.
+"""What every replicator promises (raft/interface.py). An adapter joins with one line in FACTORIES.
 
 A factory gives a replicator of one voter that leads, or will lead within DEADLINE_S.
 """
@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.clock import SystemClock
+from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import CommandRejected, HeroctlError
-from heroctl_core.raft.folder.data_folder import DataFolder
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.interface import Mode, Renewal, Replicator, Waiter
 from heroctl_core.raft.network.credentials import Trust
-from heroctl_core.raft.port import Mode, Renewal, Replicator, Waiter
 from heroctl_core.raft.runtime import RaftSettings, Runtime
 from heroctl_core.state.commands import Command, DeleteJob, PutJob
 from heroctl_core.state.envelope import Envelope, encode, new_request_id

@@ -8,7 +8,7 @@ import pytest
 
 from heroctl_core.backup.destination_doctor import Finding, check_destination
 from heroctl_core.backup.storage.factory import open_storage
-from heroctl_core.clock import SystemClock
+from heroctl_core.base.clock import SystemClock
 from tests.harness.s3_faults import Fault, S3Faults, s3_faults
 from tests.harness.s3_server import s3_server
 

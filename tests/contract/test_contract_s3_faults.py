@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.backup.storage.s3 import S3Storage
-from heroctl_core.backup.storage.s3_answers import Patience
+from heroctl_core.backup.storage.s3_errors import Patience
 from heroctl_core.backup.storage.s3_upload import PART_BYTES
 from heroctl_core.crypto import pki
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageError, StorageUnavailable

@@ -18,8 +18,8 @@ from s3_servers import MINIO, S3_SERVERS
 from heroctl_core.backup.names import archive_name
 from heroctl_core.backup.storage import s3_upload
 from heroctl_core.backup.storage.s3 import S3Storage
-from heroctl_core.backup.storage.s3_answers import Patience
 from heroctl_core.backup.storage.s3_client import Client
+from heroctl_core.backup.storage.s3_errors import Patience
 from heroctl_core.backup.storage.s3_upload import PART_BYTES
 from heroctl_core.config import model
 from tests.harness.s3_server import S3Server

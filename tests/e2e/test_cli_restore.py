@@ -16,8 +16,8 @@ import pytest
 from test_cli_server import WAIT_S, environment, heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.files import has_unit
-from heroctl_core.recovery.refusals import STOP
+from heroctl_core.base.files import has_unit
+from heroctl_core.recovery.preflight import STOP
 from tests.harness.forked import ForkedCluster
 
 CLUSTER = "local"

@@ -12,7 +12,7 @@ from heroctl_core.catalogue.audit import verify
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft import divergence
-from heroctl_core.raft.port import Order
+from heroctl_core.raft.interface import Order
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state.audit import Audit
 from tests.harness.polling import wait

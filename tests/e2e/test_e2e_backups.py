@@ -20,7 +20,7 @@ import pytest
 import yaml
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.backup.facts import archive_of, metadata_of
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.client.http_client import Client

@@ -11,9 +11,9 @@ import pytest
 
 from heroctl_cli.main import run
 from heroctl_core import Actor, ControlPlane
-from heroctl_core.clock import SystemClock
+from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import CommandRejected
-from heroctl_core.raft.port import SYNC_TIME, Order
+from heroctl_core.raft.interface import SYNC_TIME, Order
 from tests.harness.polling import wait
 from tests.harness.raft_bench import RaftBench
 

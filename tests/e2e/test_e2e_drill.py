@@ -19,7 +19,7 @@ from heroctl_core.client.http_client import Client
 from heroctl_core.client.local_socket import login_name
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from heroctl_core.errors import CommandRejected, RecoveryError
-from heroctl_core.recovery.port import KEY_HEADER
+from heroctl_core.recovery.target import KEY_HEADER
 from heroctl_core.snapshot.archive import outline
 from tests.harness.forked import ForkedCluster, run_command
 from tests.harness.polling import wait

@@ -14,9 +14,9 @@ from heroctl_core.config.model import NamedCluster
 from heroctl_core.crypto.keys import KEY_BYTES, BackupKey
 from heroctl_core.errors import WrongKey
 from heroctl_core.node.scratch_node import ScratchNode
-from heroctl_core.recovery import online
-from heroctl_core.recovery.online import StagingCluster
-from heroctl_core.recovery.port import DrillTarget
+from heroctl_core.recovery import online_target
+from heroctl_core.recovery.online_target import StagingCluster
+from heroctl_core.recovery.target import DrillTarget
 from heroctl_core.snapshot.archive import rewrap
 from tests.harness.forked import ForkedCluster
 from tests.harness.prepared_backups import (
@@ -77,7 +77,7 @@ def test_several_at_once(
     target: DrillTarget, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Clusters with one schedule share a staging cluster: each has its turn."""
-    monkeypatch.setattr(online, "_BUSY_WAIT_S", (0.1, 0.1))
+    monkeypatch.setattr(online_target, "_BUSY_WAIT_S", (0.1, 0.1))
     folders = [tmp_path / name for name in "abc"]
     for folder in folders:
         folder.mkdir()

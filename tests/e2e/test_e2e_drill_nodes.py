@@ -12,7 +12,7 @@ from cluster_fixture import ThreeNodes
 
 from heroctl_core.config.model import Drill, Limits
 from heroctl_core.errors import Busy, NodeFault
-from heroctl_core.node import drill_host
+from heroctl_core.node import restore_test_host
 from heroctl_core.node.lifecycle import Lifecycle
 from tests.harness.polling import wait
 from tests.harness.prepared_backups import KEY, prepared_backup, small_state
@@ -39,7 +39,7 @@ def test_another_node_waits_for_its_turn(
 ) -> None:
     """Two clusters with one schedule may name two nodes: one would wipe what the other looks at.
     Who waits is told before the archive is sent."""
-    archive, check = prepared_backup(tmp_path, small_state()), drill_host.check_state
+    archive, check = prepared_backup(tmp_path, small_state()), restore_test_host.check_state
     one, other = staging.nodes["n1"].drill_host, staging.nodes["n2"].drill_host
     refused = []
 
@@ -53,8 +53,10 @@ def test_another_node_waits_for_its_turn(
                     node.admit("Bearer let-me-test")
         return check(*args)
 
-    monkeypatch.setattr(drill_host, "check_state", meanwhile)
-    monkeypatch.setattr(drill_host.DrillHost, "finish", lambda _: None)  # it is busy for a moment
+    monkeypatch.setattr(restore_test_host, "check_state", meanwhile)
+    monkeypatch.setattr(
+        restore_test_host.DrillHost, "finish", lambda _: None
+    )  # it is busy for a moment
     assert all(found.passed for found in one.test(archive, KEY).checks)
     assert refused
     assert all(found.passed for found in other.test(archive, KEY).checks)
@@ -75,7 +77,7 @@ def test_the_others_wipe_what_a_lost_node_has_left(
 
     with monkeypatch.context() as patch:
         patch.setattr(Lifecycle, "wipe", killed)
-        patch.setattr(drill_host.DrillHost, "finish", lambda _: None)
+        patch.setattr(restore_test_host.DrillHost, "finish", lambda _: None)
         with pytest.raises(NodeFault, match="killed"):
             staging.nodes["n1"].drill_host.test(prepared_backup(tmp_path, small_state()), KEY)
         staging.stop("n1")

@@ -25,9 +25,9 @@ from heroctl_core.errors import (
     Unreachable,
     UsageError,
 )
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.stored_state import read_stored
-from heroctl_core.raft.port import Mode
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.stored_state import read_stored
+from heroctl_core.raft.interface import Mode
 from heroctl_core.state.acl_commands import PutToken
 from heroctl_core.state.outcome import Applied
 from tests.harness.polling import wait

@@ -9,7 +9,7 @@ from threading import Event
 import pytest
 from cluster_fixture import DEADLINE_S, ThreeNodes
 
-from heroctl_core.catalogue.access import OPERATOR
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import NotApplied, RecoveryError, StateDefect

@@ -13,15 +13,15 @@ import pytest
 from cluster_fixture import ELECTION_MS, ThreeNodes, copy_folder, put
 
 from heroctl_cli.cluster.local_cluster import free_ports
-from heroctl_core.clock import SystemClock
+from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.model import Api, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import RecoveryError
 from heroctl_core.node import offline
 from heroctl_core.node.probing import probe_peers
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.port import Mode, Order, RaftStatus
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.interface import Mode, Order, RaftStatus
 from heroctl_core.recovery.facts import RestoreOptions
 from tests.harness.polling import wait
 

@@ -12,9 +12,9 @@ import pytest
 
 from heroctl_cli.console import web
 from heroctl_core import ControlPlane
-from heroctl_core.duties import Duties
+from heroctl_core.base.file_limit import AcceptFailures
+from heroctl_core.base.periodic import Duties
 from heroctl_core.errors import LogFault, NodeFault
-from heroctl_core.file_limit import AcceptFailures
 from heroctl_core.raft.log.entry_log import Log
 from heroctl_core.server import status
 from tests.harness.crash_disk import CrashDisk

@@ -13,7 +13,7 @@ from heroctl_core import ControlPlane, Mode
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import NodeFault, OutcomeUnknown, ReadOnly
 from heroctl_core.node import offline
-from heroctl_core.raft.folder import file_monitor
+from heroctl_core.raft.datadir import file_monitor
 from heroctl_core.recovery.facts import RestoreOptions
 from tests.harness.polling import wait
 

@@ -18,9 +18,9 @@ from heroctl_cli.cluster.local_cluster import free_ports
 from heroctl_core.config.model import Cluster, Config, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import HeroctlError, NodeFault, NotApplied, RecoveryError
-from heroctl_core.raft.changes import Changes
+from heroctl_core.raft.admin_operations import Changes
 from heroctl_core.raft.generations import opening
-from heroctl_core.raft.port import Member, Mode, Order
+from heroctl_core.raft.interface import Member, Mode, Order
 from heroctl_core.state.outcome import Applied
 from tests.harness.polling import wait
 

@@ -11,9 +11,9 @@ from test_e2e_fencing import Fenced
 from heroctl_cli.cluster.local_cluster import free_ports
 from heroctl_core.config.model import Node
 from heroctl_core.control_plane import ControlPlane
-from heroctl_core.raft.folder.checks import read_header
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.stored_state import read_stored
+from heroctl_core.raft.datadir.checks import read_header
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.stored_state import read_stored
 from tests.harness.polling import wait
 
 

@@ -16,15 +16,15 @@ import pytest
 import yaml
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.backup.facts import archive_of, metadata_of
 from heroctl_core.backup.names import piece_name
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.storage.factory import open_changes, open_storage
 from heroctl_core.client.http_client import new_request_id
 from heroctl_core.config import model
 from heroctl_core.errors import HeroctlError, NotApplied
 from heroctl_core.raft.members.membership import Configuration, MemberSpec, decode
 from heroctl_core.snapshot.archive import Outline, outline
-from heroctl_core.snapshot.piece import PieceHead
+from heroctl_core.snapshot.change_segment import PieceHead
 from tests.harness.checkouts import install_pure
 from tests.harness.s3_server import s3_server
 

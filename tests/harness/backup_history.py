@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from heroctl_core.backup.names import archive_name
+from heroctl_core.base.clock import rfc3339
 from heroctl_core.catalogue.backup_records import (
     Archive,
     Copy,
@@ -19,7 +20,6 @@ from heroctl_core.catalogue.backup_records import (
     Verdict,
 )
 from heroctl_core.catalogue.backups import KEYS, TESTS
-from heroctl_core.clock import rfc3339
 
 from .memory_node import KEY, MemoryNode
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import BinaryIO
 
 from heroctl_core.backup.catalog import Location
-from heroctl_core.backup.facts import archive_of, metadata_of
 from heroctl_core.backup.names import VERSION, without_version
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.storage.base import Head, Listed, Progress, no_progress
 from heroctl_core.backup.timelines import format_timeline_id
 from heroctl_core.snapshot.archive import outline

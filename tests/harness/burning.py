@@ -28,10 +28,10 @@ from typing import Any, Final
 import yaml
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.codec import unpack
+from heroctl_core.base.codec import unpack
 from heroctl_core.raft import guard
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.stored_state import read_stored
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.stored_state import read_stored
 from heroctl_core.raft.log.scan import scan_log
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp

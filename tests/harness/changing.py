@@ -8,16 +8,16 @@ from itertools import count
 from pathlib import Path
 from random import Random
 
-from heroctl_core.backup.changes.cutter import steps_of
+from heroctl_core.backup.continuous.segment_writer import steps_of
 from heroctl_core.backup.names import piece_name
 from heroctl_core.backup.save import write_view
 from heroctl_core.backup.storage.base import Storage
-from heroctl_core.codec import pack_canonical, unpack
+from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.recovery.chain import Moment, State
+from heroctl_core.snapshot.change_segment import Piece, PieceHead, write_piece
 from heroctl_core.snapshot.manifest import ManifestHeader
-from heroctl_core.snapshot.piece import Piece, PieceHead, write_piece
 from heroctl_core.state.acl_commands import PutPolicy
 from heroctl_core.state.command_kinds import operation
 from heroctl_core.state.commands import (

@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import cache
 from typing import Any
 
+from heroctl_core.base.codec import pack, pack_canonical
 from heroctl_core.catalogue.backup_records import Run, to_json
-from heroctl_core.codec import pack, pack_canonical
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.state import acl_commands as acl
 from heroctl_core.state import cluster_commands as cluster

@@ -21,9 +21,10 @@ from typing import Any, Final
 
 from hypothesis import HealthCheck, Phase, given, seed, settings
 
-from heroctl_core import json_text
-from heroctl_core.catalogue.selectors import Globs, terms_of
-from heroctl_core.catalogue.watch import parse_marked
+from heroctl_core.base import json_text
+from heroctl_core.base.text import Unreadable, decode
+from heroctl_core.catalogue.resources.selectors import Globs, terms_of
+from heroctl_core.catalogue.watching.watch import parse_marked
 from heroctl_core.config.documents import read_documents, values_of
 from heroctl_core.config.model import Limits
 from heroctl_core.errors import CommandRejected, ConfigError, UsageError
@@ -31,8 +32,7 @@ from heroctl_core.server import documents, wire
 from heroctl_core.server.route import Stream
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.extensions import Extension
-from heroctl_core.tasks.agenda import plan_of
-from heroctl_core.text import Unreadable, decode
+from heroctl_core.tasks.scheduling import plan_of
 
 from . import api_examples
 from .fuzz_inputs import Generator, Request, generators

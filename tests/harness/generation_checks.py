@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from heroctl_core.raft.generations import marks
+from heroctl_core.raft.generations import markers
 from heroctl_core.raft.node import RaftNode
 
 from .invariants import Invariants, Violation
@@ -82,7 +82,7 @@ class GenerationChecks:
         assert folder is not None
         if len(lineage) == 1 or lineage in self.confirmed or folder.mark("confirmed") is not None:
             return
-        if not marks.is_confirmed(folder):
+        if not markers.is_confirmed(folder):
             return
         for other in self.confirmed:
             forks = other[: len(lineage)] != lineage and lineage[: len(other)] != other

@@ -9,12 +9,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from heroctl_core.errors import RecoveryError
-from heroctl_core.raft.folder.header import Header
-from heroctl_core.raft.generations import marks, operator_decisions, rules
+from heroctl_core.raft.datadir.header import Header
+from heroctl_core.raft.generations import markers, operator_decisions, rules
 from heroctl_core.raft.generations.actions import GenerationActions
+from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
 from heroctl_core.raft.network.handshake import Hello, Lineage, Relation
-from heroctl_core.raft.port import Generation
 from heroctl_core.recovery.facts import ArchiveFacts, Peer, Present, RestoreOptions
 from heroctl_core.recovery.plan import RestorePlan, make_plan
 from heroctl_core.snapshot.manifest import ManifestHeader
@@ -146,7 +146,7 @@ class Operator:
             return True
         for member in world.up:
             generations = member.running
-            if member.folder is not None and marks.promise(member.folder):
+            if member.folder is not None and markers.promise(member.folder):
                 hosts = [h for h in self._heard(generations, Relation.HOST) if not h.suspended]
                 if hosts:
                     operator_decisions.yield_to(generations, world.now_s, hosts[0].lineage[-1][1])
@@ -171,7 +171,7 @@ class Operator:
 
 
 def _present(member: Member) -> Present:
-    """The facts of a stopped folder, as recovery/onto_folder.py reads them."""
+    """The facts of a stopped folder, as recovery/offline_target.py reads them."""
     folder = member.locked()
     try:
         header = folder.header
@@ -181,7 +181,7 @@ def _present(member: Member) -> Present:
         voters = Configuration({m: s for m, s in fenced.members.items() if s.voter})
         last = member.disk_of(header).log.entries[-1]
         known = (voters, last[2], last[1])
-        if not marks.is_confirmed(folder):
+        if not markers.is_confirmed(folder):
             known = (header.parent, header.known_term, header.known_index)
         return Present(
             member.name,

@@ -14,15 +14,15 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from heroctl_core import codec
+from heroctl_core.base import codec
 from heroctl_core.errors import NodeFault
-from heroctl_core.raft.folder.header import Header, check_hello
+from heroctl_core.raft.datadir.header import Header, check_hello
 from heroctl_core.raft.inbound import SHAPES
+from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
+from heroctl_core.raft.network.authentication import NONCE_BYTES, Introduction
 from heroctl_core.raft.network.channel import FRAME_HEAD, NO_TAG, Channel, Stream
-from heroctl_core.raft.network.greeting import NONCE_BYTES, Introduction
 from heroctl_core.raft.network.handshake import Hello, judge
-from heroctl_core.raft.port import Generation
 
 from .crash_disk import PowerCut
 from .simulator import World

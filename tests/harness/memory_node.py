@@ -17,32 +17,32 @@ from heroctl_cli.cluster.local_cluster import free_ports
 from heroctl_core.alerts.acknowledgements import Acknowledgements
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.backup.catalog import Location
-from heroctl_core.backup.changes.flush import ContinuousBackup
-from heroctl_core.backup.changes.outlook import Outlook
+from heroctl_core.backup.continuous.flush import ContinuousBackup
+from heroctl_core.backup.continuous.lag_summary import Outlook
 from heroctl_core.backup.destination_contents import Place
 from heroctl_core.backup.planned import Planned
 from heroctl_core.backup.prune import Retention
 from heroctl_core.backup.recovery_point import recovery_point_of
 from heroctl_core.backup.save import Snapshots
 from heroctl_core.backup.stored_archives import StoredBackups
-from heroctl_core.catalogue.access import OPERATOR, Actor
+from heroctl_core.base.clock import Clock, SystemClock
+from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor
+from heroctl_core.catalogue.accessors import CatalogueParts
 from heroctl_core.catalogue.backup_records import LOCAL
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.parts import CatalogueParts
 from heroctl_core.catalogue.rotation import KeyringSource, Rotation
 from heroctl_core.client.http_client import Client
-from heroctl_core.clock import Clock, SystemClock
 from heroctl_core.config.model import Backup, Config, Limits, Node
 from heroctl_core.config.retention_policy import Policy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected, RecoveryError, UsageError
 from heroctl_core.node.doctor import Doctor
-from heroctl_core.recovery.drill import Drills
 from heroctl_core.recovery.facts import RestoreOptions
-from heroctl_core.recovery.port import DrillResult
 from heroctl_core.recovery.repository import BackupRepository
+from heroctl_core.recovery.restore_test_runner import Drills
 from heroctl_core.recovery.restore_tests import RestoreTests
+from heroctl_core.recovery.target import DrillResult
 from heroctl_core.server.http.api_server import ApiServer
 from heroctl_core.server.status import Status
 from heroctl_core.state.extensions import Extension

@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import BinaryIO
 
 from heroctl_core.backup.storage.base import Head, Listed, Progress, check_object_name, no_progress
-from heroctl_core.clock import Clock, SystemClock
+from heroctl_core.base.clock import Clock, SystemClock
+from heroctl_core.base.files import faults
 from heroctl_core.errors import ObjectMissing, StorageError
-from heroctl_core.files import faults
 
 
 class MemoryStorage:

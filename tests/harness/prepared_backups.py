@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from heroctl_core.codec import pack, pack_canonical, unpack
+from heroctl_core.base.codec import pack, pack_canonical, unpack
 from heroctl_core.crypto.keys import parse_key
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.snapshot.archive import Section, write_archive

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from concurrent.futures import Future
 from typing import TypeVar
 
-from heroctl_core.clock import Clock, SystemClock
+from heroctl_core.base.clock import Clock, SystemClock
 from heroctl_core.errors import (
     CommandRejected,
     HeroctlError,
@@ -20,9 +20,7 @@ from heroctl_core.errors import (
     RecoveryError,
     StateDefect,
 )
-from heroctl_core.raft.leases import Leases, Turns
-from heroctl_core.raft.lock_duties import refusal_of_take
-from heroctl_core.raft.port import (
+from heroctl_core.raft.interface import (
     SYNC_TIME,
     Generation,
     Heard,
@@ -33,6 +31,8 @@ from heroctl_core.raft.port import (
     Renewal,
     Waiter,
 )
+from heroctl_core.raft.lease_manager import refusal_of_take
+from heroctl_core.raft.leases import Leases, Turns
 from heroctl_core.state.envelope import Envelope, encode, new_request_id
 from heroctl_core.state.lock_commands import DropLocks, TakeLock
 from heroctl_core.state.machine import StateMachine

@@ -15,21 +15,21 @@ from types import SimpleNamespace
 from typing import Any, Final, Literal, cast
 
 from heroctl_core.backup.catalog import Location
-from heroctl_core.backup.changes.cutter import steps_of
+from heroctl_core.backup.continuous.segment_writer import steps_of
 from heroctl_core.backup.names import archive_name, piece_name
 from heroctl_core.backup.position import ClusterPosition
 from heroctl_core.backup.save import write_view
 from heroctl_core.backup.timeline_monitor import TimelineMonitor
 from heroctl_core.backup.timelines import Lineage, format_timeline_id, read_replaces
+from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.backup_records import Run
 from heroctl_core.catalogue.backups import REPLACES
-from heroctl_core.clock import SystemClock
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import StorageDenied
 from heroctl_core.raft.clocks import EntryTime
 from heroctl_core.recovery.revisions import ORIGIN_MS, choose_revision
+from heroctl_core.snapshot.change_segment import Piece, PieceHead, write_piece
 from heroctl_core.snapshot.manifest import ManifestHeader
-from heroctl_core.snapshot.piece import Piece, PieceHead, write_piece
 from heroctl_core.state.commands import PutNode
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.journal import Journal

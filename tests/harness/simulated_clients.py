@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from heroctl_core import codec
+from heroctl_core.base import codec
 from heroctl_core.errors import HeroctlError, NotApplied
 from heroctl_core.raft.node import RaftNode
 from heroctl_core.raft.status import stale_for_s

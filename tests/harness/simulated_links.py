@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from heroctl_core import codec
+from heroctl_core.base import codec
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft.generations import rules
 from heroctl_core.raft.generations.rules import Do, Situation, Step

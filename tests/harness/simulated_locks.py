@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from heroctl_core.errors import HeroctlError
-from heroctl_core.raft.port import Renewal, Waiter
+from heroctl_core.raft.interface import Renewal, Waiter
 from heroctl_core.recovery.revisions import ORIGIN_MS, choose_revision
 from heroctl_core.state.cluster_commands import CommitRestore, StageRows
 from heroctl_core.state.commands import Command

@@ -10,7 +10,7 @@ from bisect import bisect_right
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
-from heroctl_core import codec
+from heroctl_core.base import codec
 from heroctl_core.state.envelope import open_envelope, request_id_of
 from heroctl_core.state.machine import DumpState, StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Stamp

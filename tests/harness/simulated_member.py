@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from heroctl_core.errors import NodeFault
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.elections import Timing
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.header import Header
 from heroctl_core.raft.generations.actions import GenerationActions
 from heroctl_core.raft.generations.neighbours import RaftSettings
 from heroctl_core.raft.members.membership import Configuration

@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from heroctl_core.errors import HeroctlError
 from heroctl_core.raft.guard import MEMBERSHIP
+from heroctl_core.raft.interface import Order
 from heroctl_core.raft.members.membership import decode
 from heroctl_core.raft.node import RaftNode
-from heroctl_core.raft.port import Order
 
 from .invariants import Committed, Violation
 

@@ -24,12 +24,12 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from heroctl_core import files
+from heroctl_core.base import files
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import HeroctlError
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.header import Header
-from heroctl_core.raft.folder.stored_state import read_stored
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.header import Header
+from heroctl_core.raft.datadir.stored_state import read_stored
 
 from .polling import wait
 from .torture_writer import SLOTS

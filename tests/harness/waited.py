@@ -7,7 +7,7 @@ import inspect
 from collections.abc import Iterator
 from typing import Any
 
-OWN = ("heroctl_core.client.aio", "heroctl_core.copies.async_copy")
+OWN = ("heroctl_core.client.aio", "heroctl_core.cache.async_cache")
 
 
 class Waited:

@@ -9,10 +9,10 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from heroctl_core.raft.interface import Renewal, Waiter
+from heroctl_core.raft.lease_manager import LockDuties, Round
 from heroctl_core.raft.leases import Held, Leases
-from heroctl_core.raft.lock_duties import LockDuties, Round
 from heroctl_core.raft.node import RaftNode
-from heroctl_core.raft.port import Renewal, Waiter
 from heroctl_core.state import rules as state_rules
 from heroctl_core.state import staging
 from heroctl_core.state.cluster_commands import CommitRestore

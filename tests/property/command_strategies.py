@@ -6,7 +6,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from heroctl_core.codec import pack, pack_canonical
+from heroctl_core.base.codec import pack, pack_canonical
 from heroctl_core.state.envelope import VERSION
 from heroctl_core.state.outcome import Stamp
 

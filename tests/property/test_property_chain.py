@@ -6,10 +6,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from heroctl_core.backup.names import parse_piece_name
-from heroctl_core.codec import unpack
+from heroctl_core.base.codec import unpack
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.recovery.chain import State, Target, follow
-from heroctl_core.snapshot.piece import read_piece
+from heroctl_core.snapshot.change_segment import read_piece
 from heroctl_core.state.secrets import KEYRING_KEY, sealed_texts
 from tests.harness.changing import KEY, ChangingCluster
 

@@ -18,7 +18,7 @@ from compiled_machine import told
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from heroctl_core.codec import pack, unpack
+from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.envelope import VERSION
 from heroctl_core.state.outcome import Stamp
 from tests.harness.checkouts import ROOT, run

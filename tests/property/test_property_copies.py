@@ -8,7 +8,7 @@ from itertools import islice
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heroctl_core.copies.contents import Contents
+from heroctl_core.cache.contents import Contents
 
 NAMES = st.sampled_from("abcd")
 CHANGES = st.dictionaries(NAMES, st.one_of(st.none(), st.integers(0, 9)), max_size=3)

@@ -9,7 +9,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heroctl_core.catalogue.access import Actor, Policy, Rule
+from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import CommandRejected
 from tests.harness.replicator import InMemoryReplicator

@@ -8,12 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from heroctl_core.backup.names import archive_name, parse_name, parse_piece_name, piece_name
-from heroctl_core.backup.piece_retention import plan_pieces
 from heroctl_core.backup.retention import DAY_MS, plan_retention
+from heroctl_core.backup.segment_retention import plan_pieces
 from heroctl_core.backup.storage.base import Listed
 from heroctl_core.catalogue.backup_records import Run, RunState
 from heroctl_core.config.retention_policy import Policy
-from heroctl_core.snapshot.piece import PieceHead
+from heroctl_core.snapshot.change_segment import PieceHead
 
 OURS = "a1" * 16
 HOUR_MS = 3_600_000

@@ -13,7 +13,7 @@ from command_strategies import NOW_MS, commands
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from heroctl_core.codec import pack, unpack
+from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.envelope import KINDS_OF_2
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp

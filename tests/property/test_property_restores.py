@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 from test_state_properties import machine_with_notes
 
 from heroctl_core.backup.save import keyring_of, write_view
-from heroctl_core.codec import unpack
+from heroctl_core.base.codec import unpack
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.node.offline import Local, open_restore
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.stored_state import read_stored
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.stored_state import read_stored
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.commands import Command, PutKeyring, PutSecret

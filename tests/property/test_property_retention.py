@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from heroctl_core.backup.names import archive_name, parse_name
 from heroctl_core.backup.retention import DAY_MS, plan_retention
+from heroctl_core.base.clock import SLACK_MS
 from heroctl_core.catalogue.backup_records import Run, RunState
-from heroctl_core.clock import SLACK_MS
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import Policy
 

@@ -11,7 +11,7 @@ from cronsim import CronSim
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from heroctl_core.schedule import Schedule, complaint
+from heroctl_core.base.schedule import Schedule, complaint
 
 ZONES = ("UTC", "Europe/Berlin", "America/Sao_Paulo", "Australia/Lord_Howe", "Asia/Kathmandu")
 HOUR_MS = 3_600_000

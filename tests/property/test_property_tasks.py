@@ -12,9 +12,9 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heroctl_core.schedule import Schedule
-from heroctl_core.tasks.agenda import STARTS_MAX, Holder, Plan, decided, ended
+from heroctl_core.base.schedule import Schedule
 from heroctl_core.tasks.records import Record, TaskRun, TaskRunState
+from heroctl_core.tasks.scheduling import STARTS_MAX, Holder, Plan, decided, ended
 
 HOUR_MS = 3_600_000
 START_MS = 1_792_879_200_000  # 25 October 2026 at 00:00 in Berlin: three hours later clocks go back

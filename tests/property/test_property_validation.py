@@ -17,14 +17,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from heroctl_core import limits
-from heroctl_core.catalogue.access import OPERATOR
-from heroctl_core.codec import pack
+from heroctl_core.base.codec import pack
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.errors import CommandRejected, NotApplied
 from heroctl_core.raft import guard
 from heroctl_core.raft.members.compatibility import refusal_of
 from heroctl_core.recovery.checks import Examined, check_state, examine
 from heroctl_core.recovery.content import read_content
-from heroctl_core.recovery.online import staging_commands
+from heroctl_core.recovery.online_target import staging_commands
 from heroctl_core.server import documents, wire
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state import commands as c

@@ -8,7 +8,7 @@ from command_strategies import BODIES, NOW_MS, commands, junk, packable
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heroctl_core.codec import pack, unpack
+from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.cluster_commands import AbortRestore, CommitRestore, StageRows
 from heroctl_core.state.command_kinds import FIELD_COUNTS, KINDS, Command
 from heroctl_core.state.envelope import VERSION, Envelope, decode, encode

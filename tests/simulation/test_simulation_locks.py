@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from heroctl_core.raft.port import Renewal
+from heroctl_core.raft.interface import Renewal
 from heroctl_core.state.envelope import SCHEMA, Envelope, encode
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.rows import LOCKS

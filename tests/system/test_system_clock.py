@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.clock import rfc3339
+from heroctl_core.base.clock import rfc3339
 from tests.harness.skewed_clock import SkewedClocks
 
 pytestmark = pytest.mark.system

@@ -14,9 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.facts import archive_of, metadata_of
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.run import rewrap_object
 from heroctl_core.backup.storage.directory import DirectoryStorage
+from heroctl_core.base.files import lock_dir, write_atomic
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
 from heroctl_core.errors import (
@@ -28,13 +29,12 @@ from heroctl_core.errors import (
     ReadOnly,
     StorageUnavailable,
 )
-from heroctl_core.files import lock_dir, write_atomic
 from heroctl_core.node import offline
 from heroctl_core.node.offline import PreparedRestore
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.stored_state import read_stored
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.stored_state import read_stored
+from heroctl_core.raft.interface import Mode
 from heroctl_core.raft.log.entry_log import Log
-from heroctl_core.raft.port import Mode
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.archive import open_archive, outline, rewrap
 from tests.harness.polling import wait

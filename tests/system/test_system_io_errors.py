@@ -18,7 +18,7 @@ EIO = 5
 PROGRAM = """
 import sys
 from heroctl_core.errors import FileFault, LogFault
-from heroctl_core.files import write_atomic
+from heroctl_core.base.files import write_atomic
 from heroctl_core.raft.log.entry_log import Log
 
 log = Log.create(sys.argv[1])

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core import codec
+from heroctl_core.base import codec
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import HeroctlError, OutcomeUnknown, ReadOnly
-from heroctl_core.raft.port import Mode
+from heroctl_core.raft.interface import Mode
 from heroctl_core.state.commands import PutJob
 
 pytestmark = pytest.mark.system

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.files import give_to_owner, write_atomic
+from heroctl_core.base.files import give_to_owner, write_atomic
 
 
 def test_a_file_that_is_swapped_meanwhile_is_not_given_away(

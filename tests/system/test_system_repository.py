@@ -17,7 +17,7 @@ from typing import Any, Final
 import pytest
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
-from heroctl_core.clock import rfc3339
+from heroctl_core.base.clock import rfc3339
 from heroctl_core.config.values import tree
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import ArchiveError, RecoveryError

@@ -220,7 +220,7 @@ def test_the_first_node_that_answers_is_taken(node: Callable[..., ScriptedNode])
 
 def test_a_node_that_hangs_is_told_without_lines_of_c(monkeypatch: pytest.MonkeyPatch) -> None:
     """It takes the connection and says nothing: Python tells where in its source that was."""
-    monkeypatch.setattr("heroctl_core.client.tries.LAST_DIAL_S", 0.1)
+    monkeypatch.setattr("heroctl_core.client.retry.LAST_DIAL_S", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         address = f"https://127.0.0.1:{listener.getsockname()[1]}"
         with pytest.raises(Unreachable, match=f"at {address}: the handshake operation timed out"):

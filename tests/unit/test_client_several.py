@@ -25,7 +25,7 @@ NO_LEADER = problem(503, reason="no_leader")
 @pytest.fixture
 def frozen(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     """The address of a node that stands still: the kernel takes connections for it."""
-    monkeypatch.setattr("heroctl_core.client.tries.FIRST_BYTE_S", 0.1)
+    monkeypatch.setattr("heroctl_core.client.retry.FIRST_BYTE_S", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield f"127.0.0.1:{listener.getsockname()[1]}"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.codec import pack
+from heroctl_core.base.codec import pack
 
 
 def test_a_value_that_cannot_be_packed_leaves_nothing_behind() -> None:

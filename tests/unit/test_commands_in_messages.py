@@ -13,7 +13,7 @@ import pytest
 import heroctl_cli
 import heroctl_core
 from heroctl_cli.main import COMMANDS
-from heroctl_core.words import as_last_argument, in_command
+from heroctl_core.base.formatting import as_last_argument, in_command
 
 # Text in front of a value: of a command that has begun, or of an option in the middle of a text.
 _IN_COMMAND = re.compile(

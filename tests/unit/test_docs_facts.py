@@ -15,7 +15,7 @@ from heroctl_core.config import model
 from heroctl_core.config.keys import KEYS
 from heroctl_core.config.load import load_with_origins
 from heroctl_core.config.values import reloaded
-from heroctl_core.raft import engine
+from heroctl_core.raft import pysyncobj_adapter
 
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "heroctl_core"
@@ -74,7 +74,7 @@ def test_named_source_files_exist(page: Path) -> None:
 def test_engine_page_lists_exactly_the_overrides() -> None:
     section = read_page("engine.md").partition("## Overrides")[2].partition("\n## ")[0]
     listed = re.findall(r"^\| `(\w+)` \|", section, re.MULTILINE)
-    overrides = [name for name in vars(engine.RaftCore) if hasattr(SyncObj, name)]
+    overrides = [name for name in vars(pysyncobj_adapter.RaftCore) if hasattr(SyncObj, name)]
     assert sorted(listed) == sorted(
         name.removeprefix("_SyncObj") for name in overrides if not name.endswith("__")
     )
@@ -83,7 +83,7 @@ def test_engine_page_lists_exactly_the_overrides() -> None:
 def test_cures_name_only_private_names_that_the_engine_uses() -> None:
     rows = re.findall(r"^\| \d+ \|.*\| (.*) \|$", read_page("pysyncobj.md"), re.MULTILINE)
     names = re.findall(r"(?<!\w)_\w+", " ".join(rows))
-    source = Path(engine.__file__).read_text(encoding="utf-8")
+    source = Path(pysyncobj_adapter.__file__).read_text(encoding="utf-8")
     assert names and [name for name in names if name not in source] == []
 
 

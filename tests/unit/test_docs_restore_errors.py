@@ -20,13 +20,16 @@ CODE = [
     *(CORE / "recovery").glob("*.py"),
     *(path for path in (CORE / "snapshot").glob("*.py") if path.name not in SAVING),
     *(CORE / "crypto" / name for name in ("keys.py", "sealed.py")),
-    ROOT / "heroctl_core/raft/folder/checks.py",
-    ROOT / "heroctl_core/recovery/onto_folder.py",
-    *(CORE / name for name in ("node/lifecycle.py", "node/offline.py", "node/contests.py")),
+    ROOT / "heroctl_core/raft/datadir/checks.py",
+    ROOT / "heroctl_core/recovery/offline_target.py",
+    *(
+        CORE / name
+        for name in ("node/lifecycle.py", "node/offline.py", "node/generation_conflicts.py")
+    ),
     *(CORE / name for name in ("state/staging.py", "catalogue/restores.py", "raft/runtime.py")),
     CLI / "commands/restore.py",
     ROOT / "heroctl_cli/backups/restores.py",
-    *(CLI / "backups" / name for name in ("archives.py", "by_node.py", "running.py")),
+    *(CLI / "backups" / name for name in ("archives.py", "online_restore.py", "running.py")),
 ]
 RUNBOOKS = (ROOT / "docs" / "runbooks.md").read_text("utf-8")
 BY_REASON = re.sub(r"\s+", " ", (ROOT / "docs" / "errors.md").read_text("utf-8"))

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core import limits
+from heroctl_core.base.periodic import Duties, unless
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.upkeep import Upkeep
+from heroctl_core.catalogue.maintenance import Upkeep
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.duties import Duties, unless
 from heroctl_core.errors import NoLeader
 from heroctl_core.state.metrics import BLOCK_MS
 from tests.harness.clock import ManualClock

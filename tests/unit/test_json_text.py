@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heroctl_core.json_text import load, locate
-from heroctl_core.text import Unreadable
+from heroctl_core.base.json_text import load, locate
+from heroctl_core.base.text import Unreadable
 
 VALUES = st.recursive(
     st.none()

@@ -10,10 +10,10 @@ import pytest
 from heroctl_cli.terminal.tables import Layout
 from heroctl_core.alerts.alert import Alert, Severity
 from heroctl_core.alerts.alerts import Log
-from heroctl_core.alerts.teller import Evaluation, Teller
-from heroctl_core.codec import NotCanonical, canonical
+from heroctl_core.alerts.notifier import Evaluation, Teller
+from heroctl_core.base.codec import NotCanonical, canonical
+from heroctl_core.base.json_text import HIDDEN, differences
 from heroctl_core.config.documents import read_documents
-from heroctl_core.json_text import HIDDEN, differences
 from tests.harness.work import count_calls, measure_peak_bytes
 
 

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core import NonBlockingLogHandler, limits, log_handler
+from heroctl_core import NonBlockingLogHandler, limits
+from heroctl_core.base import log_handler
 from tests.harness.polling import wait
 
 log = logging.getLogger("heroctl.test")

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import OPERATOR, ControlPlane
-from heroctl_core.catalogue.access import Actor
+from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.errors import CommandRejected
 
 SCRIPT = Path(__file__).parents[2] / "scripts" / "public_surface.py"

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_core.base.secret_files import is_exposed, read_secret
 from heroctl_core.errors import FileFault
-from heroctl_core.secret_files import is_exposed, read_secret
 
 SECRET = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.text import Unreadable, decode
+from heroctl_core.base.text import Unreadable, decode
 
 WORDS = "name: Jörg 日本\n"
 

@@ -64,8 +64,8 @@ def fill(plane: ControlPlane) -> None:
 
 def fill_since_8(plane: ControlPlane) -> None:
     """What releases of schema 7 do not have."""
-    from heroctl_core.tasks.agenda import Holder, plan_of
     from heroctl_core.tasks.records import TaskRunState
+    from heroctl_core.tasks.scheduling import Holder, plan_of
 
     for value in ({"orders_per_minute": 120, "größe": None}, None):
         plane.settings.put("shop/limits", value)

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from heroctl_core import CommandRejected, ControlPlane, Extension, Refusal
-from heroctl_core.clock import SystemClock
+from heroctl_core.base.clock import SystemClock
 
 HUGE = 2**64 - 1
 YEAR_MS = 365 * 24 * 3_600_000

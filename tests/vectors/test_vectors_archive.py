@@ -10,7 +10,7 @@ from make import BAD, DAMAGED, FOLDER, GOOD, STAGES, Case
 from vector_parts import HEADER, KEY, KEYRING, rows_of
 
 from heroctl_core import errors
-from heroctl_core.codec import unpack
+from heroctl_core.base.codec import unpack
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.snapshot.archive import open_archive, outline
 

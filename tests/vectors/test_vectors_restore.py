@@ -30,13 +30,13 @@ from vector_parts import (
 )
 
 from heroctl_core.backup.save import keyring_of
-from heroctl_core.codec import unpack
+from heroctl_core.base.codec import unpack
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.stream import CHUNK_BYTES
 from heroctl_core.errors import ArchiveError
 from heroctl_core.node.offline import Local, open_restore
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.stored_state import read_stored
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.stored_state import read_stored
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.invariants import violations
 from heroctl_core.state.machine import View

@@ -9,7 +9,7 @@ import pytest
 from save_unchecked import HUGE, open_plane
 
 from heroctl_core import ControlPlane
-from heroctl_core.catalogue.upkeep import Upkeep
+from heroctl_core.catalogue.maintenance import Upkeep
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.recovery.checks import Examined, check_state, examine
 from heroctl_core.state.invariants import violations

@@ -17,7 +17,7 @@ from typing import Any
 import zstandard
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from heroctl_core.codec import RecordPacker, RecordUnpacker, pack, shard_of
+from heroctl_core.base.codec import RecordPacker, RecordUnpacker, pack, shard_of
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.crypto.stream import ChunkSealer

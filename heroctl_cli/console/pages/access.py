@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from heroctl_core.catalogue.acl import ANONYMOUS
+from heroctl_core.catalogue.access_control.acl import ANONYMOUS
 from heroctl_core.client.http_client import path_of
 from heroctl_core.errors import CommandRejected
 

@@ -10,9 +10,9 @@ from heroctl_core.client.http_client import path_of
 
 from ...commands.audit import briefly
 from ..cluster import Cluster
+from ..formatting import link, number, query
 from ..listing import PER_PAGE, Cell, Column, Listing, Pages
 from ..page import Page, Request, State
-from ..written import link, number, query
 
 _WITH_PAGE = ("job", "secret")
 _COLUMNS = (

@@ -7,17 +7,17 @@ from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import urlencode
 
+from heroctl_core.base.formatting import counted
 from heroctl_core.client.http_client import path_of
 from heroctl_core.errors import UsageError
-from heroctl_core.words import counted
 
 from .. import copies, recovery
 from ..cluster import Cluster
 from ..facts import Fact, explain_standstill
+from ..formatting import day, moment, number
 from ..listing import Pages
 from ..page import Page, Request
 from ..restoring import Plans, Restore, restore_of
-from ..written import day, moment, number
 
 _PER_PAGE: Final = 14
 _TESTS: Final = 5

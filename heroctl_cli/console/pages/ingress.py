@@ -8,9 +8,9 @@ from typing import Any
 from heroctl_core.client.http_client import path_of
 
 from ..cluster import Cluster
+from ..formatting import link
 from ..listing import Cell, Column, Found, Listing, find
 from ..page import Page, Request
-from ..written import link
 from .jobs import copies
 
 _COLUMNS = (

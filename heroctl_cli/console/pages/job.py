@@ -10,13 +10,13 @@ from itertools import takewhile
 from typing import Any, Final
 from urllib.parse import urlencode
 
+from heroctl_core.base.formatting import as_last_argument
 from heroctl_core.client.http_client import path_of
-from heroctl_core.words import as_last_argument
 
 from ..cluster import Cluster
+from ..formatting import link
 from ..page import Page, Request, State
 from ..versions import Version, Writers, revert, versions, writers
-from ..written import link
 from .jobs import copies, image_parts
 
 # Keys of a status and of a spec as headings; another key is its own.

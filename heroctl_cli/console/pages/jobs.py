@@ -6,12 +6,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from heroctl_core.clock import rfc3339
+from heroctl_core.base.clock import rfc3339
 
 from ..cluster import Cluster
+from ..formatting import describe_cron, link, number
 from ..listing import Cell, Column, Found, Listing, find, labels
 from ..page import Page, Request, State
-from ..written import describe_cron, link, number
 
 _COLUMNS = (
     Column("Job", ""),

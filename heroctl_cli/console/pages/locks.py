@@ -9,9 +9,9 @@ from typing import Any
 from heroctl_core.errors import CommandRejected
 
 from ..cluster import Cluster
+from ..formatting import describe_cron
 from ..listing import Cell, Column, Found, Listing, Pages, find
 from ..page import Page, Request, State, Tone
-from ..written import describe_cron
 
 _LOCKS = (
     Column("Lock", ""),

@@ -6,15 +6,15 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from heroctl_core.base.clock import rfc3339
 from heroctl_core.client.http_client import path_of
-from heroctl_core.clock import rfc3339
 
-from .. import copies, facts, lines, recovery, todo
+from .. import charts, copies, facts, next_steps, recovery
 from ..cluster import Cluster
+from ..formatting import moment, number, since
+from ..health_summary import Verdict, is_new, verdict
 from ..listing import Cell
 from ..page import Page, Request, State
-from ..verdict import Verdict, is_new, verdict
-from ..written import moment, number, since
 from . import audit
 
 _BACKUPS: Final = 4
@@ -71,20 +71,20 @@ class Overview:
     not see them."""
 
     verdict: Verdict
-    alerts: tuple[todo.Alert, ...]
+    alerts: tuple[next_steps.Alert, ...]
     warnings: tuple[str, ...]
-    steps: tuple[todo.Step, ...]
+    steps: tuple[next_steps.Step, ...]
     facts: tuple[facts.Fact, ...]
     backups: copies.Matrix | None
     year: recovery.Year | None
     nodes: tuple[Node, ...]
     changes: tuple[Change, ...]
-    week: tuple[lines.Line, ...]
+    week: tuple[charts.Line, ...]
 
 
 def read(cluster: Cluster, request: Request) -> Page:
     """The page as it is now."""
-    week = {"step_s": lines.STEP_S, "since": rfc3339(request.now_ms - lines.DAYS_MS)}
+    week = {"step_s": charts.STEP_S, "since": rfc3339(request.now_ms - charts.DAYS_MS)}
 
     def series(name: str, aggregate: str) -> Sequence[Mapping[str, Any]]:
         query = {**week, "aggregate": aggregate}
@@ -126,11 +126,11 @@ def act(cluster: Cluster, request: Request) -> None:
 def overview(answers: Answers, now_ms: int) -> Overview:
     """The page that these answers make."""
     status, backups, tests = answers.status, answers.backups, answers.tests
-    steps = todo.steps(status, backups) if backups is not None and is_new(status) else ()
+    steps = next_steps.steps(status, backups) if backups is not None and is_new(status) else ()
     recovery_s = recovery.last_recovery_s(tests)
     return Overview(
-        verdict(status, now_ms, steps_left=todo.left(steps), recovery_s=recovery_s),
-        todo.alerts(status, now_ms),
+        verdict(status, now_ms, steps_left=next_steps.left(steps), recovery_s=recovery_s),
+        next_steps.alerts(status, now_ms),
         tuple(status.get("warnings", ())),
         steps,
         _facts(answers, now_ms),
@@ -193,7 +193,7 @@ def _changes(records: Sequence[Mapping[str, Any]], now_ms: int) -> list[Change]:
     ]
 
 
-def _week(answers: Answers, now_ms: int) -> tuple[lines.Line, ...]:
+def _week(answers: Answers, now_ms: int) -> tuple[charts.Line, ...]:
     """The pictures of seven days."""
     series = answers.series
     offsite = [
@@ -202,28 +202,30 @@ def _week(answers: Answers, now_ms: int) -> tuple[lines.Line, ...]:
         if place["offsite"]
     ]
     lacks = [each for each in series.get(_LACKS, ()) if each["labels"].get("dest") in offsite]
-    size = max(lines.by_time(series.get(_ALL_DISK, ()), min).values(), default=0.0)
-    return lines.drawn(
+    size = max(charts.by_time(series.get(_ALL_DISK, ()), min).values(), default=0.0)
+    return charts.drawn(
         [
-            lines.line("Changes not yet offsite", lines.by_time(lacks, min), now_ms, lines.seconds),
-            lines.line(
+            charts.line(
+                "Changes not yet offsite", charts.by_time(lacks, min), now_ms, charts.seconds
+            ),
+            charts.line(
                 "Writes a minute",
-                lines.rates(lines.by_time(series.get(_REVISION, ()), max)),
+                charts.rates(charts.by_time(series.get(_REVISION, ()), max)),
                 now_ms,
-                lines.whole,
+                charts.whole,
             ),
-            lines.line(
+            charts.line(
                 "Slowest 1 % of writes",
-                lines.by_time(series.get(_P99, ()), max),
+                charts.by_time(series.get(_P99, ()), max),
                 now_ms,
-                lines.milliseconds,
+                charts.milliseconds,
             ),
-            lines.line(
+            charts.line(
                 "Free disk of the fullest node",
-                lines.by_time(series.get(_DISK, ()), min),
+                charts.by_time(series.get(_DISK, ()), min),
                 now_ms,
-                lines.room,
-                beside=f"of {lines.room(size)}" if size else "",
+                charts.room,
+                beside=f"of {charts.room(size)}" if size else "",
                 top=size,
             ),
         ]

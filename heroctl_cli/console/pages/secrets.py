@@ -9,10 +9,10 @@ from typing import Any
 from heroctl_core.client.http_client import path_of
 
 from ..cluster import Cluster
+from ..formatting import link
 from ..listing import Cell, Column, Found, Listing, find
 from ..page import Page, Request
 from ..versions import Version, Writers, revert, versions, writers
-from ..written import link
 
 _COLUMNS = (
     Column("Secret", ""),

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
+from ...base.files import PARTIAL
 from ...errors import UsageError
-from ...files import PARTIAL
 from ...state.names import has_hidden
 
 NAME_BYTES: Final = 200

@@ -20,6 +20,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from ...base.files import AtomicFile, faults, fsync_dir, give_to_owner, read_private, write_atomic
 from ...errors import (
     Busy,
     FileFault,
@@ -29,7 +30,6 @@ from ...errors import (
     StorageUnavailable,
     UsageError,
 )
-from ...files import AtomicFile, faults, fsync_dir, give_to_owner, read_private, write_atomic
 from ...snapshot.strict_json import dump_json, load_json
 from .base import FULL_HINT, Head, Listed, Progress, check_object_name, is_object_name, no_progress
 

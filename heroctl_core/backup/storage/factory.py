@@ -11,7 +11,7 @@ from ...errors import ConfigError
 from .base import Storage
 from .directory import DirectoryStorage
 from .s3 import PATIENCE, S3Storage
-from .s3_answers import Patience
+from .s3_errors import Patience
 
 CHANGES: Final = "changes/"
 

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 from ...config.model import Storage
 from ...errors import ObjectMissing, StorageDenied, StorageError, StorageUnavailable
-from ..facts import DIGEST
 from ..names import VERSION
+from ..object_metadata import DIGEST
 from .base import Head, Listed, Progress, check_object_name, is_object_name, no_progress
-from .s3_answers import Patience
+from .s3_errors import Patience
 
 if TYPE_CHECKING:
     from .s3_client import Client

@@ -29,14 +29,14 @@ import boto3
 from botocore import exceptions as boto
 from botocore.config import Config
 
-from ...clock import clock_first, is_by_date
+from ...base.clock import clock_first, is_by_date
+from ...base.secret_files import read_secret
 from ...config.model import Storage
 from ...config.s3_providers import endpoint_of, provider_of
 from ...errors import FileFault, StorageDenied, StorageUnavailable
-from ...secret_files import read_secret
 from ...version import __version__
 from .base import Progress
-from .s3_answers import KEY_HINT, Answer, Patience, Refusal, Then, refusal
+from .s3_errors import KEY_HINT, Answer, Patience, Refusal, Then, refusal
 
 CONNECT_S: Final = 10
 _LOOK_AGAIN_S: Final = 60

@@ -20,6 +20,7 @@ from hashlib import md5
 from pathlib import Path
 from typing import Any, Final, cast
 
+from ...base.files import faults
 from ...errors import (
     FileFault,
     Interrupted,
@@ -28,9 +29,8 @@ from ...errors import (
     StorageError,
     StorageUnavailable,
 )
-from ...files import faults
-from ..facts import DIGEST
 from ..names import parse_name
+from ..object_metadata import DIGEST
 from .base import Progress
 from .s3_client import Body, Client
 

@@ -8,13 +8,13 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from ...base.files import faults
 from ...catalogue.backup_records import LOCAL
 from ...config import model
 from ...config.s3_providers import check_bucket
 from ...errors import Damaged, ObjectMissing, StorageError, UsageError
-from ...files import faults
-from ..facts import DIGEST, is_called
 from ..names import VERSION, parse_name
+from ..object_metadata import DIGEST, is_called
 from .base import Head, Progress, Storage, no_progress
 
 _S3: Final = "s3://"

@@ -6,8 +6,8 @@ import builtins
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from ...base.quoting import quote
 from ...catalogue.values import check_name, check_type, invalid, text_map
-from ...quoting import quote
 from ...state.points import Sample
 from ...values.rows import HeldLock, MetricSeries, Written
 from ...values.tasks import Task, TaskRun

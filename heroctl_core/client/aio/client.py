@@ -11,12 +11,12 @@ from ...catalogue.values import check_type
 from ...errors import UsageError
 from ...locks.lock import Fenced
 from ...values.rows import NodeStatus, Written
-from ..copying import Copying
+from ..cache_source import Copying
 from ..credentials import Credentials
 from ..dialing import Target
+from ..discovery import named
 from ..documents import operation
-from ..finding import named
-from ..tries import CALL_S
+from ..retry import CALL_S
 from ..wire import Answer, call_of
 from .acl import Acl
 from .activity import Locks, Metrics, Tasks

@@ -13,7 +13,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from ...errors import UsageError
-from ..copying import Copying
+from ..cache_source import Copying
 from ..threads import begun
 
 if TYPE_CHECKING:

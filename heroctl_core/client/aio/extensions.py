@@ -5,10 +5,10 @@ from __future__ import annotations
 import base64
 import builtins
 
+from ...cache.async_cache import AsyncLocalCopy, begin
 from ...catalogue.values import invalid
-from ...copies.async_copy import AsyncLocalCopy, begin
 from ...values.rows import ExtensionRow, Written
-from ..copying import Copying
+from ..cache_source import Copying
 from ..documents import value_in
 from ..wire import path_of
 from .resources import Consistency, Request, paged

@@ -6,8 +6,8 @@ import base64
 from collections.abc import Mapping
 from typing import Any
 
+from ...base.quoting import as_text
 from ...catalogue.values import check_name, invalid, labels_of, text_map
-from ...quoting import as_text
 from ...values.rows import IngressRoute, Job, Node, Secret, Setting, Written
 from ..documents import Part, plain
 from ..wire import path_of

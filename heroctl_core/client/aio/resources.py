@@ -7,14 +7,14 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, ClassVar, Final, Generic, Literal
 
+from ...base.quoting import quote
+from ...cache.async_cache import AsyncLocalCopy, begin
 from ...catalogue.values import check_expect, check_name, check_new_name, text_map
-from ...copies.async_copy import AsyncLocalCopy, begin
 from ...errors import CommandRejected, UsageError
-from ...quoting import quote
 from ...state.names import name_fault
 from ...values.rows import Written
 from ...values.value import V
-from ..copying import Copying
+from ..cache_source import Copying
 from ..documents import Part, value_in
 from ..wire import Answer, path_of
 

@@ -12,8 +12,8 @@ from ...errors import NodeFault, RightsChanged
 from ...values.rows import Change
 from ..documents import change_in
 from ..wire import Event, Lost, call_of
+from .backend import sleep
 from .calls import Calls, EventStream
-from .ground import sleep
 
 _PAUSE_S: Final = 0.1  # at most: all watchers of a node that ends come to the others
 

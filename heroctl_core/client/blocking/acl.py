@@ -6,10 +6,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ...quoting import as_text
-from ...values.rights import Decision, Policy, Role, Rule, Token, TokenWritten
+from ...base.quoting import as_text
+from ...values.permissions import Decision, Policy, Role, Rule, Token, TokenWritten
 from ...values.rows import Written
-from ..copying import Copying
+from ..cache_source import Copying
 from ..documents import plain
 from .resources import Consistency, Request, Resource
 

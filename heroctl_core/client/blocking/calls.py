@@ -1,7 +1,7 @@
 # Made by scripts/make_blocking.py of aio/calls.py
 """Carries calls to the nodes of a cluster and answers back, over connections that are kept.
 
-What is tried again, and where, is decided in tries.py.
+What is tried again, and where, is decided in retry.py.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from ...errors import HeroctlError, RightsChanged, Unreachable
 from ..credentials import Credentials
 from ..dialing import Target, is_lasting, words
 from ..intermediaries import media_type
-from ..reading import BadAnswer, Head, Reader
-from ..tries import Nodes, Tries
+from ..response_parser import BadAnswer, Head, Reader
+from ..retry import Nodes, Tries
 from ..wire import (
     Answer,
     Call,
@@ -30,7 +30,7 @@ from ..wire import (
     error_of,
     problem_of,
 )
-from .ground import Slots, Stream, dial, home, sleep
+from .backend import Slots, Stream, dial, home, sleep
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from ...catalogue.coordination import Coordinated
 from ...locks.lock import Lock as Lock
-from ..copying import Copying
+from ..cache_source import Copying
 
 if TYPE_CHECKING:
     from ..remote_locks import RemoteLocks, RemoteTasks

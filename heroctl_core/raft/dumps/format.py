@@ -17,10 +17,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ... import codec, limits
+from ... import limits
+from ...base import codec
 from ...errors import Damaged, UnsupportedVersion
 from ...state.machine import DumpState, Row
-from ..port import Generation, Lineage
+from ..interface import Generation, Lineage
 
 FORMAT: Final = 2
 MAGIC: Final = b"heroctl dump\n"

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
 from ... import limits
-from ...clock import Clock
+from ...base.clock import Clock
 from ..guard import Entry
 from ..log.records import DumpRef
 from ..members.membership import Configuration

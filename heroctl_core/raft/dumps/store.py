@@ -15,15 +15,15 @@ from pathlib import Path
 from threading import Thread
 from typing import Final, TypeVar
 
+from ...base.files import PARTIAL, faults, fsync_dir, write_all
 from ...errors import FileFault, HeroctlError, NodeFault
-from ...files import PARTIAL, faults, fsync_dir, write_all
 from ...interpreter import let_others_run
 from ...state.machine import StateMachine
 from ..guard import Entry
+from ..interface import Lineage
 from ..log.records import DumpRef
 from ..members import membership
 from ..members.membership import Configuration
-from ..port import Lineage
 from .install import DumpSink, Loaded, LoadFailed
 from .writer import (
     LoadedDump,

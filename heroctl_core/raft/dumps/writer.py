@@ -16,14 +16,14 @@ from pathlib import Path
 from typing import Final
 
 from ... import limits
+from ...base.files import AtomicFile, faults, fsync_dir
 from ...errors import Damaged, StateDefect
-from ...files import AtomicFile, faults, fsync_dir
 from ...interpreter import let_others_run
 from ...state.machine import DumpState, StateMachine
 from ...state.tables import FINGERPRINT_MASK, digest_sum
+from ..interface import Lineage
 from ..log.records import DumpRef
 from ..log.segments import WAYS_OUT
-from ..port import Lineage
 from .format import DumpHeader, DumpReader, Pause, encode_dump
 
 SUFFIX: Final = ".dump"

@@ -15,15 +15,15 @@ from typing import Final, Protocol
 
 from ...errors import WrongKey
 from ...version import __version__
-from ..folder.data_folder import DataFolder
-from ..folder.header import header_from
+from ..datadir.directory import DataFolder
+from ..datadir.header import header_from
 from ..members import compatibility
 from ..members.membership import CERTIFICATE, EMPTY, Candidate
 from ..members.reachability import Reachability
-from ..network.greeting import Greeting
+from ..network.authentication import Greeting
 from ..network.handshake import Hello, Judgement, Relation
 from ..node import RaftNode
-from . import marks, messages, rules
+from . import markers, messages, rules
 from .messages import left_behind
 from .neighbours import Neighbours, RaftSettings
 from .rules import Do, Step
@@ -116,7 +116,7 @@ class GenerationActions:
         if serves and node.suspended is None:
             self._quorum_s = now_s
         if node.locks.opens_s == math.inf and self.confirmed:
-            node.locks.opens_s = marks.gives_locks_s(self.folder, now_s, node.time_ms())
+            node.locks.opens_s = markers.gives_locks_s(self.folder, now_s, node.time_ms())
         node.candidates = self.neighbours.candidates(node)
         if self._address:
             address = self._address if self.reachability.reaches_itself else ""
@@ -151,7 +151,7 @@ class GenerationActions:
         if ours and self.host.node is not None:
             self.host.node.heard[theirs.member_id] = now_s
         if ours and theirs.confirmed and not self.confirmed:
-            marks.confirm(self.folder, f"node {theirs.name} said so")
+            markers.confirm(self.folder, f"node {theirs.name} said so")
         return judgement
 
     def met_other_key(self, theirs: Greeting) -> None:
@@ -192,13 +192,13 @@ class GenerationActions:
 
     @property
     def _expect(self) -> int:
-        is_to_join = self.folder.mark("join") or marks.promise(self.folder)
+        is_to_join = self.folder.mark("join") or markers.promise(self.folder)
         return 0 if is_to_join else self.settings.expect
 
     @property
     def confirmed(self) -> bool:
         """Whether nothing older can commit any more. Whom nobody can reach contests nothing."""
-        return self.settings.listen is None or marks.is_confirmed(self.folder)
+        return self.settings.listen is None or markers.is_confirmed(self.folder)
 
     @property
     def has_decided(self) -> bool:
@@ -226,7 +226,7 @@ class GenerationActions:
             own.append(messages.was_contested(self.neighbours.silent))
         elif header is not None and not self.confirmed:
             own.append(messages.unconfirmed(header, self.folder.parent_voters_left()))
-        if left := marks.promise(self.folder):
+        if left := markers.promise(self.folder):
             own.append(messages.waits(left))
         if self._is_new and node is not None and node.machine.epoch == 1:  # and not restored since
             own += filter(None, [self.settings.old_backups])
@@ -282,7 +282,7 @@ class GenerationActions:
             parent_voters=header.parent_voters if header else frozenset(),
             confirmed=self.confirmed,
             was_contested=self.was_contested,
-            left=marks.promise(self.folder),
+            left=markers.promise(self.folder),
         )
 
     # -- one function for each step

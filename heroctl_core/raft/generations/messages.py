@@ -6,11 +6,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from ... import codec
+from ...base import codec
+from ...base.formatting import in_command
 from ...state.envelope import decode
-from ...words import in_command
 from .. import guard
-from ..folder.header import Header
+from ..datadir.header import Header
 from ..guard import Entry
 from ..network.handshake import Hello, contains
 from .rules import Left

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from ...state.extensions import Extension
-from ..folder.header import Header
+from ..datadir.header import Header
 from ..members.membership import Candidate
 from ..network.handshake import ITSELF, Hello, Judgement, Relation
 from ..node import RaftNode

@@ -10,17 +10,17 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Final
 
-from ...clock import Clock
+from ...base.clock import Clock
 from ...errors import HeroctlError, RecoveryError
 from ...state.extensions import Extension
 from ...state.machine import StateMachine
+from ..datadir.directory import DataFolder
 from ..dumps.store import DiskDumps
 from ..elections import Timing
-from ..folder.data_folder import DataFolder
+from ..interface import Order
 from ..log.entry_log import Log
 from ..network.transport import Transport
 from ..node import RaftNode
-from ..port import Order
 from .messages import HAS_QUORUM
 
 # A stop waits for what is under way, at most so many election timeouts.

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from ...base.formatting import in_command
 from ...errors import RecoveryError
-from ...words import in_command
 from ..network.handshake import Hello, Relation, contains
-from . import marks, rules
+from . import markers, rules
 from .actions import GenerationActions
 
 _OTHERS: Final = (Relation.OLDER, Relation.NEWER, Relation.FORK, Relation.HOST)
@@ -49,7 +49,7 @@ def resume(generations: GenerationActions, now_s: float, *, others_destroyed: bo
         )
     contested = generations.contested is not None or generations.was_contested
     if others_destroyed and not generations.confirmed:
-        marks.confirm(generations.folder, "an operator declared the other nodes destroyed")
+        markers.confirm(generations.folder, "an operator declared the other nodes destroyed")
         generations.folder.clear_mark("contested")
     elif not contested:
         raise RecoveryError(

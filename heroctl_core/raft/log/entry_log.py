@@ -11,7 +11,8 @@ import os
 from pathlib import Path
 from typing import Final, NoReturn, Self
 
-from ... import files, limits
+from ... import limits
+from ...base import files
 from ...errors import FileLost, HeroctlError, LogFault, LogFull, NodeFault, UsageError
 from . import records, segments
 from .disk import Disk

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from ... import codec
+from ...base import codec
 
 ENTRY: Final = 1
 TRUNCATE: Final = 2

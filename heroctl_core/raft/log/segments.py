@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from ... import codec
+from ...base import codec
 from ...errors import Damaged, NotAnArchive, UnsupportedVersion
 from . import records
 from .disk import Disk

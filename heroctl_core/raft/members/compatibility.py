@@ -15,7 +15,7 @@ from typing import Final
 from ...errors import FileFault, NotApplied
 from ...state import envelope
 from ...state.extensions import PREFIX
-from ..folder.data_folder import DataFolder
+from ..datadir.directory import DataFolder
 from .membership import Configuration
 
 Extensions = Mapping[str, int]  # name → version

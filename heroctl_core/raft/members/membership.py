@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from ... import codec
+from ...base import codec
 
 KEPT_REMOVED: Final = 64  # the newest removed members, and as many certificates
 _REMOVED: Final = "removed"  # beside the member ids, which are hex

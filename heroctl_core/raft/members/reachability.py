@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
-from ...words import in_command
+from ...base.formatting import in_command
 from ..network.handshake import Hello
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ import math
 from typing import TYPE_CHECKING
 
 from ...version import __version__
-from ..port import Member
+from ..interface import Member
 
 if TYPE_CHECKING:
     from ..node import RaftNode

@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, Final
 
+from ...base.file_limit import EXHAUSTED, accept_failures
 from ...config.model import split_address
 from ...errors import Busy, ConfigError
-from ...file_limit import EXHAUSTED, accept_failures
 from .channel import Channel
 
 Target = tuple[int, Any]  # family and socket address

@@ -17,10 +17,10 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ... import limits
-from ...clock import SystemClock, is_by_date, rfc3339
+from ...base.clock import SystemClock, is_by_date, rfc3339
 from ...crypto.stream import FrameCipher
+from .authentication import Certificate, Introduction
 from .credentials import certificate_of
-from .greeting import Certificate, Introduction
 from .handshake import Hello, frame_tag
 
 FRAME_HEAD: Final = struct.Struct(">I8s")

@@ -15,14 +15,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from ... import secret_files
-from ...clock import EXPIRED, NOT_YET_VALID, Clock, clock_first, plain_refusal, rfc3339
+from ...base import secret_files
+from ...base.clock import EXPIRED, NOT_YET_VALID, Clock, clock_first, plain_refusal, rfc3339
+from ...base.formatting import in_command
+from ...base.secret_files import credential_path
 from ...crypto import pem
 from ...crypto.pem import CERTIFICATE_SCHEME, CERTIFICATE_SLACK_S
 from ...errors import ConfigError, FileFault
-from ...secret_files import credential_path
-from ...words import in_command
-from .greeting import Certificate
+from .authentication import Certificate
 
 WARN_DAYS: Final = 30
 _DAY_S: Final = 86_400

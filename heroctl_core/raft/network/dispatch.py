@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from ...clock import Clock
-from .greeting import Greeting
+from ...base.clock import Clock
+from .authentication import Greeting
 from .handshake import ITSELF, Hello, Judgement, Relation
 
 if TYPE_CHECKING:

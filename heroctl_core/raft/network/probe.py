@@ -16,11 +16,12 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ... import codec, limits
+from ... import limits
+from ...base import codec
 from ...errors import WrongKey
+from .authentication import NONCE_BYTES, Greeting, Introduction, Taken
 from .channel import FRAME_HEAD, NO_TAG
 from .credentials import Credentials, certificate_of
-from .greeting import NONCE_BYTES, Greeting, Introduction, Taken
 from .handshake import Hello
 
 _TIMEOUT_S: Final = 2.0

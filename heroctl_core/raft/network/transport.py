@@ -3,9 +3,9 @@
 Each node dials every other one and sends on the connection that it made; what it receives comes on
 connections that others made. The tag of a frame binds it to one lineage, so that nothing crosses a
 change of generation. A connection begins with TLS where there are certificates, then both sides
-prove that they have the cluster's key and say hello (raft/network/greeting.py). Unless that makes
-them peers it ends right after, and the dialer tries again later, which is how nodes of different
-generations keep telling each other their state.
+prove that they have the cluster's key and say hello (raft/network/authentication.py). Unless that
+makes them peers it ends right after, and the dialer tries again later, which is how nodes of
+different generations keep telling each other their state.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ import select
 import socket
 from typing import TYPE_CHECKING, Any, Final
 
-from ... import codec
-from ...clock import Clock
+from ...base import codec
+from ...base.clock import Clock
 from ..calls import Wakeup
-from ..folder.header import check_hello
+from ..datadir.header import check_hello
 from .addresses import Dial, Dials, ListeningSocket, Resolver
+from .authentication import NONCE_BYTES, Introduction
 from .channel import Channel, Stream, TlsStream
 from .credentials import Trust
-from .greeting import NONCE_BYTES, Introduction
 from .handshake import Hello, Relation, judge
 
 if TYPE_CHECKING:

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from ... import limits
-from ...awaited import awaited
-from ...catalogue.access import Actor
-from ...catalogue.conflicts import redact_outcome
+from ...base.cancellation import awaited
+from ...catalogue.access_control.authorization import Actor
+from ...catalogue.access_control.conflict_redaction import redact_outcome
 from ...catalogue.writes import written
 from ...config.model import Limits
 from ...errors import HeroctlError, NotApplied, UsageError
@@ -24,7 +24,7 @@ from .. import wire
 from ..node_interface import Node
 from ..route import Route, Router, Stream
 from ..routes import ROUTES, require_token_for_metrics
-from .callers import Callers
+from .auth import Callers
 from .exchange import Exchange, Position
 from .listeners import Strangers
 from .pool import Inbox, Pool

@@ -16,7 +16,7 @@ from ...errors import HeroctlError, UsageError
 from .. import wire
 from ..node_interface import Node
 from ..status import Status
-from .callers import NOBODY
+from .auth import NOBODY
 from .request import Request, too_large
 
 _REFRESH_S: Final = 0.25

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ... import limits
+from ...base.file_limit import EXHAUSTED, accept_failures, is_reserved
 from ...config.model import split_address
 from ...errors import Busy, ConfigError
-from ...file_limit import EXHAUSTED, accept_failures, is_reserved
 
 _CONNECTIONS_MAX: Final = 1000  # each has buffers of 80 kB, from before its TLS handshake on
 

@@ -14,17 +14,17 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from ... import limits
-from ...catalogue.access import Actor
+from ...base.files import faults, write_all
+from ...catalogue.access_control.authorization import Actor
 from ...client.wire import repr_digest
 from ...crypto.keys import KEY_BYTES, parse_key
 from ...errors import Overloaded
-from ...files import faults, write_all
-from ...recovery.port import FILE_KEY_HEADER, KEY_HEADER
+from ...recovery.target import FILE_KEY_HEADER, KEY_HEADER
 from .. import routes, wire
 from ..documents import invalid
 from ..node_interface import Node
 from ..restores import export_state
-from .callers import NOBODY, Callers, unknown
+from .auth import NOBODY, Callers, unknown
 from .exchange import Exchange
 from .pool import Pool
 

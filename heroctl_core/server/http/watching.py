@@ -11,16 +11,16 @@ from collections.abc import Callable
 from typing import Final
 
 from ... import limits
-from ...catalogue.watch import Watch
+from ...catalogue.watching.watch import Watch
 from ...errors import HeroctlError, NodeFault, RightsChanged
 from ...values.rows import Change
 from .. import wire
 from ..node_interface import Node
 from . import events
-from .callers import Callers
+from .auth import Callers
 from .exchange import Exchange
+from .initial_sync import ReadingOut
 from .pool import Inbox, Pool
-from .reading_out import ReadingOut
 
 _EVENTS_AT_ONCE: Final = events.EVENTS_AT_ONCE
 _EVENT_BYTES_AT_ONCE: Final = 256 * limits.KIB  # their JSON may be six times as long

@@ -11,7 +11,7 @@ import pytest
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.alerts.facts import Facts
 from heroctl_core.alerts.message import QUIET_MS
-from heroctl_core.catalogue.access import Actor
+from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.errors import CommandRejected
 from tests.harness.alerts import acknowledged
 from tests.harness.clock import ManualClock

@@ -24,7 +24,7 @@ from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.config.model import Backup, Continuous, Storage
 from heroctl_core.config.model import RestoreTest as Monthly
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.raft.port import Member, Mode, RaftStatus
+from heroctl_core.raft.interface import Member, Mode, RaftStatus
 from heroctl_core.state.backups import REHEARSAL
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.alerts.about_backups import EXPOSED_S
 from heroctl_core.alerts.alert import Severity
+from heroctl_core.alerts.backup_rules import EXPOSED_S
 from heroctl_core.alerts.facts import DAY_MS, HOUR_MS, Backups, Facts, RestoreTests
 from heroctl_core.alerts.rules import RULES, holding
 from heroctl_core.catalogue.backup_records import (

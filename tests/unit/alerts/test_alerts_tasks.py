@@ -9,12 +9,12 @@ import pytest
 from test_alerts_facts import Watched
 from test_alerts_rules import CALM, NOW_MS, names
 
-from heroctl_core.alerts.about_tasks import LATE_MS, UNHELD_S
+from heroctl_core.alerts.task_rules import LATE_MS, UNHELD_S
 from heroctl_core.catalogue.tasks import Task
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.tasks import LOCK
-from heroctl_core.tasks.agenda import Holder, plan_of
 from heroctl_core.tasks.records import TaskRun, TaskRunState
+from heroctl_core.tasks.scheduling import Holder, plan_of
 
 DONE, FAILED, RUNNING = TaskRunState.DONE, TaskRunState.FAILED, TaskRunState.RUNNING
 

@@ -14,9 +14,9 @@ from heroctl_core.alerts.alert import Alert, Severity
 from heroctl_core.alerts.alerts import LEADERLESS_S, Alerts, speaker
 from heroctl_core.alerts.facts import Facts
 from heroctl_core.alerts.message import QUIET_MS, Message
-from heroctl_core.alerts.teller import HAND_OVER_MS, Evaluation, Teller
+from heroctl_core.alerts.notifier import HAND_OVER_MS, Evaluation, Teller
 from heroctl_core.errors import ChannelError
-from heroctl_core.raft.port import Member, RaftStatus
+from heroctl_core.raft.interface import Member, RaftStatus
 from tests.harness.alerts import acknowledged
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator

@@ -15,9 +15,9 @@ from test_alerts_teller import NOW_MS, Channel
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.alerts.facts import Facts
 from heroctl_core.alerts.message import Event, Message
-from heroctl_core.catalogue.access import Actor
+from heroctl_core.base.clock import SystemClock
+from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.clock import SystemClock
 from heroctl_core.config.model import AlertChannel, Secret
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected

@@ -8,8 +8,8 @@ from heroctl_core.backup.run import Runner, Tally
 from heroctl_core.backup.scheduler import RunPlanner
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.upload import Uploads
+from heroctl_core.base.schedule import Schedule
 from heroctl_core.catalogue.backup_records import Archive, Copy
-from heroctl_core.schedule import Schedule
 from tests.harness.clock import ManualClock
 from tests.harness.memory_node import KEY, MemoryNode
 from tests.harness.memory_storage import MemoryStorage

@@ -6,18 +6,18 @@ from pathlib import Path
 
 from backed_up import BackedUp
 
-from heroctl_core.backup.changes.cutter import Cutter
-from heroctl_core.backup.changes.exposure import Exposure
-from heroctl_core.backup.changes.progress import ASKED_BY
-from heroctl_core.backup.changes.sender import Sender
-from heroctl_core.backup.changes.spool import Spool
+from heroctl_core.backup.continuous.lag import Exposure
+from heroctl_core.backup.continuous.progress import ASKED_BY
+from heroctl_core.backup.continuous.segment_writer import Cutter
+from heroctl_core.backup.continuous.sender import Sender
+from heroctl_core.backup.continuous.spool import Spool
 from heroctl_core.backup.names import PieceName, parse_name, parse_piece_name
 from heroctl_core.backup.segments import SegmentStore
 from heroctl_core.recovery.chain import Target
 from heroctl_core.recovery.content import read_content
 from heroctl_core.recovery.replay import rebuild
 from heroctl_core.snapshot.archive import open_archive
-from heroctl_core.snapshot.piece import Piece, read_piece
+from heroctl_core.snapshot.change_segment import Piece, read_piece
 from heroctl_core.state.events import UNKEPT
 from heroctl_core.state.machine import View
 from tests.harness.memory_node import KEY

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from heroctl_core.backup.facts import archive_of, metadata_of
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.prune import Retention
 from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.backup.storage.base import Storage

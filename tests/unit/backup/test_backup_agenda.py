@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from heroctl_core.backup.agenda import (
+from heroctl_core.backup.names import archive_name
+from heroctl_core.backup.scheduling import (
     OPEN_EVERY_MS,
     is_to_be_opened,
     newer_state,
@@ -16,10 +17,9 @@ from heroctl_core.backup.agenda import (
     scheduled_ms,
     to_store,
 )
-from heroctl_core.backup.names import archive_name
+from heroctl_core.base.schedule import Schedule, jitter_ms
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, Run, RunState
 from heroctl_core.limits import BACKUP_RECORDS
-from heroctl_core.schedule import Schedule, jitter_ms
 
 HOUR_MS = 3_600_000
 DAY_MS = 24 * HOUR_MS

@@ -10,13 +10,13 @@ import pytest
 from sending import Sending, asked, compared, put, started
 
 from heroctl_core.backup.names import parse_piece_name, piece_name
-from heroctl_core.catalogue.access import LEADER
+from heroctl_core.catalogue.access_control.authorization import LEADER
 from heroctl_core.catalogue.backup_records import Sent
 from heroctl_core.config import model
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
 from heroctl_core.errors import StorageUnavailable
-from heroctl_core.snapshot.piece import PieceHead
+from heroctl_core.snapshot.change_segment import PieceHead
 from heroctl_core.state import journal
 from heroctl_core.state.backups import PAUSED
 from heroctl_core.state.cluster_commands import CommitRestore, StageRows

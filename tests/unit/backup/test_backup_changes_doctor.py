@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.backup.destination_doctor import check_changes, days_to_keep
-from heroctl_core.clock import SystemClock
+from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.model import Backup, Config, Continuous, Node, Storage
 from heroctl_core.errors import StorageDenied
 from heroctl_core.node.doctor import examine

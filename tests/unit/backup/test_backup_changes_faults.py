@@ -13,12 +13,12 @@ import pytest
 from sending import Sending, asked, compared, put, started
 
 from heroctl_core import limits
-from heroctl_core.backup.changes import continuous, spool
-from heroctl_core.backup.changes.inspection import EVERY_S
+from heroctl_core.backup.continuous import service, spool
+from heroctl_core.backup.continuous.inspection import EVERY_S
 from heroctl_core.backup.names import piece_name
 from heroctl_core.catalogue.backup_records import RunState
 from heroctl_core.errors import StorageDenied, StorageUnavailable
-from heroctl_core.snapshot.piece import PieceHead
+from heroctl_core.snapshot.change_segment import PieceHead
 from tests.harness.memory_storage import MemoryStorage
 
 
@@ -213,7 +213,7 @@ def test_a_store_that_takes_nothing_twice_gets_all_pieces(node: Sending) -> None
 
 def test_nothing_more_is_sent_after_its_end(node: Sending, monkeypatch: pytest.MonkeyPatch) -> None:
     """Not even what waits, once a silent destination answers: who comes next sends it."""
-    monkeypatch.setattr(continuous, "_CLOSE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(service, "_CLOSE_TIMEOUT_S", 0.1)
     started(node)
     for store in node.changes.values():
         store.failures["put"] = StorageUnavailable("no answer")
@@ -231,7 +231,7 @@ def test_nothing_more_is_sent_after_its_end(node: Sending, monkeypatch: pytest.M
         put_bytes(name, data)
 
     monkeypatch.setattr(near, "put_bytes", silent)
-    running = continuous.Continuous(node.cutter, [*node.senders.values()])
+    running = service.Continuous(node.cutter, [*node.senders.values()])
     running.start()
     assert asked_for.wait(10)
     running.close()
@@ -260,7 +260,7 @@ def test_a_node_that_is_too_busy_says_so(
 ) -> None:
     """The error of a Future that is late has no text."""
     monkeypatch.setattr(node.cutter, "look", partial(Future[bool]().result, 0))
-    running = continuous.Continuous(node.cutter, [*node.senders.values()])
+    running = service.Continuous(node.cutter, [*node.senders.values()])
     running.start()
     running.close()
     assert caplog.messages[0] == "changes have to wait: this node is too busy"

@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 from shop_backups import Shop, outline_of
 
-from heroctl_core.backup.changes.inspection import EVERY_S, Inspection
-from heroctl_core.backup.facts import archive_of
+from heroctl_core.backup.continuous.inspection import EVERY_S, Inspection
 from heroctl_core.backup.names import piece_name
+from heroctl_core.backup.object_metadata import archive_of
 from heroctl_core.backup.storage.base import Listed
 from heroctl_core.catalogue.backup_records import Copy, CopyState
 from heroctl_core.errors import RecoveryError, StorageDenied, StorageUnavailable
-from heroctl_core.snapshot.piece import PieceHead
+from heroctl_core.snapshot.change_segment import PieceHead
 from tests.harness.memory_storage import MemoryStorage
 
 

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from sending import Sending, compared
 
-from heroctl_core.catalogue.access import LEADER
+from heroctl_core.catalogue.access_control.authorization import LEADER
 from heroctl_core.errors import CommandRejected, StorageUnavailable
 from heroctl_core.state.cluster_commands import CommitRestore, StageRows
 from heroctl_core.state.lock_commands import TakeLock

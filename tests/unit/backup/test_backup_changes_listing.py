@@ -6,10 +6,10 @@ from itertools import pairwise
 
 import pytest
 
-from heroctl_core.backup.changes.inspection import SKEW_MS, beyond, own_pieces, whole_after
+from heroctl_core.backup.continuous.inspection import SKEW_MS, beyond, own_pieces, whole_after
 from heroctl_core.backup.names import piece_name
 from heroctl_core.backup.storage.base import Listed
-from heroctl_core.snapshot.piece import PieceHead
+from heroctl_core.snapshot.change_segment import PieceHead
 
 OURS, THEIRS = "a1" * 16, "b2" * 16
 FIRST, SECOND = (1, "ab" * 8), (2, "cd" * 8)

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 from backed_up import DAY_MS, BackedUp
 
-from heroctl_core.backup.agenda import next_run
 from heroctl_core.backup.planned import Planned
 from heroctl_core.backup.scheduler import RunPlanner
+from heroctl_core.backup.scheduling import next_run
+from heroctl_core.base.schedule import Schedule
 from heroctl_core.catalogue.backup_records import Run, RunState
 from heroctl_core.config.model import Backup
-from heroctl_core.schedule import Schedule
 
 MINUTE_MS = 60_000
 HOUR_MS = 60 * MINUTE_MS

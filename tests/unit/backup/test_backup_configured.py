@@ -9,13 +9,13 @@ from pathlib import Path
 from shop_backups import OURS, Shop
 
 from heroctl_core.backup.storage.factory import open_storage
+from heroctl_core.base.schedule import jitter_ms
 from heroctl_core.catalogue.backup_records import Run, RunState
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Config
 from heroctl_core.node.backup_threads import open_scheduler
 from heroctl_core.node.destinations import open_stored
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.schedule import jitter_ms
+from heroctl_core.raft.datadir.directory import DataFolder
 from tests.harness.clock import ManualClock
 from tests.harness.memory_node import KEY, MemoryNode
 from tests.harness.polling import wait

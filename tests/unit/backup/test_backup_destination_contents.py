@@ -13,7 +13,7 @@ from shop_backups import NOW_MS, OURS, THEIRS, Shop, outline_of
 
 from heroctl_core import limits
 from heroctl_core.backup.destination_contents import archives_at, merged, reconcile, without_copy
-from heroctl_core.backup.facts import archive_of
+from heroctl_core.backup.object_metadata import archive_of
 from heroctl_core.backup.storage.base import Head, Progress, no_progress
 from heroctl_core.catalogue.backup_records import CopyState
 from heroctl_core.errors import FileFault

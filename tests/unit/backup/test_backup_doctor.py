@@ -19,11 +19,11 @@ from heroctl_core.backup.destination_doctor import (
     check_schedule,
     check_space,
 )
-from heroctl_core.backup.facts import KEY_IDS
 from heroctl_core.backup.names import archive_name
+from heroctl_core.backup.object_metadata import KEY_IDS
 from heroctl_core.backup.storage.base import Listed, Progress, no_progress
-from heroctl_core.catalogue.access import OPERATOR
-from heroctl_core.clock import SystemClock
+from heroctl_core.base.clock import SystemClock
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.load import load
 from heroctl_core.config.model import AlertChannel, Backup, Config, Node, Raft, Secret, Storage
 from heroctl_core.crypto.keys import generate_key_file

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.facts import archive_of, metadata_of, read_metadata
+from heroctl_core.backup.object_metadata import archive_of, metadata_of, read_metadata
 from heroctl_core.snapshot.archive import Outline, outline
 
 VECTORS = Path(__file__).parents[2] / "vectors"

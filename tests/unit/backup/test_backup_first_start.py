@@ -12,14 +12,14 @@ import pytest
 from heroctl_cli.cluster.local_cluster import free_ports
 from heroctl_core import ControlPlane
 from heroctl_core.backup.names import archive_name
-from heroctl_core.catalogue.access import OPERATOR
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft, Storage
 from heroctl_core.config.values import tree
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import UsageError
 from heroctl_core.node.first_start import check_first_start
-from heroctl_core.raft.folder.data_folder import DataFolder
+from heroctl_core.raft.datadir.directory import DataFolder
 from heroctl_core.recovery.facts import RestoreOptions
 from tests.harness.polling import wait
 

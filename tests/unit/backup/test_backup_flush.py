@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from sending import Sending, put, started
 
-from heroctl_core.backup.changes import flush
-from heroctl_core.backup.changes.exposure import Exposure
-from heroctl_core.backup.changes.flush import ContinuousBackup
+from heroctl_core.backup.continuous import flush
+from heroctl_core.backup.continuous.flush import ContinuousBackup
+from heroctl_core.backup.continuous.lag import Exposure
 from heroctl_core.backup.position import ClusterPosition
 from heroctl_core.errors import StorageUnavailable, UsageError
 

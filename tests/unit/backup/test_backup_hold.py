@@ -15,7 +15,7 @@ from heroctl_core.catalogue.backup_records import RetentionHold
 from heroctl_core.catalogue.backups import HOLD
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import Policy
-from heroctl_core.snapshot.piece import PieceHead
+from heroctl_core.snapshot.change_segment import PieceHead
 from tests.harness.memory_storage import MemoryStorage
 
 MONTHLY = Policy(5, 3, Keep(monthly=3))

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_cli.cluster.local_cluster import free_ports
-from heroctl_core.catalogue.access import OPERATOR
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Backup, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.backup.changes.exposure import Exposure
-from heroctl_core.backup.changes.outlook import Outlook
+from heroctl_core.backup.continuous.lag import Exposure
+from heroctl_core.backup.continuous.lag_summary import Outlook
 
 NOW_MS = 1_790_000_000_000
 STORED = "2026-09-21T14:13:10Z"  # ten seconds before

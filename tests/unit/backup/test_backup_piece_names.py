@@ -12,7 +12,7 @@ from heroctl_core.backup.names import (
     piece_name,
 )
 from heroctl_core.backup.storage.base import is_object_name
-from heroctl_core.snapshot.piece import PieceHead
+from heroctl_core.snapshot.change_segment import PieceHead
 
 ID, DIGEST = "c3f9a1b2c4d5" + 20 * "0", "8e7f6a5b8e7f6a5b" + 48 * "0"
 

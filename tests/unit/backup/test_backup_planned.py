@@ -9,7 +9,7 @@ import pytest
 from backed_up import DAY_MS, BackedUp
 
 from heroctl_core.backup.planned import Planned
-from heroctl_core.catalogue.access import OPERATOR, Actor
+from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor
 from heroctl_core.config.model import Backup
 from heroctl_core.errors import Busy, CommandRejected, ReadOnly, RecoveryError, UsageError
 from heroctl_core.state.backups import PAUSED

@@ -14,8 +14,8 @@ from heroctl_core.backup.names import without_version
 from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.backup.storage.base import Head, Storage
 from heroctl_core.backup.storage.factory import open_storage
+from heroctl_core.base.codec import pack
 from heroctl_core.catalogue.backup_records import Copy, CopyState, with_copy
-from heroctl_core.codec import pack
 from heroctl_core.config import model
 from heroctl_core.errors import StorageDenied, StorageUnavailable
 from heroctl_core.state.backups import PAUSED

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 from shop_backups import NOW_MS, OURS, THEIRS, Shop, names_at, outline_of
 
-from heroctl_core.backup.facts import archive_of
 from heroctl_core.backup.names import archive_name, piece_name
-from heroctl_core.backup.piece_retention import delete_some, plan_pieces
+from heroctl_core.backup.object_metadata import archive_of
 from heroctl_core.backup.retention import DAY_MS
+from heroctl_core.backup.segment_retention import delete_some, plan_pieces
 from heroctl_core.backup.storage.base import Listed
 from heroctl_core.errors import StorageDenied, StorageUnavailable
-from heroctl_core.snapshot.piece import PieceHead
+from heroctl_core.snapshot.change_segment import PieceHead
 from tests.harness.memory_storage import MemoryStorage
 
 

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from heroctl_core.backup.changes.exposure import Exposure
-from heroctl_core.backup.changes.outlook import Outlook
+from heroctl_core.backup.continuous.lag import Exposure
+from heroctl_core.backup.continuous.lag_summary import Outlook
 from heroctl_core.backup.recovery_point import find_conditions, recovery_point_of
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState
 from heroctl_core.config.model import Storage

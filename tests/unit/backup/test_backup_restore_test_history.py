@@ -9,7 +9,7 @@ from typing import cast
 
 from shop_backups import NOW_MS, Shop, outline_of
 
-from heroctl_core.backup.facts import archive_of
+from heroctl_core.backup.object_metadata import archive_of
 from heroctl_core.backup.restore_test_history import (
     REPEAT_INTERVAL_MS,
     choose_destination,
@@ -19,7 +19,7 @@ from heroctl_core.backup.restore_test_history import (
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RestoreTest, Verdict
 from heroctl_core.catalogue.backups import TESTS
 from heroctl_core.config.model import Backup, Storage
-from heroctl_core.recovery.drill import Drills
+from heroctl_core.recovery.restore_test_runner import Drills
 from heroctl_core.recovery.restore_tests import RestoreTests
 from tests.harness.memory_storage import MemoryStorage
 

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 import pytest
 from shop_backups import NOW_MS, OURS, Shop
 
-from heroctl_core.backup.facts import archive_of, metadata_of, read_metadata
 from heroctl_core.backup.names import VERSION
+from heroctl_core.backup.object_metadata import archive_of, metadata_of, read_metadata
 from heroctl_core.backup.run import rewrap_object
 from heroctl_core.backup.storage.base import Listed, Storage
 from heroctl_core.backup.storage.directory import DirectoryStorage

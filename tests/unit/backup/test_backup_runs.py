@@ -11,14 +11,14 @@ from dataclasses import replace
 import pytest
 from backed_up import DAY_MS, BackedUp
 
-from heroctl_core.backup.facts import metadata_of
+from heroctl_core.backup.object_metadata import metadata_of
 from heroctl_core.backup.scheduler import Destination, RunPlanner, Scheduler
+from heroctl_core.base.codec import unpack
+from heroctl_core.base.schedule import Schedule, jitter_ms
 from heroctl_core.catalogue.backup_records import CopyState, Run, RunState
-from heroctl_core.codec import unpack
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import StorageUnavailable
 from heroctl_core.recovery.content import read_content
-from heroctl_core.schedule import Schedule, jitter_ms
 from heroctl_core.snapshot.archive import open_archive, outline
 from heroctl_core.state.commands import PutSecret
 from heroctl_core.state.extensions import Extension

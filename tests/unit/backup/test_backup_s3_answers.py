@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.backup.storage.s3_answers import Answer, refusal
+from heroctl_core.backup.storage.s3_errors import Answer, refusal
 from heroctl_core.errors import StorageDenied
 
 USER = "User: arn:aws:iam::123456789012:user/backup is not authorized to perform: "

@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo, reset_tzpath
 
 import pytest
 
-from heroctl_core.schedule import Schedule, complaint, jitter_ms
+from heroctl_core.base.schedule import Schedule, complaint, jitter_ms
 
 HOUR_MS = 3600 * 1000
 DAY_MS = 24 * HOUR_MS

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.facts import archive_of, metadata_of
 from heroctl_core.backup.names import archive_name
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.storage.sources import Source, fetch, source_of
 from heroctl_core.config.model import Storage
 from heroctl_core.errors import Damaged, UsageError

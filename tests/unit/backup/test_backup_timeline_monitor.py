@@ -10,14 +10,14 @@ import pytest
 from backed_up import BackedUp
 
 from heroctl_core.backup.catalog import Location, read_header
-from heroctl_core.backup.facts import archive_of, metadata_of
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.prune import Retention
 from heroctl_core.backup.timeline_monitor import CHECK_EVERY_S, REQUESTED_BY, TimelineMonitor
 from heroctl_core.backup.timelines import format_timeline_id
 from heroctl_core.catalogue.backups import CONFLICT, ORIGIN
 from heroctl_core.config.retention_policy import Policy
 from heroctl_core.errors import StorageDenied, StorageUnavailable
-from heroctl_core.raft.port import Generation
+from heroctl_core.raft.interface import Generation
 from heroctl_core.snapshot.archive import outline
 from tests.harness.changing import ChangingCluster
 from tests.harness.memory_node import CLUSTER, KEY

@@ -14,7 +14,7 @@ from heroctl_core.backup.scheduler import AWAY_S
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RunState, with_copy
 from heroctl_core.config.retention_policy import Policy
 from heroctl_core.errors import StorageDenied, StorageUnavailable
-from heroctl_core.raft.port import RaftStatus
+from heroctl_core.raft.interface import RaftStatus
 from tests.harness.memory_storage import MemoryStorage
 
 DOWN = StorageUnavailable("far: no answer")

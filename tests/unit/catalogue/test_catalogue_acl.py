@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.catalogue.access import OPERATOR, Actor, Policy, Rule
+from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor, Policy, Rule
+from heroctl_core.catalogue.access_control.tokens import accessor_of
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.tokens import accessor_of
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.acl_commands import (
     Bootstrap,

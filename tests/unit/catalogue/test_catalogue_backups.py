@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from heroctl_core.catalogue.access import Actor
+from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.backup_records import (
     Archive,
     Copy,

@@ -9,9 +9,9 @@ import pytest
 from watching import LONG_S
 
 from heroctl_core import limits
+from heroctl_core.cache import follower
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.watches import Watches
-from heroctl_core.copies import follower
+from heroctl_core.catalogue.watching.registry import Watches
 from heroctl_core.errors import NodeFault, NotApplied, UsageError
 from heroctl_core.state import events
 from tests.harness.clock import ManualClock

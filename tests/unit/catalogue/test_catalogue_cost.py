@@ -10,15 +10,15 @@ import pytest
 from watching import actor, settled
 
 from heroctl_core import limits
-from heroctl_core.catalogue.access import OPERATOR, Actor, Rule
+from heroctl_core.base.schedule import Schedule, complaint
+from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.writes import written
 from heroctl_core.errors import CommandRejected, RightsChanged, UsageError
-from heroctl_core.schedule import Schedule, complaint
 from heroctl_core.state.commands import PutTask
 from heroctl_core.state.lock_commands import TakeLock
-from heroctl_core.tasks.agenda import Holder, Plan, decided, plan_of
 from heroctl_core.tasks.records import Record
+from heroctl_core.tasks.scheduling import Holder, Plan, decided, plan_of
 from tests.harness.work import count_calls
 
 HOURLY = Plan(Schedule("0 * * * *"))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from watching import actor, taken
 
-from heroctl_core.catalogue.access import Actor, Rule
+from heroctl_core.catalogue.access_control.authorization import Actor, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.extensions import ExtensionRow
 from heroctl_core.crypto.sealed import Keyring

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heroctl_core.catalogue import selectors as module
-from heroctl_core.catalogue.access import Actor, Policy, Rule
+from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.selectors import Globs
+from heroctl_core.catalogue.resources import selectors as module
+from heroctl_core.catalogue.resources.selectors import Globs
 
 texts = st.text(st.sampled_from("ab/*?[]!-"), max_size=6)
 

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.catalogue.access import OPERATOR, Actor, Policy, Rule
+from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor, Policy, Rule
+from heroctl_core.catalogue.access_control.grants import excess
+from heroctl_core.catalogue.access_control.tokens import accessor_of
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.grants import excess
-from heroctl_core.catalogue.tokens import accessor_of
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.acl_commands import Bootstrap, DeleteToken, PutPolicy, PutToken
-from heroctl_core.state.rights import ACTIONS
+from heroctl_core.state.permissions import ACTIONS
 
 EVERYTHING = Rule("*", "*", ("*",))
 ACL_OF_CI = Rule("acl", "ci-*", ("*",))

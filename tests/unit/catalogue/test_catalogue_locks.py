@@ -6,12 +6,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from heroctl_core.catalogue.access import Actor, Policy, Rule
+from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import CommandRejected, UsageError
 from heroctl_core.locks import lock, session
 from heroctl_core.locks.session import Session
-from heroctl_core.raft.port import Waiter
+from heroctl_core.raft.interface import Waiter
 from tests.harness.clock import ManualClock
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.node.measures import Measures
-from heroctl_core.raft.port import COMMIT_BOUNDS_S, CommitTimes
+from heroctl_core.node.self_metrics import Measures
+from heroctl_core.raft.interface import COMMIT_BOUNDS_S, CommitTimes
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.upkeep import Upkeep
+from heroctl_core.catalogue.maintenance import Upkeep
 from heroctl_core.state.backups import PAUSED
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.catalogue.access import Actor
+from heroctl_core.base.codec import unpack
+from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.writes import Written
-from heroctl_core.codec import unpack
 from heroctl_core.errors import CommandRejected, Damaged, NotApplied, UsageError
 from heroctl_core.state.metrics import BLOCK_MS
 from heroctl_core.state.outcome import Applied

@@ -6,10 +6,16 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from heroctl_core.catalogue.access import Actor, Decision, Policy, Rule, exposures
+from heroctl_core.catalogue.access_control.authorization import (
+    Actor,
+    Decision,
+    Policy,
+    Rule,
+    exposures,
+)
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import CommandRejected
-from heroctl_core.state.rights import ACTIONS, RESOURCES
+from heroctl_core.state.permissions import ACTIONS, RESOURCES
 from tests.harness.clock import ManualClock
 
 WEB = Rule("job", "web", ("read", "write"))

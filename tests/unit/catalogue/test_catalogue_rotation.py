@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.catalogue.access import OPERATOR, Actor, Policy, Rule
+from heroctl_core.base.codec import unpack
+from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor, Policy, Rule
 from heroctl_core.catalogue.rotation import Rotation
-from heroctl_core.codec import unpack
 from heroctl_core.errors import CommandRejected, Damaged, ReadOnly, WrongKey
 from heroctl_core.state.commands import Command, PutSecret
 from heroctl_core.state.outcome import Outcome

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.selectors import terms_of
+from heroctl_core.catalogue.resources.selectors import terms_of
 from heroctl_core.errors import UsageError
 
 ROWS = {

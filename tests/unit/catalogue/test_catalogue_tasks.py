@@ -7,19 +7,19 @@ from contextlib import suppress
 
 import pytest
 
-from heroctl_core.catalogue.access import Actor, Policy, Rule
+from heroctl_core.base.schedule import Schedule
+from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.reads import Consistency, Fields
 from heroctl_core.catalogue.writes import written
 from heroctl_core.errors import CommandRejected, OutcomeUnknown, RecoveryError
-from heroctl_core.schedule import Schedule
 from heroctl_core.state.backups import PAUSED
 from heroctl_core.state.extensions import TASKS
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.outcome import Outcome
 from heroctl_core.state.tasks import LOCK
-from heroctl_core.tasks.agenda import Holder, Plan
 from heroctl_core.tasks.records import TaskRun, TaskRunState
+from heroctl_core.tasks.scheduling import Holder, Plan
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
 

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.catalogue.access import Rule
+from heroctl_core.catalogue.access_control.authorization import Rule
+from heroctl_core.catalogue.access_control.tokens import accessor_of, token_text
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.tokens import accessor_of, token_text
 from heroctl_core.errors import CommandRejected, ReadOnly
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator

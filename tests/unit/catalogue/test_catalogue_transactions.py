@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.catalogue.access import Actor, Policy, Rule
+from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.writes import Written
 from heroctl_core.errors import CommandRejected, OutcomeUnknown

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from heroctl_core.catalogue.access import OPERATOR
+from heroctl_core.base.codec import pack
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.codec import pack
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.commands import PutJob
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.catalogue.access import Actor, Policy, Rule
+from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import CommandRejected, UsageError
 

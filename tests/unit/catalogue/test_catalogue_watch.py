@@ -11,11 +11,11 @@ import pytest
 from watching import LONG_S, actor, settled, taken
 
 from heroctl_core import limits
-from heroctl_core.catalogue.access import Rule
+from heroctl_core.catalogue.access_control.authorization import Rule
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.jobs import Job
-from heroctl_core.catalogue.secrets import Secret
-from heroctl_core.catalogue.watch import Watch, parse_cursor
+from heroctl_core.catalogue.resources.jobs import Job
+from heroctl_core.catalogue.resources.secrets import Secret
+from heroctl_core.catalogue.watching.watch import Watch, parse_cursor
 from heroctl_core.errors import (
     CommandRejected,
     Compacted,

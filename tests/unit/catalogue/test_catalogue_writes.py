@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.catalogue.access import OPERATOR, Actor, Policy, Rule
+from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor, Policy, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.writes import Written
 from heroctl_core.errors import CommandRejected, NodeFault, OutcomeUnknown, ReadOnly, UsageError
-from heroctl_core.raft.port import Mode
+from heroctl_core.raft.interface import Mode
 from heroctl_core.state.commands import Command, DeleteJob, PutJob
 from heroctl_core.state.envelope import REQUEST_ID_BYTES, decode, new_request_id, request_stamp_ms
 from heroctl_core.state.outcome import Applied, Rejected

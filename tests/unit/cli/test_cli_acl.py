@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from heroctl_core.catalogue.access import Rule
+from heroctl_core.catalogue.access_control.authorization import Rule
 from tests.harness.memory_node import ServedNode
 
 

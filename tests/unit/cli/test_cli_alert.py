@@ -11,7 +11,7 @@ from typing import Any
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.alerts.facts import Facts
 from heroctl_core.alerts.rules import RULES
-from heroctl_core.clock import SystemClock
+from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import ChannelError
 from tests.harness.alerts import acknowledged
 from tests.harness.memory_node import ServedNode

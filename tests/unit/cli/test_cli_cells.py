@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.catalogue.access import OPERATOR
-from heroctl_core.codec import pack
+from heroctl_core.base.codec import pack
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.state.commands import PutJob
 from tests.harness.memory_node import ServedNode
 

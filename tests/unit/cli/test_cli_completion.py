@@ -13,7 +13,7 @@ import pytest
 from click.shell_completion import ShellComplete
 
 from heroctl_cli.main import heroctl
-from heroctl_core.state.rights import ACTIONS
+from heroctl_core.state.permissions import ACTIONS
 from tests.harness.memory_node import ServedNode
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.backup.facts import archive_of, metadata_of
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.snapshot.archive import outline
 

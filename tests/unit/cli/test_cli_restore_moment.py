@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.backup.facts import archive_of, metadata_of
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.storage.factory import open_changes, open_storage
-from heroctl_core.clock import rfc3339
+from heroctl_core.base.clock import rfc3339
 from heroctl_core.config import model
 from heroctl_core.snapshot.archive import outline
 from tests.harness.changing import ChangingCluster

@@ -11,11 +11,11 @@ from typing import Any
 import click
 import pytest
 
-from heroctl_cli.backups import by_node, restores
+from heroctl_cli.backups import online_restore, restores
 from heroctl_cli.terminal.output import Settings
+from heroctl_core.base.formatting import age
 from heroctl_core.errors import Interrupted, RecoveryError, UsageError
 from heroctl_core.recovery.facts import RestoreOptions
-from heroctl_core.words import age
 
 PLAN: dict[str, Any] = {
     "archive": "/b/snap.tar.gz", "archive_sha256": "ab" * 32, "archive_created_at": "T",
@@ -185,8 +185,8 @@ def test_ctrl_c_does_not_say_that_a_running_node_has_stopped(
     options = RestoreOptions(online=online, confirm_cluster="prod")
     called = click.Context(click.Command("restore"), obj=Settings())
     with called, pytest.raises(Interrupted) as caught:
-        ask = by_node.uploading(client, archive, {}, online=online)
-        by_node.restore(client, ask, options, dry_run=False, yes=True)
+        ask = online_restore.uploading(client, archive, {}, online=online)
+        online_restore.restore(client, ask, options, dry_run=False, yes=True)
     assert "may go on" in str(caught.value.hint) and where in str(caught.value.hint)
 
 

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.backup.facts import archive_of, metadata_of
 from heroctl_core.backup.names import piece_name
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.snapshot.archive import outline
-from heroctl_core.snapshot.piece import Piece, PieceHead, write_piece
+from heroctl_core.snapshot.change_segment import Piece, PieceHead, write_piece
 from tests.harness.memory_node import KEY, ServedNode
 
 

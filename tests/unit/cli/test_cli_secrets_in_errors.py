@@ -13,11 +13,11 @@ import pytest
 
 from heroctl_cli.terminal import logs
 from heroctl_core import Client, ControlPlane, HeroctlError
-from heroctl_core.catalogue.tokens import accessor_of, token_text
+from heroctl_core.base.redaction import redact
+from heroctl_core.catalogue.access_control.tokens import accessor_of, token_text
 from heroctl_core.client.http_client import Client as HttpClient
 from heroctl_core.config.model import Log
 from heroctl_core.crypto.keys import load_key_file
-from heroctl_core.redaction import redact
 from tests.harness.memory_node import ServedNode
 
 SECRET = "Zq7made-up"

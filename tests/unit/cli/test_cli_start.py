@@ -17,11 +17,11 @@ import pytest
 
 from heroctl_cli import main
 from heroctl_core import errors
-from heroctl_core.files import lock_dir
+from heroctl_core.base.files import lock_dir
+from heroctl_core.base.formatting import size
 from heroctl_core.raft.network.handshake import PROTOCOL
 from heroctl_core.state.envelope import SCHEMA
 from heroctl_core.version import __version__
-from heroctl_core.words import size
 
 
 def test_help_loads_click_and_the_standard_library_only() -> None:

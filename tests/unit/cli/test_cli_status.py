@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.backup.changes.exposure import Exposure
-from heroctl_core.backup.changes.outlook import Outlook
+from heroctl_core.backup.continuous.lag import Exposure
+from heroctl_core.backup.continuous.lag_summary import Outlook
 from tests.harness.memory_node import ServedNode
 
 Cli = Callable[..., Any]

@@ -21,10 +21,11 @@ from heroctl_cli.backups import running, stored_commands
 from heroctl_cli.main import heroctl
 from heroctl_cli.terminal import output
 from heroctl_cli.terminal.output import Settings
-from heroctl_core.backup.changes.outlook import Outlook
-from heroctl_core.backup.facts import archive_of, metadata_of
+from heroctl_core.backup.continuous.lag_summary import Outlook
 from heroctl_core.backup.names import archive_name, parse_name, piece_name
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.planned import Planned
+from heroctl_core.base.clock import rfc3339
 from heroctl_core.catalogue.backup_records import (
     Copy,
     CopyState,
@@ -36,14 +37,13 @@ from heroctl_core.catalogue.backup_records import (
     Verdict,
 )
 from heroctl_core.catalogue.backups import HOLD, TESTS
-from heroctl_core.client import tries
+from heroctl_core.client import retry
 from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, path_of
-from heroctl_core.clock import rfc3339
 from heroctl_core.config.model import Backup
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable
 from heroctl_core.snapshot.archive import outline
+from heroctl_core.snapshot.change_segment import PieceHead
 from heroctl_core.snapshot.manifest import Manifest
-from heroctl_core.snapshot.piece import PieceHead
 from tests.harness.memory_node import ServedNode
 
 Cli = Callable[..., Any]
@@ -85,7 +85,7 @@ def test_destinations_may_take_their_time(
     for name in ("list", "head"):
         call = getattr(far, name)
         monkeypatch.setattr(far, name, lambda *given, call=call: late.wait(0.02) or call(*given))
-    monkeypatch.setattr(tries, "FIRST_BYTE_S", 0.01)
+    monkeypatch.setattr(retry, "FIRST_BYTE_S", 0.01)
     monkeypatch.setenv("HEROCTL_ADDR", f"unix:{served.socket},unix:/none")
     assert cli("snapshot", *words.format(*names).split()).code == 0
 

@@ -17,13 +17,13 @@ import pytest
 
 from heroctl_cli.commands import task
 from heroctl_core.client.blocking import calls
-from heroctl_core.client.reading import Head
+from heroctl_core.client.response_parser import Head
 from heroctl_core.client.wire import Answer, Lost
 from heroctl_core.locks.election import Election
 from heroctl_core.locks.session import Session
 from heroctl_core.state.tasks import LOCK
-from heroctl_core.tasks.agenda import plan_of
 from heroctl_core.tasks.runner import TaskRunner, Work
+from heroctl_core.tasks.scheduling import plan_of
 from tests.harness.memory_node import ServedNode
 
 Cli = Callable[..., Any]

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from heroctl_core.base.periodic import Duties
 from heroctl_core.catalogue import rotation
-from heroctl_core.catalogue.access import Actor
+from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.config.documents import values_of
-from heroctl_core.duties import Duties
 from heroctl_core.errors import CommandRejected, UsageError
 from tests.harness.memory_node import ServedNode
 

@@ -9,8 +9,8 @@ import pytest
 
 from heroctl_cli import resource
 from heroctl_core import limits
-from heroctl_core.catalogue.watch import Watch
-from heroctl_core.catalogue.watches import Watches
+from heroctl_core.catalogue.watching.registry import Watches
+from heroctl_core.catalogue.watching.watch import Watch
 from heroctl_core.errors import HeroctlError, NodeFault, RightsChanged
 from heroctl_core.state import events
 from tests.harness.memory_node import ServedNode

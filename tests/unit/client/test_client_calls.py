@@ -18,7 +18,7 @@ import pytest
 from heroctl_core import AsyncClient, Client, CommandRejected, Job, OutcomeUnknown, Unreachable
 from heroctl_core.client.aio import calls
 from heroctl_core.client.blocking import calls as blocking
-from heroctl_core.client.blocking.ground import Slots, Stream
+from heroctl_core.client.blocking.backend import Slots, Stream
 from heroctl_core.client.dialing import Target
 from tests.harness.memory_node import ServedNode, serve
 from tests.harness.scripted_node import OK, ScriptedNode, problem

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from heroctl_core import Client, CommandRejected, HeroctlError, Job, UsageError, limits
-from heroctl_core.client import copying
+from heroctl_core.client import cache_source
 from heroctl_core.server.http import watching
 from heroctl_core.server.http.api_server import ApiServer
 from heroctl_core.state import events
@@ -204,7 +204,7 @@ def test_a_node_that_is_behind_is_left(
     two: dict[str, ServedNode], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It still tells what it has, and would do so for ever."""
-    monkeypatch.setattr(copying, "_BEHIND_S", 0.1)
+    monkeypatch.setattr(cache_source, "_BEHIND_S", 0.1)
     monkeypatch.setattr(watching, "_BOOKMARK_EVERY_S", 0.02)
     with client_of(two).jobs.follow() as copy:
         [first] = copy

@@ -14,7 +14,7 @@ import pytest
 from heroctl_core import AsyncClient, Client
 from heroctl_core.client.credentials import Credentials
 from heroctl_core.client.dialing import Target
-from heroctl_core.client.finding import named
+from heroctl_core.client.discovery import named
 from tests.harness.memory_node import ServedNode, serve
 from tests.harness.scripted_node import ScriptedNode
 

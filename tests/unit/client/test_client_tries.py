@@ -7,7 +7,7 @@ from typing import TypeVar
 import pytest
 
 from heroctl_core.client.dialing import Target
-from heroctl_core.client.tries import CALL_S, Nodes, Tries
+from heroctl_core.client.retry import CALL_S, Nodes, Tries
 from heroctl_core.client.wire import Call, Lost, Undialled, call_of
 from heroctl_core.errors import (
     CommandRejected,

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.client.reading import BadAnswer, Head, Reader
+from heroctl_core.client.response_parser import BadAnswer, Head, Reader
 from heroctl_core.client.wire import Events, Lost, answer_of, call_of, new_request_id
 from heroctl_core.errors import CommandRejected, HeroctlError, NoLeader, UsageError
 from heroctl_core.server.route import Route

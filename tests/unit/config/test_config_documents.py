@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from heroctl_core.base.text import decode
 from heroctl_core.config.documents import places_of, text_of, values_of
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.errors import ConfigError
-from heroctl_core.text import decode
 
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**63 - 1) | st.text(),

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from heroctl_core.base.text import Unreadable
 from heroctl_core.config import yaml_text
 from heroctl_core.limits import NESTING
-from heroctl_core.text import Unreadable
 
 # What a value, a key or a line may begin with, go on with or be, and be taken for something else.
 WORDS = """\

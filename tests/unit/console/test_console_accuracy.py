@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.console import facts, todo, web
+from heroctl_cli.console import facts, next_steps, web
+from heroctl_cli.console.health_summary import verdict
 from heroctl_cli.console.page import Request
 from heroctl_cli.console.pages import access, locks
 from heroctl_cli.console.pages import backups as backups_page
 from heroctl_cli.console.restoring import Plans
-from heroctl_cli.console.verdict import verdict
 from heroctl_cli.main import run
 from heroctl_core.alerts.rules import RULES, Fault
 from heroctl_core.catalogue.backup_records import CopyState
@@ -224,7 +224,7 @@ def test_verdict_of_a_degraded_cluster(status: dict[str, Any], headline: str, en
 
 def test_first_step_counts_members_that_are_down() -> None:
     for status in (make_status(True, True, False), make_status(True, True, True, False, False)):
-        step = todo.steps(status, {"next_run": None})[0]
+        step = next_steps.steps(status, {"next_run": None})[0]
         assert step.is_done and step.text.endswith("If one more fails, they stop.")
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.console import copies, facts, lines, recovery, todo
+from heroctl_cli.console import charts, copies, facts, next_steps, recovery
 
 NOW = datetime(2026, 12, 23, 7, 12, tzinfo=UTC)
 NOW_MS = int(NOW.timestamp() * 1000)
@@ -132,12 +132,12 @@ def test_seven_days_as_a_line() -> None:
     """Up to now, whatever is older left out; a rate does not fall below nothing after a restore."""
     hour = 3_600_000
     values = {NOW_MS - ago * hour: float(value) for ago, value in ((200, 9), (84, 0), (0, 600))}
-    found = lines.line("Writes", values, NOW_MS, lines.whole, top=600.0)
+    found = charts.line("Writes", values, NOW_MS, charts.whole, top=600.0)
     assert found is not None
     assert (found.now, found.beside, found.points) == ("600", "most 600", "350,48.0 700,0.0")
-    assert lines.line("Writes", {NOW_MS: 1.0}, NOW_MS, lines.whole) is None
+    assert charts.line("Writes", {NOW_MS: 1.0}, NOW_MS, charts.whole) is None
     rising = {0: 0.0, 60_000: 6.0, 120_000: 2.0}
-    assert lines.rates(rising) == {60_000: 6.0, 120_000: 0.0}
+    assert charts.rates(rising) == {60_000: 6.0, 120_000: 0.0}
 
 
 def test_an_alert_reads_as_a_sentence() -> None:
@@ -152,7 +152,7 @@ def test_an_alert_reads_as_a_sentence() -> None:
     away = {**alert, "subject": "node-3", "what": "node-3 has not answered", "cause": ""}
     older = {key: alert[key] for key in ("severity", "name", "subject")}
     older |= {"text": "no backup", "action": "make one"}
-    first, second, third = todo.alerts({"alerts": [alert, away, older]}, NOW_MS)
+    first, second, third = next_steps.alerts({"alerts": [alert, away, older]}, NOW_MS)
     assert first.title == "The backup of today 03:00 did not get to near"
     assert first.text == "Access denied. Mend it."
     assert (first.began, first.on_it) == ("Since 21 Dec 04:20.", "ana is on it since 06:12")
@@ -169,5 +169,5 @@ def test_only_a_node_of_systemd_is_reloaded_by_it(
     told: dict[str, bool], text: str, commands: tuple[str, ...]
 ) -> None:
     """Those of `heroctl dev` and of containers read a changed server.yaml when they start."""
-    first = todo.steps({**status(True, True, True), **told}, {"next_run": None})
+    first = next_steps.steps({**status(True, True, True), **told}, {"next_run": None})
     assert (text in first[2].text, first[2].commands) == (True, commands)

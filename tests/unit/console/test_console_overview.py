@@ -9,10 +9,10 @@ from heroctl_cli.console import web
 from heroctl_core.alerts.acknowledgements import Acknowledgements
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.alerts.facts import DAY_MS, Backups, Facts
-from heroctl_core.catalogue.access import Actor
+from heroctl_core.base.clock import SystemClock
+from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.backup_records import CopyState, Verdict
 from heroctl_core.client.http_client import Client
-from heroctl_core.clock import SystemClock
 from tests.harness.backup_history import backed_up, drilled, measured
 from tests.harness.console_browser import ConsoleBrowser, Shown
 from tests.harness.memory_node import CLUSTER, MemoryNode, ServedNode

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from heroctl_core.catalogue.access import Actor
+from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.tasks import LOCK
 from tests.harness.console_browser import ConsoleBrowser

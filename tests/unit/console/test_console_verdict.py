@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.console.verdict import verdict
+from heroctl_cli.console.health_summary import verdict
 
 NOW = datetime(2026, 12, 23, 7, 12, tzinfo=UTC)
 NOW_MS = int(NOW.timestamp() * 1000)

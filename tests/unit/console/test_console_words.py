@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from heroctl_cli.console.formatting import ago, moment, number, unbroken
 from heroctl_cli.console.pages import access, jobs
 from heroctl_cli.console.versions import Change, change
-from heroctl_cli.console.written import ago, moment, number, unbroken
 
 NOW_MS = 1_798_069_500_000  # 2026-12-23T23:45:00Z
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.copies import contents as module
-from heroctl_core.copies.contents import Contents
+from heroctl_core.cache import contents as module
+from heroctl_core.cache.contents import Contents
 from heroctl_core.errors import CommandRejected
 
 

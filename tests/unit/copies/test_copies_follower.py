@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from heroctl_core.copies import follower
-from heroctl_core.copies.contents import Contents
-from heroctl_core.copies.follower import FIRST_S, Follower
+from heroctl_core.cache import follower
+from heroctl_core.cache.contents import Contents
+from heroctl_core.cache.follower import FIRST_S, Follower
 from heroctl_core.errors import NotApplied
 
 

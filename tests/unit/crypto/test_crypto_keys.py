@@ -16,6 +16,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from heroctl_core.base.files import write_atomic
 from heroctl_core.crypto.keys import (
     BackupKey,
     Unwrap,
@@ -25,7 +26,6 @@ from heroctl_core.crypto.keys import (
     parse_key,
 )
 from heroctl_core.errors import NoKey, UsageError
-from heroctl_core.files import write_atomic
 
 RAW = bytes(range(32))
 TEXT = base64.b64encode(RAW)

@@ -13,12 +13,12 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from heroctl_core.clock import Clock, SystemClock
+from heroctl_core.base.clock import Clock, SystemClock
 from heroctl_core.crypto import pki
 from heroctl_core.errors import ConfigError, FileFault, HeroctlError, UsageError
 from heroctl_core.raft.network import credentials as credentials_module
+from heroctl_core.raft.network.authentication import Certificate
 from heroctl_core.raft.network.credentials import Contexts, Credentials, TlsFiles
-from heroctl_core.raft.network.greeting import Certificate
 from tests.harness.clock import ManualClock
 
 NOW = datetime.now(UTC)

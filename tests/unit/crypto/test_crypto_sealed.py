@@ -6,7 +6,7 @@ import pickle
 
 import pytest
 
-from heroctl_core.codec import pack, unpack
+from heroctl_core.base.codec import pack, unpack
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring, wrapped_key_id
 from heroctl_core.errors import Damaged, NoKey, WrongKey

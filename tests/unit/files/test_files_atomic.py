@@ -12,8 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.errors import Busy, FileFault, UsageError
-from heroctl_core.files import (
+from heroctl_core.base.files import (
     UNSYNCED_BYTES_MAX,
     AtomicFile,
     faults,
@@ -22,6 +21,7 @@ from heroctl_core.files import (
     read_private,
     write_atomic,
 )
+from heroctl_core.errors import Busy, FileFault, UsageError
 
 
 @contextmanager

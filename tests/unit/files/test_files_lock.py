@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_core.base.files import lock_dir, require_local_disk
+from heroctl_core.base.mounts import NETWORK_FILE_SYSTEMS, file_system
 from heroctl_core.errors import Busy, FileFault
-from heroctl_core.files import lock_dir, require_local_disk
-from heroctl_core.mounts import NETWORK_FILE_SYSTEMS, file_system
 
 HOLDER = """
 import sys
-from heroctl_core.files import lock_dir
+from heroctl_core.base.files import lock_dir
 lock = lock_dir(sys.argv[1])
 print("locked", flush=True)
 sys.stdin.read()

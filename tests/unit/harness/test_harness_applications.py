@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from heroctl_core import codec
+from heroctl_core.base import codec
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.outcome import Applied, Stamp

@@ -16,7 +16,7 @@ from heroctl_core.locks import election, lock, session
 from heroctl_core.locks.election import Election
 from heroctl_core.locks.lock import Lock
 from heroctl_core.locks.session import Session
-from heroctl_core.raft.port import Renewal, Waiter
+from heroctl_core.raft.interface import Renewal, Waiter
 from tests.harness.clock import ManualClock
 from tests.harness.polling import wait
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from heroctl_core.raft.folder.data_folder import DataFolder
+from heroctl_core.raft.datadir.directory import DataFolder
 
 ME = {"a" * 32: ("node-1", "127.0.0.1:7101")}
 

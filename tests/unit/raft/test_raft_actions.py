@@ -9,16 +9,16 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.errors import WrongKey
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.header import Header
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.generations.actions import GenerationActions
 from heroctl_core.raft.generations.neighbours import RaftSettings
 from heroctl_core.raft.generations.rules import Do, Situation, Step
+from heroctl_core.raft.interface import Generation, Order
 from heroctl_core.raft.members.membership import CERTIFICATE, Configuration, MemberSpec
-from heroctl_core.raft.network.greeting import Greeting
+from heroctl_core.raft.network.authentication import Greeting
 from heroctl_core.raft.network.handshake import judge
 from heroctl_core.raft.node import RaftNode
-from heroctl_core.raft.port import Generation, Order
 from tests.harness.raft_bench import RaftBench
 
 PARENT = Configuration({f"{n}" * 32: MemberSpec(f"n{n}", f"n{n}:1", voter=True) for n in (1, 2, 3)})

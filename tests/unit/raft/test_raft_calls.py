@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from heroctl_core import files
+from heroctl_core.base import files
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft.calls import Calls
 

@@ -14,9 +14,9 @@ from heroctl_core.errors import (
     ReadOnly,
     RecoveryError,
 )
-from heroctl_core.raft.leader_orders import decode, encode
+from heroctl_core.raft.admin_requests import decode, encode
+from heroctl_core.raft.interface import Member, Order
 from heroctl_core.raft.members.membership import CERTIFICATE, Candidate, MemberSpec
-from heroctl_core.raft.port import Member, Order
 from heroctl_core.version import __version__
 from tests.harness.raft_bench import RaftBench
 

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from heroctl_core import codec
+from heroctl_core.base import codec
 from heroctl_core.errors import NotApplied, OutcomeUnknown
-from heroctl_core.raft.leader_orders import WRITE, encode_refusal
+from heroctl_core.raft.admin_requests import WRITE, encode_refusal
 from heroctl_core.raft.members.compatibility import refusal_of
-from heroctl_core.recovery.online import staging_commands
+from heroctl_core.recovery.online_target import staging_commands
 from heroctl_core.state import command_kinds, envelope
 from heroctl_core.state.acl_commands import PutPolicy, PutToken
 from heroctl_core.state.cluster_commands import CommitRestore

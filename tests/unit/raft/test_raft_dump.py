@@ -18,8 +18,8 @@ from heroctl_core.raft.dumps.writer import (
     load_dump,
     write_dump,
 )
+from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.log.records import DumpRef
-from heroctl_core.raft.port import Generation
 from heroctl_core.state.commands import PutJob, PutSecret
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine

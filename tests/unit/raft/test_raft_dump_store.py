@@ -16,9 +16,9 @@ from heroctl_core.raft.dumps import store
 from heroctl_core.raft.dumps.install import Loaded, LoadFailed
 from heroctl_core.raft.dumps.store import DiskDumps
 from heroctl_core.raft.dumps.writer import load_dump
+from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
-from heroctl_core.raft.port import Generation
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine

@@ -17,8 +17,8 @@ from heroctl_core.errors import (
     UnsupportedVersion,
     UsageError,
 )
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.identity import read_json, write_json
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.identity import read_json, write_json
 
 if TYPE_CHECKING:
     pass

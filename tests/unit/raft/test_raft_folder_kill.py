@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.header import Header
-from heroctl_core.raft.generations.marks import promise
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.header import Header
+from heroctl_core.raft.generations.markers import promise
 from heroctl_core.raft.generations.rules import Left
+from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.log.entry_log import Log
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
-from heroctl_core.raft.port import Generation
 
 if TYPE_CHECKING:
     from conftest import Killed

@@ -13,9 +13,9 @@ import pytest
 from folders import ME, founded, opened, reopened
 
 from heroctl_core.errors import NodeFault
-from heroctl_core.raft.folder import data_folder as folder_module
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.port import Generation
+from heroctl_core.raft.datadir import directory as folder_module
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.interface import Generation
 
 if TYPE_CHECKING:
     from conftest import Names

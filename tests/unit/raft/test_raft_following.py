@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from heroctl_core.errors import ReadOnly
 from heroctl_core.raft.elections import FIRST_QUORUM_S
-from heroctl_core.raft.port import Order
+from heroctl_core.raft.interface import Order
 from heroctl_core.state.outcome import Applied
 from tests.harness.raft_bench import RaftBench, members
 

@@ -18,7 +18,7 @@ NO_PICKLE = """
 import pickle, _pickle, sys
 def never(*_, **__):
     raise SystemExit("something was unpickled")
-import heroctl_core.raft.engine
+import heroctl_core.raft.pysyncobj_adapter
 import pysyncobj.pickle
 for module in (pickle, _pickle, pysyncobj.pickle):
     for name in ("load", "loads", "Unpickler", "_load", "_loads", "_Unpickler"):

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.raft.members.membership import CERTIFICATE
-from heroctl_core.raft.network.greeting import NONCE_BYTES, Certificate, Introduction
+from heroctl_core.raft.network.authentication import NONCE_BYTES, Certificate, Introduction
 from heroctl_core.raft.network.handshake import Hello
 
 KEY = b"derived from the cluster's secrets key"

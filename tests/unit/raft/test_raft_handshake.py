@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from heroctl_core.raft.network.greeting import NONCE_BYTES, Greeting, greeting_from
+from heroctl_core.raft.network.authentication import NONCE_BYTES, Greeting, greeting_from
 from heroctl_core.raft.network.handshake import Hello, Relation, contains, hello_from, judge
 
 ME = Hello(

@@ -8,7 +8,7 @@ import pytest
 
 from heroctl_core import limits
 from heroctl_core.errors import Overloaded
-from heroctl_core.raft.port import Heard, Order
+from heroctl_core.raft.interface import Heard, Order
 from tests.harness.raft_bench import RaftBench
 
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.errors import Damaged
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.identity import read_json, write_json
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.identity import read_json, write_json
 
 VALUE = {"name": "node-1 ä", "lineage": [[1, "a"], [2, "b"]], "of": None, "share": 0.1}
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core import limits
+from heroctl_core.raft.interface import Waiter
 from heroctl_core.raft.leases import Leases, Turns
-from heroctl_core.raft.port import Waiter
 
 A, B, C = b"a" * 16, b"b" * 16, b"c" * 16
 HELD = {A: ("invoices", 10_000, False), B: ("reports", 20_000, False)}

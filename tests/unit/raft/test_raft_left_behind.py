@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from heroctl_core.codec import pack
+from heroctl_core.base.codec import pack
 from heroctl_core.raft.generations.messages import left_behind
 from heroctl_core.raft.guard import Entry
 from heroctl_core.state.commands import Command, DeleteJob, PutJob

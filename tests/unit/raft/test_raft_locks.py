@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.errors import CommandRejected, NoLeader, NotApplied
-from heroctl_core.raft.port import Renewal, Waiter
+from heroctl_core.raft.interface import Renewal, Waiter
 from heroctl_core.state.commands import Command
 from heroctl_core.state.envelope import OLDEST_SCHEMA, SCHEMA, Envelope, encode
 from heroctl_core.state.lock_commands import BreakLock, DropLocks, TakeLock

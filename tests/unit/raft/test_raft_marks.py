@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.header import Header
-from heroctl_core.raft.generations import marks
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.header import Header
+from heroctl_core.raft.generations import markers
 from heroctl_core.raft.generations.messages import unconfirmed
 from heroctl_core.raft.generations.rules import Left
+from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import EMPTY, Configuration, MemberSpec
-from heroctl_core.raft.port import Generation
 
 ME, B, C = "a" * 32, "b" * 32, "c" * 32
 
@@ -55,16 +55,16 @@ def make(tmp_path: Path) -> Iterator[Make]:
 def test_a_majority_of_the_voters_before_confirms(make: Make) -> None:
     """The restored node is one of them; a mark for another restore does not count."""
     folder = make(HEADER)
-    assert not marks.is_confirmed(folder)
+    assert not markers.is_confirmed(folder)
     said = unconfirmed(HEADER, folder.parent_voters_left())
     assert said.startswith(
         "UNCONFIRMED: no backup run begins. Of the 3 voters of generation 1 these "
     )
     assert "did not leave it yet: node-b, node-c. Start them" in said
     folder.note_left(((B, "another"),))
-    assert not marks.is_confirmed(folder)
+    assert not markers.is_confirmed(folder)
     folder.note_left(((B, "second"),))
-    assert marks.is_confirmed(folder)
+    assert markers.is_confirmed(folder)
 
 
 def test_a_second_restore_names_the_generation_that_is_fenced() -> None:
@@ -86,7 +86,7 @@ def test_a_second_restore_names_the_generation_that_is_fenced() -> None:
 def test_without_others_before(make: Make, header: Header, confirmed: bool) -> None:
     """An unknown past is no empty one."""
     folder = make(header)
-    assert marks.is_confirmed(folder) is confirmed
+    assert markers.is_confirmed(folder) is confirmed
     if not confirmed:
         assert "not known who voted" in unconfirmed(header, folder.parent_voters_left())
 
@@ -94,11 +94,11 @@ def test_without_others_before(make: Make, header: Header, confirmed: bool) -> N
 def test_an_operator_confirms_one_generation_only(make: Make) -> None:
     """Durably; the next restore begins anew."""
     folder = make(HEADER)
-    marks.confirm(folder, "destroyed")
-    assert marks.is_confirmed(folder)
+    markers.confirm(folder, "destroyed")
+    assert markers.is_confirmed(folder)
     link = Generation(3, "third")
     make(replace(HEADER, lineage=(*HEADER.lineage, link)))
-    assert not marks.is_confirmed(folder)
+    assert not markers.is_confirmed(folder)
 
 
 def test_what_an_empty_folder_promised(make: Make) -> None:
@@ -106,17 +106,17 @@ def test_what_an_empty_folder_promised(make: Make) -> None:
     folder = make(HEADER)
     mark = {"generation": 1, "restore_id": "first", "member_id": ME, "yielded": True}
     folder.set_mark("left", mark)
-    assert marks.promise(folder) is None
+    assert markers.promise(folder) is None
     folder.quarantine_generation()
-    assert marks.promise(folder) == Left("second", "first", yielded=True)
+    assert markers.promise(folder) == Left("second", "first", yielded=True)
 
 
 def test_a_restored_generation_gives_locks_after_two_minutes(make: Make) -> None:
     """From when this node knew that it was confirmed; a restart does not begin anew, and trusts the
     state's time only as far as that can jump. One that was never restored gives them at once."""
     folder = make(HEADER)
-    assert marks.gives_locks_s(folder, 50.0, 1_000_000) == 50.0 + marks.NO_LOCKS_S
+    assert markers.gives_locks_s(folder, 50.0, 1_000_000) == 50.0 + markers.NO_LOCKS_S
     for passed_ms, left_s in ((0, 120.0), (60_000, 120.0), (100_000, 80.0), (180_000, 0.0)):
-        assert marks.gives_locks_s(folder, 7.0, 1_000_000 + passed_ms) == 7.0 + left_s
+        assert markers.gives_locks_s(folder, 7.0, 1_000_000 + passed_ms) == 7.0 + left_s
     first = make(replace(HEADER, lineage=(Generation(1, "first"),), parent=EMPTY))
-    assert marks.gives_locks_s(first, 7.0, 1_000_000) == 7.0
+    assert markers.gives_locks_s(first, 7.0, 1_000_000) == 7.0

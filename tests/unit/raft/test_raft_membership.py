@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.codec import pack
+from heroctl_core.base.codec import pack
 from heroctl_core.raft.members.membership import (
     CERTIFICATE,
     EMPTY,

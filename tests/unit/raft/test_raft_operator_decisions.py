@@ -9,15 +9,15 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.errors import RecoveryError
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.header import Header
-from heroctl_core.raft.generations import marks, operator_decisions
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.header import Header
+from heroctl_core.raft.generations import markers, operator_decisions
 from heroctl_core.raft.generations.actions import GenerationActions
 from heroctl_core.raft.generations.neighbours import RaftSettings
+from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
 from heroctl_core.raft.network.handshake import judge
 from heroctl_core.raft.node import RaftNode
-from heroctl_core.raft.port import Generation
 from tests.harness.raft_bench import RaftBench, members
 
 FIRST = Generation(1, "first")
@@ -81,7 +81,7 @@ def meet_twin(generations: GenerationActions, *, confirmed: bool) -> None:
 
 def test_a_confirmed_generation_that_serves_is_not_given_up(generations: GenerationActions) -> None:
     """For one that may still have to yield itself."""
-    marks.confirm(generations.folder, "nobody else is left")
+    markers.confirm(generations.folder, "nobody else is left")
     meet_twin(generations, confirmed=False)
     with pytest.raises(RecoveryError, match="gives up nothing"):
         operator_decisions.yield_to(generations, 0.0, "n9")
@@ -90,10 +90,10 @@ def test_a_confirmed_generation_that_serves_is_not_given_up(generations: Generat
 def test_of_two_confirmed_generations_one_can_be_given_up(generations: GenerationActions) -> None:
     """Or they would stay apart for ever. All of its commands are told, for whatever the other one
     knows is of another history."""
-    marks.confirm(generations.folder, "nobody else is left")
+    markers.confirm(generations.folder, "nobody else is left")
     meet_twin(generations, confirmed=True)
     assert "1 commands: PutJob job-1" in operator_decisions.yield_to(generations, 0.0, "n9")
-    promised = marks.promise(generations.folder)
+    promised = markers.promise(generations.folder)
     assert promised is not None
     assert (promised.restore_id, promised.followed, promised.yielded) == ("mine", "twin", True)
 

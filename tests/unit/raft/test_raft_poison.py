@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core import codec
+from heroctl_core.base import codec
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from tests.harness.simulator import World

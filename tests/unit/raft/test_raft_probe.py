@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 from transport_ends import TRUST, End, Make, hello, make, run
 
-from heroctl_core.clock import SystemClock
+from heroctl_core.base.clock import SystemClock
 from heroctl_core.crypto import pki
 from heroctl_core.errors import WrongKey
+from heroctl_core.raft.network.authentication import Certificate
 from heroctl_core.raft.network.credentials import Credentials, TlsFiles, Trust
-from heroctl_core.raft.network.greeting import Certificate
 from heroctl_core.raft.network.handshake import Hello
 from heroctl_core.raft.network.probe import Asker, probe
 

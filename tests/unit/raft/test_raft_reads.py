@@ -5,7 +5,7 @@ from __future__ import annotations
 from concurrent.futures import Future
 
 from heroctl_core.errors import NodeFault, NoLeader, ReadOnly
-from heroctl_core.raft.port import READ_TIMEOUT_S
+from heroctl_core.raft.interface import READ_TIMEOUT_S
 from heroctl_core.raft.reads import Reads
 from tests.harness.clock import ManualClock
 from tests.harness.raft_bench import RaftBench, Sent, members

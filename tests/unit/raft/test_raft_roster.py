@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from heroctl_core.raft.port import Order
+from heroctl_core.raft.interface import Order
 from tests.harness.raft_bench import RaftBench
 from tests.harness.replicator import InMemoryReplicator
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import ControlPlane
-from heroctl_core.raft.folder.data_folder import DataFolder
+from heroctl_core.raft.datadir.directory import DataFolder
 from heroctl_core.raft.network.credentials import Trust
 from heroctl_core.raft.runtime import RaftSettings, Runtime
 from tests.harness.clock import ManualClock

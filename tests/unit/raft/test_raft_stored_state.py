@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.codec import pack, pack_canonical
+from heroctl_core.base.codec import pack, pack_canonical
 from heroctl_core.errors import Damaged
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.stored_state import StoredState, read_stored
 from heroctl_core.raft.dumps.writer import write_dump
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.stored_state import StoredState, read_stored
 from heroctl_core.raft.log.entry_log import Log
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
 from heroctl_core.state.commands import PutJob

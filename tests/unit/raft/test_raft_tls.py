@@ -25,11 +25,11 @@ from transport_ends import (
     still_works,
 )
 
-from heroctl_core.clock import SystemClock
+from heroctl_core.base.clock import SystemClock
 from heroctl_core.crypto import pki
 from heroctl_core.raft.members.membership import CERTIFICATE
+from heroctl_core.raft.network.authentication import Certificate
 from heroctl_core.raft.network.credentials import Credentials, TlsFiles, Trust
-from heroctl_core.raft.network.greeting import Certificate
 from heroctl_core.raft.network.handshake import Relation
 from tests.harness.clock import ManualClock
 

@@ -7,7 +7,7 @@ from concurrent.futures import Future
 import pytest
 
 from heroctl_core.errors import CommandRejected, NotApplied, RecoveryError
-from heroctl_core.raft.port import Member, Order
+from heroctl_core.raft.interface import Member, Order
 from heroctl_core.state.outcome import Applied, Outcome
 from tests.harness.raft_bench import RaftBench, members
 

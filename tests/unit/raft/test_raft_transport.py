@@ -29,7 +29,7 @@ from transport_ends import (
     still_works,
 )
 
-from heroctl_core.clock import SystemClock
+from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import Busy, ConfigError
 from heroctl_core.raft.generations.neighbours import Neighbours
 from heroctl_core.raft.network.handshake import (

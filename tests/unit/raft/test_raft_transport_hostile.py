@@ -26,7 +26,7 @@ from transport_ends import (
 )
 
 from heroctl_core import limits
-from heroctl_core.raft.network.greeting import Greeting
+from heroctl_core.raft.network.authentication import Greeting
 from heroctl_core.raft.network.handshake import PROTOCOL, Relation
 from tests.harness.clock import ManualClock
 

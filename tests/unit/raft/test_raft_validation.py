@@ -6,9 +6,10 @@ from typing import Any
 
 import pytest
 
-from heroctl_core import codec, limits
+from heroctl_core import limits
+from heroctl_core.base import codec
 from heroctl_core.errors import CommandRejected
-from heroctl_core.raft.port import Waiter
+from heroctl_core.raft.interface import Waiter
 from heroctl_core.state.commands import Command, PutIngress, PutJob, PutNodeState
 from heroctl_core.state.envelope import SCHEMA, Envelope, encode
 from heroctl_core.state.outcome import Rejected

@@ -16,15 +16,15 @@ from typing import Any
 
 import pytest
 
-from heroctl_core import codec
-from heroctl_core.clock import Clock, SystemClock
-from heroctl_core.raft.folder.header import Header
+from heroctl_core.base import codec
+from heroctl_core.base.clock import Clock, SystemClock
+from heroctl_core.raft.datadir.header import Header
+from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
+from heroctl_core.raft.network.authentication import NONCE_BYTES, Greeting, Introduction
 from heroctl_core.raft.network.credentials import Trust
-from heroctl_core.raft.network.greeting import NONCE_BYTES, Greeting, Introduction
 from heroctl_core.raft.network.handshake import Hello, Judgement, Relation, frame_tag
 from heroctl_core.raft.network.transport import Transport
-from heroctl_core.raft.port import Generation
 from tests.harness.clock import ManualClock
 
 DEADLINE_S = 10.0

@@ -7,19 +7,19 @@ import shutil
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from heroctl_core.base.codec import pack, pack_canonical, unpack
 from heroctl_core.catalogue.backups import HOLD, ORIGIN
-from heroctl_core.codec import pack, pack_canonical, unpack
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.node import offline
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.stored_state import read_stored
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.stored_state import read_stored
 from heroctl_core.raft.log.entry_log import Log
 from heroctl_core.state.acl_commands import DeleteToken, PutPolicy, PutToken
 from heroctl_core.state.commands import Command, DeleteJob, PutJob, PutKeyring, PutSecret
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import View
-from heroctl_core.state.rights import TOKEN_PREFIX
+from heroctl_core.state.permissions import TOKEN_PREFIX
 from heroctl_core.state.rows import BACKUPS
 from heroctl_core.state.secrets import KEYRING_KEY
 from tests.harness.clock import ManualClock

@@ -9,7 +9,7 @@ from restores import files_of, planned, restore
 from stopped_nodes import CLUSTER, VOTERS, StoppedNode, job
 
 from heroctl_core.errors import RecoveryError
-from heroctl_core.raft.folder.data_folder import DataFolder
+from heroctl_core.raft.datadir.directory import DataFolder
 from heroctl_core.raft.log.entry_log import Log
 from heroctl_core.raft.members.membership import MemberSpec
 from heroctl_core.recovery.facts import RestoreOptions

@@ -12,7 +12,7 @@ from stopped_nodes import KEY, T0, VOTERS, StoppedNode, job, rows
 
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane
-from heroctl_core.codec import pack
+from heroctl_core.base.codec import pack
 from heroctl_core.errors import NodeFault, OutcomeUnknown, RecoveryError, StateDefect
 from heroctl_core.node import offline
 from heroctl_core.raft.log.entry_log import Log

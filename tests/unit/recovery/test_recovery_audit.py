@@ -10,8 +10,8 @@ from stopped_nodes import KEY, StoppedNode, life_after_the_snapshot
 
 from heroctl_core.client.local_socket import login_name
 from heroctl_core.node import offline
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.stored_state import read_stored
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.stored_state import read_stored
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state.audit import Audit, words_of

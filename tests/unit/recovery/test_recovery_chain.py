@@ -9,7 +9,7 @@ import pytest
 from heroctl_core.backup.names import PieceName, parse_piece_name
 from heroctl_core.errors import ArchiveError, RecoveryError
 from heroctl_core.recovery.chain import Followed, State, Target, follow
-from heroctl_core.snapshot.piece import Piece, read_piece
+from heroctl_core.snapshot.change_segment import Piece, read_piece
 from tests.harness.changing import KEY, ChangingCluster
 
 

@@ -9,7 +9,7 @@ from restores import planned
 from stopped_nodes import KEY, OTHER_KEY, StoppedNode, job, life_after_the_snapshot
 
 from heroctl_core.backup.save import keyring_of
-from heroctl_core.codec import pack_canonical, unpack
+from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.recovery.plan_json import shown_plan
 from heroctl_core.state.commands import PutJobStatus, PutKeyring, PutSecret, ResealSecret
 

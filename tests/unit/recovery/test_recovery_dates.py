@@ -8,10 +8,10 @@ import pytest
 from restores import LATER, restore
 from stopped_nodes import T0, StoppedNode, job, rows, token
 
-from heroctl_core.codec import pack, unpack
+from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.commands import AppendMetrics, PutJobStatus, PutNode, PutNodeState
 from heroctl_core.state.invariants import violations
-from heroctl_core.state.rights import TOKEN_PREFIX
+from heroctl_core.state.permissions import TOKEN_PREFIX
 
 YEAR_MS = 365 * 24 * 3_600_000
 

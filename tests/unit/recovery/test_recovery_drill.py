@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.backup_records import Check
-from heroctl_core.clock import SystemClock
 from heroctl_core.errors import FileFault
 from heroctl_core.recovery.checks import check_state
 from heroctl_core.scratch_process import restore_and_ask

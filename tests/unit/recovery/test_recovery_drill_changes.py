@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.backup.destination_contents import reconcile
-from heroctl_core.backup.facts import archive_of, metadata_of
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.catalogue.backup_records import Copy, CopyState, RestoreTest, Verdict
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.node.scratch_node import ScratchRebuild
-from heroctl_core.recovery.drill import Drills
-from heroctl_core.recovery.port import DrillResult
+from heroctl_core.recovery.restore_test_runner import Drills
+from heroctl_core.recovery.target import DrillResult
 from heroctl_core.scratch_process import restore_and_ask
 from heroctl_core.snapshot.archive import outline
 from tests.harness.bucket import Bucket, restore

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from heroctl_cli.cluster.local_cluster import free_ports
-from heroctl_core.catalogue.access import Actor
+from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.backups import TESTED
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import NodeFault
-from heroctl_core.node.drill_host import DrillHost
 from heroctl_core.node.lifecycle import Lifecycle
+from heroctl_core.node.restore_test_host import DrillHost
 from tests.harness.polling import wait
 from tests.harness.prepared_backups import KEY, KEY_LINE, prepared_backup, small_state
 

@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.facts import archive_of
 from heroctl_core.backup.names import archive_name
+from heroctl_core.backup.object_metadata import archive_of
 from heroctl_core.backup.storage.directory import DirectoryStorage
+from heroctl_core.base.schedule import Schedule
 from heroctl_core.catalogue.backup_records import (
     Archive,
     Check,
@@ -24,9 +25,8 @@ from heroctl_core.catalogue.backup_records import (
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import HeroctlError, NodeFault, StorageUnavailable, WrongKey
-from heroctl_core.recovery.drill import Drills, due_ms, newest_copy
-from heroctl_core.recovery.port import DrillResult
-from heroctl_core.schedule import Schedule
+from heroctl_core.recovery.restore_test_runner import Drills, due_ms, newest_copy
+from heroctl_core.recovery.target import DrillResult
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.state.outcome import Outcome
 from tests.harness.clock import ManualClock

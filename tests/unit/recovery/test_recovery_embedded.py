@@ -11,7 +11,7 @@ import pytest
 from stopped_nodes import StoppedNode
 
 from heroctl_core import Actor, ControlPlane, Policy, Rule
-from heroctl_core.catalogue.access import OPERATOR
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.errors import (
     Busy,
     CommandRejected,

@@ -9,7 +9,7 @@ from html.parser import HTMLParser
 import pytest
 
 from heroctl_core.catalogue.backup_records import Check, RestoreTest, Verdict
-from heroctl_core.recovery.evidence import FORMS, Evidence, of_test, rendered
+from heroctl_core.recovery.audit_report import FORMS, Evidence, of_test, rendered
 
 T0 = 1_780_000_000_000
 DONE = Evidence(

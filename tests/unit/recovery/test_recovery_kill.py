@@ -16,7 +16,7 @@ from stopped_nodes import CLUSTER, T0, StoppedNode, copy_node, life_after_the_sn
 
 from heroctl_core.errors import RecoveryError
 from heroctl_core.node import offline
-from heroctl_core.raft.folder.data_folder import DataFolder
+from heroctl_core.raft.datadir.directory import DataFolder
 from heroctl_core.recovery.execution import STEPS
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.plan_json import RestoreReport

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from stopped_nodes import KEY, StoppedNode, rows
 
-from heroctl_core.catalogue.access import Actor
+from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.sealed import Keyring
@@ -28,7 +28,7 @@ from heroctl_core.errors import (
 )
 from heroctl_core.recovery import execution
 from heroctl_core.recovery.facts import RestoreOptions
-from heroctl_core.recovery.online import RunningCluster
+from heroctl_core.recovery.online_target import RunningCluster
 from heroctl_core.snapshot.archive import open_archive, outline
 from heroctl_core.state.cluster_commands import AbortRestore, StageRows
 from heroctl_core.state.machine import StateMachine

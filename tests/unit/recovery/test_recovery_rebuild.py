@@ -13,7 +13,7 @@ from heroctl_core.backup.segments import SegmentStore
 from heroctl_core.backup.storage.base import Storage
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.storage.factory import open_changes
-from heroctl_core.clock import rfc3339
+from heroctl_core.base.clock import rfc3339
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import Damaged, ObjectMissing, RecoveryError, StorageUnavailable, WrongKey
@@ -21,8 +21,8 @@ from heroctl_core.recovery.chain import Target
 from heroctl_core.recovery.content import read_content
 from heroctl_core.recovery.replay import rebuild
 from heroctl_core.snapshot.archive import open_archive
+from heroctl_core.snapshot.change_segment import head_of
 from heroctl_core.snapshot.manifest import MadeOf, ManifestHeader
-from heroctl_core.snapshot.piece import head_of
 from heroctl_core.state.commands import CallExtension
 from tests.harness.changing import KEY, LINEAGE, ChangingCluster
 from tests.harness.memory_storage import MemoryStorage

@@ -24,7 +24,7 @@ from heroctl_core.errors import (
 )
 from heroctl_core.node import offline
 from heroctl_core.node.offline import Local
-from heroctl_core.raft.folder.data_folder import DataFolder
+from heroctl_core.raft.datadir.directory import DataFolder
 from heroctl_core.recovery.facts import Peer, RestoreOptions
 from heroctl_core.state.commands import PutSecret
 

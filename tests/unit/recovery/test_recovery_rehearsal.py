@@ -12,7 +12,7 @@ from stopped_nodes import KEY, StoppedNode
 
 from heroctl_core import ControlPlane
 from heroctl_core import restore as restore_directory
-from heroctl_core.catalogue.access import OPERATOR
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Backup, Continuous, Storage
 from heroctl_core.errors import RecoveryError, UsageError
 from heroctl_core.node.offline import Local

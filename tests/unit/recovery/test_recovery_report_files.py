@@ -9,8 +9,8 @@ import pytest
 from restores import restore
 from stopped_nodes import StoppedNode, life_after_the_snapshot
 
-from heroctl_core.recovery import evidence
-from heroctl_core.recovery.evidence import FORMS, rendered
+from heroctl_core.recovery import audit_report
+from heroctl_core.recovery.audit_report import FORMS, rendered
 from heroctl_core.recovery.facts import RestoreOptions
 
 
@@ -49,7 +49,7 @@ def test_the_oldest_reports_go(
     node: StoppedNode, archive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With all their forms; other files stay."""
-    monkeypatch.setattr(evidence, "REPORTS_KEPT", 2)
+    monkeypatch.setattr(audit_report, "REPORTS_KEPT", 2)
     folder = node.path / "reports"
     folder.mkdir()
     for name in ("2025-01-01T000000Z-a", "2025-01-02T000000Z-b", "note"):

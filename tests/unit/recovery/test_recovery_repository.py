@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from heroctl_core.backup.catalog import Catalog, read_header
-from heroctl_core.backup.facts import archive_of, metadata_of
 from heroctl_core.backup.names import piece_name
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.position import ClusterPosition
-from heroctl_core.clock import rfc3339
+from heroctl_core.base.clock import rfc3339
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import (
     ObjectMissing,
@@ -26,7 +26,7 @@ from heroctl_core.errors import (
 from heroctl_core.recovery.replay import load_state
 from heroctl_core.recovery.repository import BackupRepository, RecoveryRequest
 from heroctl_core.snapshot.archive import outline
-from heroctl_core.snapshot.piece import PieceHead
+from heroctl_core.snapshot.change_segment import PieceHead
 from heroctl_core.state.commands import PutNode
 from tests.harness.bucket import Bucket, restore, timeline_id
 from tests.harness.changing import KEY, ChangingCluster

@@ -27,8 +27,8 @@ from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import Damaged
 from heroctl_core.node import offline
 from heroctl_core.node.offline import Local
-from heroctl_core.raft.folder.data_folder import DataFolder
-from heroctl_core.raft.folder.identity import read_json
+from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.identity import read_json
 from heroctl_core.recovery.execution import STEPS
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.plan_json import shown_plan

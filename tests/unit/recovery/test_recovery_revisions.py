@@ -11,8 +11,8 @@ from restores import LATER, planned
 from stopped_nodes import CLUSTER, KEY
 
 from heroctl_core import ControlPlane, generate_key_file
-from heroctl_core.backup.facts import archive_of, metadata_of
 from heroctl_core.backup.names import piece_name
+from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.storage.factory import open_changes, open_storage
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Storage
 from heroctl_core.node.offline import Local
@@ -20,8 +20,8 @@ from heroctl_core.recovery.plan import RestorePlan
 from heroctl_core.recovery.revisions import ORIGIN_MS
 from heroctl_core.recovery.stored_ends import find_stored_ends
 from heroctl_core.snapshot.archive import Section, outline, write_archive
+from heroctl_core.snapshot.change_segment import Piece, PieceHead, write_piece
 from heroctl_core.snapshot.manifest import DIGESTS, SECTIONS, ManifestHeader
-from heroctl_core.snapshot.piece import Piece, PieceHead, write_piece
 
 HIGH = 5 * 10**11
 

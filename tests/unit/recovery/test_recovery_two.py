@@ -14,12 +14,12 @@ import pytest
 from restores import LATER, PLAIN, nobody
 from stopped_nodes import CLUSTER, StoppedNode, life_after_the_snapshot, rows
 
-from heroctl_core.catalogue.access import Actor
+from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import CommandRejected
 from heroctl_core.node import offline
 from heroctl_core.recovery.facts import RestoreOptions
-from heroctl_core.recovery.online import RunningCluster
+from heroctl_core.recovery.online_target import RunningCluster
 from heroctl_core.recovery.plan import RestorePlan
 
 WAIT_S = 30.0

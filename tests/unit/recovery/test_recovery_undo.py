@@ -13,12 +13,12 @@ import pytest
 from restores import LATER, nobody, restore
 from stopped_nodes import KEY, StoppedNode, life_after_the_snapshot, opened_secret, rows
 
-from heroctl_core.catalogue.access import OPERATOR
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Cluster
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import RecoveryError
 from heroctl_core.node import offline
-from heroctl_core.raft.folder.identity import read_json
+from heroctl_core.raft.datadir.identity import read_json
 from heroctl_core.recovery.facts import Present, RestoreOptions
 from heroctl_core.recovery.plan_json import RestoreReport
 from heroctl_core.recovery.restore import former_of

@@ -12,9 +12,9 @@ import pytest
 from test_server_api import raw
 
 from heroctl_core.alerts.alert import Alert, Severity
-from heroctl_core.alerts.teller import Delivery
-from heroctl_core.backup.changes.exposure import Exposure
-from heroctl_core.backup.changes.outlook import Outlook
+from heroctl_core.alerts.notifier import Delivery
+from heroctl_core.backup.continuous.lag import Exposure
+from heroctl_core.backup.continuous.lag_summary import Outlook
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RestoreTest, Verdict
 from heroctl_core.catalogue.backups import TESTS
 from heroctl_core.server.metrics import FAMILIES

@@ -8,7 +8,7 @@ import os
 
 import pytest
 
-from heroctl_core.catalogue.access import Actor, Policy, Rule
+from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
 from heroctl_core.catalogue.audit import verify
 from heroctl_core.client import credentials
 from heroctl_core.errors import CommandRejected, UsageError

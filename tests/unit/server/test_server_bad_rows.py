@@ -12,18 +12,18 @@ import pytest
 from test_server_api import raw
 
 from heroctl_core import limits
-from heroctl_core.catalogue.access import Rule
+from heroctl_core.base.codec import pack, unpack
+from heroctl_core.catalogue.access_control.authorization import Rule
 from heroctl_core.catalogue.writes import written
 from heroctl_core.client.documents import value_in
-from heroctl_core.codec import pack, unpack
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected
 from heroctl_core.server.http import events
 from heroctl_core.state import commands as c
 from heroctl_core.state.cluster_commands import PutBackupRecord
 from heroctl_core.state.lock_commands import TakeLock
-from heroctl_core.tasks.agenda import Holder, plan_of
 from heroctl_core.tasks.records import Record
+from heroctl_core.tasks.scheduling import Holder, plan_of
 from heroctl_core.values.tasks import Task
 from tests.harness.memory_node import ServedNode
 from tests.harness.old_rows import store

@@ -11,13 +11,13 @@ import pytest
 from test_server_api import raw
 
 from heroctl_core.alerts.alert import Fault
+from heroctl_core.alerts.notifier import Delivery, Evaluation
 from heroctl_core.alerts.rules import RULES
-from heroctl_core.alerts.teller import Delivery, Evaluation
-from heroctl_core.backup.changes.exposure import Exposure
-from heroctl_core.backup.changes.outlook import Outlook
-from heroctl_core.catalogue.access import Actor
+from heroctl_core.backup.continuous.lag import Exposure
+from heroctl_core.backup.continuous.lag_summary import Outlook
+from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.errors import CommandRejected, RightsChanged
-from heroctl_core.raft.port import Waiter
+from heroctl_core.raft.interface import Waiter
 from heroctl_core.server.http import watching
 from heroctl_core.server.metrics import exposition
 from heroctl_core.state.commands import PutTask

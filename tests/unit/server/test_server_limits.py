@@ -14,7 +14,7 @@ from test_server_api import WEB, raw
 from heroctl_core.config.model import Limits
 from heroctl_core.errors import Overloaded
 from heroctl_core.server.http import connection, listeners
-from heroctl_core.server.http.callers import Rates
+from heroctl_core.server.http.auth import Rates
 from tests.harness.memory_node import ServedNode, serve
 from tests.harness.polling import wait
 
@@ -49,7 +49,7 @@ def test_a_bucket_fills_again() -> None:
 
 def test_callers_beyond_the_bound_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     """The one who was silent for longest: memory has an end."""
-    monkeypatch.setattr("heroctl_core.server.http.callers._COUNTED_MAX", 2)
+    monkeypatch.setattr("heroctl_core.server.http.auth._COUNTED_MAX", 2)
     rates = Rates(1)
     assert [rates.allows(caller, 0.0) for caller in "aabcb"] == [True, False, True, True, False]
     assert rates.allows("a", 0.0)

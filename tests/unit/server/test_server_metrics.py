@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 from test_server_api import raw
 
-from heroctl_core.clock import rfc3339
+from heroctl_core.base.clock import rfc3339
 from heroctl_core.errors import CommandRejected, HeroctlError
-from heroctl_core.raft.port import COMMIT_BOUNDS_S, CommitTimes, Mode
+from heroctl_core.raft.interface import COMMIT_BOUNDS_S, CommitTimes, Mode
 from heroctl_core.server.metrics import FAMILIES, process_facts
 from tests.harness.memory_node import ServedNode
 

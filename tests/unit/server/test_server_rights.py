@@ -13,10 +13,10 @@ import pytest
 from test_server_api import WEB, raw
 
 from heroctl_cli.main import run
-from heroctl_core.catalogue.access import Rule
+from heroctl_core.catalogue.access_control.authorization import Rule
 from heroctl_core.config.model import Limits
 from heroctl_core.server.routes import ROUTES
-from heroctl_core.state.rights import ACTIONS, RESOURCES
+from heroctl_core.state.permissions import ACTIONS, RESOURCES
 from tests.harness.memory_node import ServedNode, serve
 
 PAGE = (Path(__file__).parents[3] / "docs" / "access.md").read_text("utf-8")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.catalogue.watches import Watches
+from heroctl_core.catalogue.watching.registry import Watches
 from heroctl_core.client.http_client import Event
 from heroctl_core.errors import (
     CommandRejected,
@@ -20,7 +20,7 @@ from heroctl_core.errors import (
     NodeFault,
     RightsChanged,
 )
-from heroctl_core.server.http import reading_out, watching
+from heroctl_core.server.http import initial_sync, watching
 from heroctl_core.state import events
 from tests.harness.memory_node import ServedNode, serve
 
@@ -255,7 +255,7 @@ def test_what_must_not_be_read_is_refused_before_the_stream(served: ServedNode) 
 
 def test_a_few_read_rows_at_a_time(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """The others wait, hear that the node is still there, and get theirs."""
-    monkeypatch.setattr(reading_out, "_SAY_EVERY_S", 0.01)
+    monkeypatch.setattr(initial_sync, "_SAY_EVERY_S", 0.01)
     rows, under_way, most = Watches.rows, [0], [0]
 
     def counted(*args: Any, **kwargs: Any) -> Any:
@@ -270,7 +270,7 @@ def test_a_few_read_rows_at_a_time(served: ServedNode, monkeypatch: pytest.Monke
         return cursor, told()
 
     monkeypatch.setattr(Watches, "rows", counted)
-    monkeypatch.setattr(reading_out, "_BYTES_AT_ONCE", 1)
+    monkeypatch.setattr(initial_sync, "_BYTES_AT_ONCE", 1)
     for number in range(20):
         served.node.jobs.put(f"job-{number}", {})
     copies = [Copy() for _ in range(8)]
@@ -285,7 +285,7 @@ def test_who_does_not_read_keeps_nobody_waiting(
 ) -> None:
     """The only turn is taken from it."""
     monkeypatch.setattr(limits, "ROWS_READERS", 1)
-    monkeypatch.setattr(reading_out, "_READ_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(initial_sync, "_READ_TIMEOUT_S", 0.3)
     with serve(tmp_path) as served:
         for number in range(100):
             served.node.jobs.put(f"job-{number}", {"filling": "x" * 100_000})
@@ -303,7 +303,7 @@ def test_a_restore_ends_the_reading_of_rows(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """At once: half of them are of another state."""
-    monkeypatch.setattr(reading_out, "_BYTES_AT_ONCE", 1)
+    monkeypatch.setattr(initial_sync, "_BYTES_AT_ONCE", 1)
     for number in range(5):
         served.node.jobs.put(f"job-{number}", {"filling": "x" * 100_000})
     stream = served.client().events("/v1/watch", {"rows": "1"})
@@ -317,7 +317,7 @@ def test_a_server_that_stops_ends_the_reading_of_rows(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With a word, as it does with changes."""
-    monkeypatch.setattr(reading_out, "_BYTES_AT_ONCE", 1)
+    monkeypatch.setattr(initial_sync, "_BYTES_AT_ONCE", 1)
     for number in range(50):
         served.node.jobs.put(f"job-{number}", {"filling": "x" * 100_000})
     stream = served.client().events("/v1/watch", {"rows": "1"})

@@ -11,8 +11,8 @@ import pytest
 from test_server_api import raw
 
 from heroctl_core.errors import CommandRejected, UsageError
-from heroctl_core.recovery.port import FILE_KEY_HEADER
-from heroctl_core.server import shapes
+from heroctl_core.recovery.target import FILE_KEY_HEADER
+from heroctl_core.server import schemas
 from heroctl_core.server.route import Route
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.extensions import Extension
@@ -81,7 +81,7 @@ def test_wrong_type_of_any_query_parameter_is_refused(seeded: ServedNode) -> Non
     client, revision = seeded.client(), seeded.node.revision
     for route in ROUTES:
         for name in route.query.split():
-            schema = shapes.QUERY[name][1]
+            schema = schemas.QUERY[name][1]
             if "enum" in schema or schema["type"] == "integer":
                 for wrong in ("true", "", "-1", "1.0", "9" * 30):
                     target = f"{path_of(route)}?{name}={wrong}"

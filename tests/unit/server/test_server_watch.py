@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.catalogue.watch import Change, Watch
+from heroctl_core.catalogue.watching.watch import Change, Watch
 from heroctl_core.client.http_client import Client, Event
 from heroctl_core.errors import (
     CommandRejected,

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.codec import pack
+from heroctl_core.base.codec import pack
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
 from heroctl_core.snapshot.archive import Saved, Section, write_archive
 from heroctl_core.snapshot.manifest import ManifestHeader

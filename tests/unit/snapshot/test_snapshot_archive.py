@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from heroctl_core.codec import shard_of
+from heroctl_core.base.codec import shard_of
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import Damaged, NotAnArchive, Truncated, UsageError
 from heroctl_core.snapshot.archive import Section, open_archive, outline

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.codec import pack, pack_canonical
+from heroctl_core.base.codec import pack, pack_canonical
+from heroctl_core.base.json_text import HIDDEN
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import Damaged
-from heroctl_core.json_text import HIDDEN
 from heroctl_core.snapshot.diff import Change, Side, diff
 from heroctl_core.state.acl_commands import PutPolicy, PutToken
 from heroctl_core.state.commands import (

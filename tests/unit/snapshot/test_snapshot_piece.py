@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.codec import pack
+from heroctl_core.base.codec import pack
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import (
@@ -22,8 +22,8 @@ from heroctl_core.errors import (
     UsageError,
     WrongKey,
 )
-from heroctl_core.snapshot import piece as piece_module
-from heroctl_core.snapshot.piece import (
+from heroctl_core.snapshot import change_segment as piece_module
+from heroctl_core.snapshot.change_segment import (
     Piece,
     PieceHead,
     Step,

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from heroctl_core import ControlPlane
-from heroctl_core.codec import pack, unpack
+from heroctl_core.base.codec import pack, unpack
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.state.metrics import BLOCK_MS

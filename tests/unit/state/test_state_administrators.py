@@ -7,7 +7,7 @@ from itertools import combinations
 import pytest
 from test_state_rules import HASH, NOW_MS, RULE, Sender
 
-from heroctl_core.codec import pack
+from heroctl_core.base.codec import pack
 from heroctl_core.state.acl_commands import (
     Bootstrap,
     DeletePolicy,

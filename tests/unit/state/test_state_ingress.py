@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.codec import pack
+from heroctl_core.base.codec import pack
 from heroctl_core.state.command_kinds import Command, operation
 from heroctl_core.state.commands import DeleteIngress, PutIngress, PutJob, Transaction
 from heroctl_core.state.envelope import Envelope, encode

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.codec import pack, pack_canonical, unpack
+from heroctl_core.base.codec import pack, pack_canonical, unpack
 from heroctl_core.state.acl_commands import PutPolicy, PutToken
 from heroctl_core.state.commands import (
     AppendMetrics,

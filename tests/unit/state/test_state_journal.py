@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.codec import pack_canonical
+from heroctl_core.base.codec import pack_canonical
 from heroctl_core.state import journal
 from heroctl_core.state.cluster_commands import CommitRestore, PutBackupRecord, StageRows
 from heroctl_core.state.commands import (

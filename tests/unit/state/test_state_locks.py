@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.codec import unpack
+from heroctl_core.base.codec import unpack
 from heroctl_core.state.cluster_commands import CommitRestore, StageRows
 from heroctl_core.state.command_kinds import operation
 from heroctl_core.state.commands import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.codec import pack, unpack
+from heroctl_core.base.codec import pack, unpack
 from heroctl_core.errors import StateDefect
 from heroctl_core.state.command_kinds import KINDS, Command
 from heroctl_core.state.commands import DeleteJob, PutIngress, PutJob

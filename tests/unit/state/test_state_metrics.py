@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.codec import pack, unpack
+from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state import metrics
 from heroctl_core.state.commands import AppendMetrics, Command, DeleteMetrics, ExpireMetrics
 from heroctl_core.state.envelope import Envelope, encode

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.codec import unpack
+from heroctl_core.base.codec import unpack
 from heroctl_core.state.commands import Command, ExpireNode, PutNode, PutNodeState
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine

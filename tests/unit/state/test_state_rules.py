@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.codec import unpack
+from heroctl_core.base.codec import unpack
 from heroctl_core.state.acl_commands import DeletePolicy, DeleteToken, PutPolicy, PutToken
 from heroctl_core.state.commands import (
     Command,

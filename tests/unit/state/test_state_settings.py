@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.codec import pack, unpack
+from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.command_kinds import operation
 from heroctl_core.state.commands import (
     Command,

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.codec import pack, pack_canonical
+from heroctl_core.base.codec import pack, pack_canonical
 from heroctl_core.errors import StateDefect
 from heroctl_core.state.acl_commands import DeletePolicy, PutPolicy, PutToken
 from heroctl_core.state.cluster_commands import (

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.codec import shard_of
+from heroctl_core.base.codec import shard_of
 from heroctl_core.state import table_view
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.tables import Table, digest_sum, row_digest

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import count
 
-from heroctl_core.codec import pack, unpack
+from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.commands import Command, DeleteTask, NoteTask, PutTask
 from heroctl_core.state.envelope import Envelope, encode, schema_of
 from heroctl_core.state.extensions import TASKS

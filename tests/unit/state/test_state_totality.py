@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from heroctl_core import limits
+from heroctl_core.base.quoting import quote
 from heroctl_core.errors import StateDefect
-from heroctl_core.quoting import quote
 from heroctl_core.state.command_kinds import KINDS
 from heroctl_core.state.commands import EXPECT, CallExtension, PutIngress
 from heroctl_core.state.extensions import Extension, Refusal

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.codec import pack, unpack
+from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.commands import (
     CloseKeyring,
     Command,

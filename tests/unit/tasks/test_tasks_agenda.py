@@ -7,9 +7,10 @@ from datetime import UTC, datetime
 
 import pytest
 
-from heroctl_core.codec import pack_canonical, unpack
-from heroctl_core.schedule import Schedule
-from heroctl_core.tasks.agenda import (
+from heroctl_core.base.codec import pack_canonical, unpack
+from heroctl_core.base.schedule import Schedule
+from heroctl_core.tasks.records import RUNS, Record, TaskRun, TaskRunState
+from heroctl_core.tasks.scheduling import (
     STARTS_MAX,
     Holder,
     Plan,
@@ -19,7 +20,6 @@ from heroctl_core.tasks.agenda import (
     requested,
     resumed,
 )
-from heroctl_core.tasks.records import RUNS, Record, TaskRun, TaskRunState
 
 MINUTE_MS = 60_000
 HOUR_MS = 60 * MINUTE_MS

@@ -15,9 +15,9 @@ import pytest
 
 from heroctl_core.errors import CommandRejected, HeroctlError, LockLost, NotApplied
 from heroctl_core.tasks import runner
-from heroctl_core.tasks.agenda import Holder, Plan, plan_of
 from heroctl_core.tasks.records import TaskRun, TaskRunState
 from heroctl_core.tasks.runner import ActiveRun, TaskRunner
+from heroctl_core.tasks.scheduling import Holder, Plan, plan_of
 
 PLAN = plan_of("0 3 * * *", "Europe/Berlin", None, "leave")
 DUE_MS = 1_792_882_800_000

@@ -1,0 +1,140 @@
+"""Store pending changes on request, from any node.
+
+Only the leader writes segments, so the request is a replicated record. The leader answers in the
+same record with the revision of the segment that it wrote. A 0.5.0 leader never answers.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, Protocol
+
+from ...base.clock import Clock
+from ...catalogue.access_control.authorization import OPERATOR, Actor, check_right
+from ...catalogue.backups import FLUSH, Backups
+from ...catalogue.reads import between_entries
+from ...errors import NotApplied, OutcomeUnknown, ReadOnly, UsageError
+from ...raft.interface import Replicator
+from ...state.audit import is_restore
+from ..position import ClusterPosition
+from ..rehearsal import refuse_in_rehearsal
+from .lag import Exposure
+
+FLUSH_TIMEOUT_S: Final = 10.0
+_CALL_S: Final = 5.0
+_POLL_S: Final = 0.05
+
+
+class SegmentThreads(Protocol):
+    """The threads of continuous backup on this node."""
+
+    @property
+    def exposures(self) -> Sequence[Exposure]: ...
+
+    def wake(self) -> None:
+        """Make the threads check for work now."""
+
+
+class ContinuousBackup:
+    """The continuous backup of a running cluster, seen from one node. Thread-safe."""
+
+    def __init__(
+        self,
+        replicator: Replicator,
+        backups: Backups,
+        threads: Callable[[], SegmentThreads | None],
+        clock: Clock,
+    ) -> None:
+        self._replicator = replicator
+        self._backups = backups
+        self._threads = threads
+        self._clock = clock
+
+    def flush(self, *, actor: Actor = OPERATOR) -> ClusterPosition:
+        """Store all changes made so far, without waiting for the next interval.
+
+        Blocks until every destination has them, for about ten seconds at most.
+
+        Returns:
+            The cluster's position. Its `behind` lists the destinations that are still missing
+            changes.
+
+        Raises:
+            CommandRejected: The actor lacks `write` on `backup`.
+            UsageError: Continuous backup is off.
+            RecoveryError: The cluster is a rehearsal.
+            NotApplied: The cluster has no quorum.
+        """
+        check_right(actor, "write", "backup", "*")
+        refuse_in_rehearsal(self._replicator)
+        if (threads := self._threads()) is None:
+            raise UsageError(
+                "continuous backup is off on this node",
+                hint="set backup.continuous in server.yaml, or run heroctl backup run",
+            )
+        return self._read_position(self._flush(threads))
+
+    def position(self, *, actor: Actor = OPERATOR) -> ClusterPosition:
+        """Return the cluster's position without flushing.
+
+        Raises:
+            CommandRejected: The actor lacks `list` on `backup`.
+            ReadOnly: This node has not joined a cluster.
+        """
+        check_right(actor, "list", "backup", "*")
+        return self._read_position(None)
+
+    def locate(self, flush: bool) -> ClusterPosition:
+        """Return the position for a recovery. A failed flush shows in it, and does not raise."""
+        revision = None
+        if flush and (threads := self._threads()) is not None:
+            with suppress(NotApplied, OutcomeUnknown):
+                revision = self._flush(threads)
+        return self._read_position(revision)
+
+    def _flush(self, threads: SegmentThreads) -> int | None:
+        """Return the revision up to which the leader flushed, or None if it did not answer."""
+        if self._replicator.machine.is_paused or self._replicator.machine.is_rehearsal:
+            return None
+        self._replicator.read_barrier().result()
+        requested = self._replicator.machine.revision
+        self._backups.change(FLUSH, lambda _: {"requested": requested, "revision": None})
+        deadline_s, revision = self._clock.monotonic_s() + FLUSH_TIMEOUT_S, None
+        while self._clock.monotonic_s() < deadline_s:
+            threads.wake()
+            record = self._backups.record(FLUSH)
+            if revision is None and record is not None and record["requested"] >= requested:
+                revision = record["revision"]
+            if revision is not None and all(
+                each.sent_revision >= revision for each in threads.exposures
+            ):
+                break
+            time.sleep(_POLL_S)
+        return revision
+
+    def _read_position(self, flushed: int | None) -> ClusterPosition:
+        status, machine, threads = (
+            self._replicator.status(),
+            self._replicator.machine,
+            self._threads(),
+        )
+        if not status.lineage:
+            raise ReadOnly("this node has not joined a cluster")
+        exposures = () if threads is None else threads.exposures
+        if flushed is None and threads is not None:
+            complete = (each.sent_revision for each in exposures if each.waiting_since_ms is None)
+            flushed = min(complete, default=machine.revision)
+        return ClusterPosition(
+            status.cluster_id,
+            tuple((each.number, each.restore_id) for each in status.lineage),
+            machine.epoch,
+            self._find_restore_time() if machine.epoch > 1 else None,
+            flushed,
+            {each.destination: each.sent_revision for each in exposures},
+        )
+
+    def _find_restore_time(self) -> int | None:
+        audit = between_entries(self._replicator, self._replicator.machine.audit.copy, _CALL_S)
+        return next((record[1] for record in audit.rights.newest() if is_restore(record)), None)

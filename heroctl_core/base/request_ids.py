@@ -1,0 +1,41 @@
+"""Convert idempotency keys to the 16-byte request ids that the cluster remembers."""
+
+from __future__ import annotations
+
+import re
+from hashlib import sha256
+from typing import Final
+
+from ..errors import CommandRejected
+
+KEY_PATTERN: Final = "^[!-~]([ -~]{0,253}[!-~])?$"
+KEY_RULE: Final = "1 to 255 printable ASCII characters, such as a UUID"
+_KEY: Final = re.compile(KEY_PATTERN)
+_HEX_ID: Final = re.compile(r"[0-9a-fA-F]{32}")
+
+
+def request_id_from_key(key: str) -> bytes | None:
+    """Return the request id for an idempotency key, or None if the key breaks `KEY_RULE`.
+
+    A key of exactly 32 hex digits is the id itself. Any other key is opaque and is hashed.
+    """
+    if _HEX_ID.fullmatch(key):
+        return bytes.fromhex(key)
+    if not _KEY.fullmatch(key):
+        return None
+    # An id starts with a timestamp. No node reads one that starts with 0xff as a recent time.
+    return b"\xff" + sha256(key.encode()).digest()[:15]
+
+
+def normalize_request_id(request_id: bytes | str) -> bytes:
+    """Return the bytes of a `request_id` argument. Only text is converted and checked.
+
+    Raises:
+        CommandRejected: The text is not a valid idempotency key.
+    """
+    if not isinstance(request_id, str):
+        return request_id
+    converted = request_id_from_key(request_id)
+    if converted is None:
+        raise CommandRejected("invalid", f"a request id given as text must be {KEY_RULE}")
+    return converted

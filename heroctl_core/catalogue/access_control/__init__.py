@@ -1,0 +1,1 @@
+"""Tokens, policies, roles and permission checks."""

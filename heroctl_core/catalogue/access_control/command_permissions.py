@@ -1,0 +1,122 @@
+"""Which rights each command needs."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from ...errors import CommandRejected
+from ...state import acl_commands as acl
+from ...state import cluster_commands as cluster
+from ...state import commands as c
+from ...state import lock_commands as locks
+from ...state.command_kinds import part_of
+from ...state.commands import Command
+from ...state.extensions import SETTINGS
+from ...state.rows import LOCKS
+from .authorization import Actor, check_actor
+
+_NEEDS: Final[dict[type[Command], tuple[str, str]]] = {
+    c.PutJob: ("write", "job"),
+    c.DeleteJob: ("delete", "job"),
+    c.PutSecret: ("write", "secret"),
+    c.DeleteSecret: ("delete", "secret"),
+    acl.PutPolicy: ("write", "acl"),
+    acl.DeletePolicy: ("delete", "acl"),
+    acl.PutToken: ("write", "acl"),
+    acl.DeleteToken: ("delete", "acl"),
+    c.PutIngress: ("write", "ingress"),
+    c.DeleteIngress: ("delete", "ingress"),
+    c.PutNode: ("write", "node"),
+    c.DeleteNode: ("delete", "node"),
+    c.AppendMetrics: ("write", "metrics"),
+    c.ExpireMetrics: ("delete", "metrics"),
+    c.PutKeyring: ("write", "operator"),
+    c.DeleteMetrics: ("delete", "metrics"),
+    c.PutJobStatus: ("status", "job"),
+    c.CloseKeyring: ("write", "operator"),
+    c.ResealSecret: ("write", "operator"),
+    c.RevertJob: ("write", "job"),
+    c.RevertSecret: ("write", "secret"),
+    c.PutSetting: ("write", "setting"),
+    c.DeleteSetting: ("delete", "setting"),
+    c.RevertSetting: ("write", "setting"),
+    c.PutTask: ("write", "task"),
+    c.NoteTask: ("write", "task"),
+    c.DeleteTask: ("delete", "task"),
+    acl.PutRole: ("write", "acl"),
+    acl.DeleteRole: ("delete", "acl"),
+    acl.Bootstrap: ("*", "*"),
+    cluster.SaveSnapshot: ("save", "snapshot"),
+    cluster.RemoveMember: ("delete", "operator"),
+    cluster.TransferLeader: ("write", "operator"),
+    c.PutNodeState: ("status", "node"),
+    c.ExpireNode: ("delete", "node"),
+    cluster.PutBackupRecord: ("write", "backup"),
+    cluster.DeleteBackupRecord: ("delete", "backup"),
+    c.CallExtension: ("write", "extension"),
+    **dict.fromkeys((locks.TakeLock, locks.DropLocks, locks.BreakLock), ("write", "lock")),
+    **dict.fromkeys(
+        (cluster.StageRows, cluster.StageEmptyRows, cluster.CommitRestore, cluster.AbortRestore),
+        ("restore", "snapshot"),
+    ),
+}
+
+
+_OF_ALL: Final = (
+    *(c.ExpireMetrics, c.PutKeyring, c.CloseKeyring, acl.Bootstrap, cluster.SaveSnapshot),
+    *(cluster.StageRows, cluster.StageEmptyRows, cluster.CommitRestore, cluster.AbortRestore),
+)
+
+# What an expectation may name, by table.
+_RESOURCES: Final = {
+    "ingress": "ingress",
+    "jobs": "job",
+    "nodes": "node",
+    "secrets": "secret",
+    SETTINGS: "setting",
+    LOCKS: "lock",
+}
+
+
+def check_command(actor: Actor, command: Command, token_name: str | None = None) -> None:
+    """Raises CommandRejected denied unless the actor may do all that the command does.
+
+    `token_name` is the name of the token that a DeleteToken, which has only its accessor, means.
+    """
+    check_actor(actor)
+    if actor.operator:
+        return
+    if isinstance(command, c.Transaction):
+        for operation in command.operations:
+            _check_operation(actor, operation)
+        return
+    if type(command) not in _NEEDS:
+        raise CommandRejected("invalid", f"{type(command).__name__} is no command")
+    action, resource = _NEEDS[type(command)]
+    for name in _names_of(command, token_name):
+        actor.check(action, resource, name)
+
+
+def _check_operation(actor: Actor, operation: list[Any]) -> None:
+    if operation[0] == c.EXPECT:
+        # Whoever may not read a row must not learn its revision by guessing.
+        table, name, _ = operation[1]
+        actor.check("write" if table == LOCKS else "read", _RESOURCES[table], name)
+    else:
+        check_command(actor, part_of(operation))
+
+
+def _names_of(command: Command, token_name: str | None) -> list[str]:
+    if isinstance(command, c.AppendMetrics):
+        return sorted({str(sample[0]) for sample in command.samples})
+    if isinstance(command, c.DeleteMetrics):
+        return [command.series]
+    if isinstance(command, _OF_ALL):
+        return ["*"]  # of no single row: only a rule for every name fits
+    if isinstance(command, c.Transaction):
+        raise TypeError("a transaction has no single name")
+    if isinstance(command, locks.DropLocks):
+        return [str(name) for name, _ in command.locks]
+    if isinstance(command, acl.DeleteToken):
+        return [token_name or command.accessor]
+    return [command.name]

@@ -1,0 +1,67 @@
+"""Remove the names of objects that an actor may not read from the state machine's refusals.
+
+Outcomes are replicated and must be the same on every node and release, so the state machine always
+names the object that is in the way. The name is removed here, just before a caller receives it.
+"""
+
+from __future__ import annotations
+
+import re
+from concurrent.futures import Future
+from dataclasses import replace
+from typing import Final
+
+from ...base.json_text import HIDDEN
+from ...state import acl_commands as acl
+from ...state.commands import DeleteJob, PutIngress, Transaction
+from ...state.lock_commands import TakeLock
+from ...state.outcome import Outcome, Rejected
+from .authorization import Actor
+
+# The commands whose refusal can name another object.
+MAY_NAME_OTHERS: Final = frozenset(
+    {DeleteJob, PutIngress, Transaction, TakeLock}
+    | {acl.PutPolicy, acl.PutRole, acl.PutToken, acl.DeletePolicy, acl.DeleteRole, acl.DeleteToken}
+)
+
+# Each pattern captures the other object's name. The leading `.*` is greedy so that a caller cannot
+# move the match by putting the same words into a name of its own.
+_CONFLICTS: Final = tuple(
+    (resource, re.compile(rf"(?:operation \d+: )?{pattern}"))
+    for resource, pattern in (
+        ("ingress", r"ingress .* is taken by ingress (.*)"),
+        ("ingress", r"job .* is used by ingress (.*)"),
+        ("acl", r"(?:policy|role) .* is used by (?:role|token) (.*)"),
+        ("acl", r"token (.*) is the last that can write acl .*"),
+        ("lock", r"lock .*: this lease holds (.*?)(?: already)?"),
+    )
+)
+
+
+def redact_outcome(outcome: Outcome, actor: Actor) -> Outcome:
+    """Return the outcome without the name of a conflicting object that `actor` may not see."""
+    if actor.operator or not isinstance(outcome, Rejected) or outcome.reason != "conflict":
+        return outcome
+    message = outcome.message
+    for resource, pattern in _CONFLICTS:
+        match = pattern.fullmatch(message)
+        # Long messages are truncated, and a permission cannot be checked for a part of a name.
+        if match and (message.endswith("...") or not actor.may_see(resource, match[1])):
+            start, end = match.span(1)
+            return replace(outcome, message=message[:start] + HIDDEN + message[end:])
+    return outcome
+
+
+def redact_future(future: Future[Outcome], actor: Actor) -> Future[Outcome]:
+    """Return a future that completes like `future`, with the outcome redacted for `actor`."""
+    redacted: Future[Outcome] = Future()
+    redacted.set_running_or_notify_cancel()  # A proposed command cannot be cancelled.
+
+    def complete(done: Future[Outcome]) -> None:
+        if (error := done.exception()) is not None:
+            redacted.set_exception(error)
+        else:
+            redacted.set_result(redact_outcome(done.result(), actor))
+
+    future.add_done_callback(complete)
+    return redacted

@@ -1,0 +1,1 @@
+"""Services for jobs, secrets, settings, ingress routes and nodes."""

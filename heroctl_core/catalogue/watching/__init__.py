@@ -1,0 +1,1 @@
+"""Watches, which stream changes of rows to subscribers."""

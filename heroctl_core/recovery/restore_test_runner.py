@@ -1,0 +1,279 @@
+"""Restore tests: the newest remote copy is fetched, restored somewhere else, and questioned.
+
+A backup that nobody has restored is a file.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from hashlib import file_digest
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from ..backup.catalog import Catalog, Location
+from ..backup.destination_contents import is_there
+from ..backup.names import parse_name
+from ..backup.object_metadata import is_called
+from ..backup.restore_test_history import choose_destination
+from ..backup.run import note_copy, words_of
+from ..backup.scheduling import retest_ms
+from ..backup.segments import SegmentStore, filter_following
+from ..backup.storage.base import Storage
+from ..backup.timelines import find_abandoned, list_ancestry
+from ..base.clock import Clock, is_misdated
+from ..base.files import faults
+from ..base.formatting import counted
+from ..base.schedule import Schedule
+from ..catalogue.backup_records import Archive, Check, Copy, CopyState, RestoreTest, Verdict
+from ..catalogue.backups import TESTS, Backups
+from ..errors import (
+    ConfigError,
+    HeroctlError,
+    NodeFault,
+    NotApplied,
+    ObjectMissing,
+    OutcomeUnknown,
+    RecoveryError,
+    StorageDenied,
+    WrongKey,
+)
+from ..raft.interface import Replicator
+from ..snapshot.archive import outline
+from .chain import in_order
+from .target import AddsChanges, DrillTarget
+
+_RECORD_RETRY_S: Final = 1.0
+
+log: Final = logging.getLogger("heroctl.restore_test")
+
+
+def newest_copy(archives: Iterable[Archive], names: Sequence[str]) -> tuple[Archive, str] | None:
+    """The newest archive with a copy at one of the destinations, and which; None: there is none.
+    One that may not be read is taken when there is no other. `archives` has the newest first."""
+    found = (
+        (archive, name)
+        for archive in archives
+        for name in names
+        if name in archive.copies and is_there(archive.copies[name])
+    )
+    return min(found, key=lambda place: place[0].copies[place[1]].is_unread, default=None)
+
+
+def due_ms(
+    schedule: Schedule, tests: Sequence[RestoreTest], archives: Iterable[Archive], now_ms: int
+) -> int | None:
+    """The time for which a test is due now; None: it was done, or there was no backup then. One
+    that came to no verdict is due again after a while. `tests` has the newest first."""
+    scheduled_ms, last = next(schedule.until(now_ms), None), next(iter(tests), None)
+    if scheduled_ms is None:
+        return None
+    last_ms = max(last.started_ms, last.ended_ms) if last else 0
+    if last and last.started_ms >= scheduled_ms and not is_misdated(last_ms, now_ms):
+        again_ms = retest_ms(tests)
+        return None if again_ms is None or now_ms < again_ms else scheduled_ms
+    oldest_ms = min((archive.created_ms for archive in archives), default=now_ms)
+    return scheduled_ms if oldest_ms < scheduled_ms else None
+
+
+class Drills:
+    """Does the restore tests of one node, one after the other. One thread."""
+
+    def __init__(
+        self,
+        replicator: Replicator,
+        backups: Backups,
+        storages: Sequence[Storage],
+        target: DrillTarget | None,
+        spool_dir: Path,
+        clock: Clock,
+        node: str,
+        keep: Callable[[RestoreTest], object] = lambda _: None,
+        changes: Sequence[Storage] = (),
+        adds_changes: AddsChanges | None = None,
+    ) -> None:
+        """`target` is None where no key opens the archives. `keep` makes a report of each test.
+        `changes`: where the destinations keep what came after a snapshot. Tests rotate through
+        `storages`, beginning with the first."""
+        self._replicator = replicator
+        self._backups = backups
+        self._storages: Mapping[str, Storage] = {storage.name: storage for storage in storages}
+        self._target = target
+        self._spool_dir = spool_dir
+        self._clock = clock
+        self._node = node
+        self._keep = keep
+        self._changes = {storage.name: storage for storage in changes}
+        self._adds_changes = adds_changes
+        self._closing = threading.Event()
+
+    def run(
+        self, started_ms: int, scheduled_ms: int | None = None, by: str | None = None
+    ) -> RestoreTest:
+        """The test that begins now, with its verdict, which is on record when it returns. `by`: who
+        asked for it. NodeFault when a scheduled one was closed before its verdict, NotApplied or
+        OutcomeUnknown when one was before its record."""
+        begun = RestoreTest(
+            started_ms=started_ms,
+            ended_ms=0,
+            verdict=Verdict.ERROR,
+            scheduled_ms=scheduled_ms,
+            by=by,
+            node=self._node,
+            target=self._target.name if self._target else None,
+        )
+        archives, tests = self._backups.archives(), self._backups.restore_tests()
+        is_scheduled = scheduled_ms is not None
+        chosen = choose_destination([*self._storages], archives, tests, is_scheduled=is_scheduled)
+        newest = None if chosen is None else self._select_snapshot(archives, chosen)
+        if newest is not None:
+            archive, destination = newest
+            begun = replace(
+                begun, archive=archive.name, sha256=archive.sha256, destination=destination
+            )
+        try:
+            done = self._tested(begun, newest)
+        except HeroctlError as error:
+            told = f"{error}; {error.hint}" if error.hint else str(error)
+            done = replace(begun, verdict=_verdict_of(error), error=told)
+        except Exception as error:  # a defect of ours says nothing about the backup
+            log.exception("the restore test broke off")
+            done = replace(begun, error=f"{type(error).__name__}: {error}")
+        if scheduled_ms and done.verdict is Verdict.ERROR and self._closing.is_set():
+            raise NodeFault("this node is stopping")  # who leads next begins it anew
+        done = replace(done, ended_ms=self._replicator.clock_ms())
+        level = logging.INFO if done.verdict is Verdict.PASSED else logging.ERROR
+        log.log(level, "restore test of %s: %s", done.archive, done.error or done.verdict)
+        try:
+            self._keep(done)
+        except HeroctlError as error:
+            log.warning("there is no report of the restore test: %s", error)
+        self._record(done)
+        return done
+
+    def _select_snapshot(
+        self, archives: Sequence[Archive], destination: str
+    ) -> tuple[Archive, str] | None:
+        """Return the newest copy of this cluster's own history at a destination.
+
+        The records also list what a rehearsal or an old partition stored there. A snapshot without
+        a readable manifest remains a candidate, so that the test reports the damage.
+        """
+        status = self._replicator.status()
+        lineage = tuple((each.number, each.restore_id) for each in status.lineage)
+        location = Location(self._storages[destination])
+        clusters = {parsed.cluster for each in archives if (parsed := parse_name(each.name))}
+        points = [
+            point
+            for cluster in clusters
+            for point in Catalog([location], cluster, ()).snapshot_points
+            if point.cluster_id == status.cluster_id
+        ]
+        ancestry = list_ancestry(status.cluster_id, lineage)
+        abandoned = {point.snapshot for point in find_abandoned(points, ancestry)}
+        return newest_copy((each for each in archives if each.name not in abandoned), [destination])
+
+    def _record(self, done: RestoreTest) -> None:
+        """Waits for a leader: the verdict may have taken an hour, and somebody may wait for it."""
+        while True:
+            try:
+                self._backups.change(TESTS + done.name, lambda _: done)
+                return
+            except (NotApplied, OutcomeUnknown):
+                if self._closing.wait(_RECORD_RETRY_S):
+                    raise
+
+    def close(self) -> None:
+        """Ends the test that is under way, without a verdict. Any thread."""
+        self._closing.set()
+        for work in (self._target, self._adds_changes):
+            if work is not None:
+                work.close()
+
+    def _go_on(self, _bytes: int) -> None:
+        if self._closing.is_set():
+            raise NodeFault("this node is stopping")
+
+    def _fetch(self, archive: Archive, name: str, path: Path) -> bool:
+        """Whether the copy at a destination is whole, and then in `path`. One that is not, or not
+        there, counts no more; the node that has the file stores a damaged one again."""
+        storage, found, now_ms = self._storages[name], "", self._replicator.clock_ms()
+        try:
+            # First its size: what lies there instead may fill the disk that the node lives on.
+            if storage.head(archive.name).size_bytes == archive.size_bytes:
+                with faults(path), path.open("w+b") as file:
+                    storage.get(archive.name, file, self._go_on)
+                    file.seek(0)
+                    found = file_digest(file, "sha256").hexdigest()
+        except ObjectMissing as error:
+            copy = Copy(CopyState.MISSING, now_ms, error=words_of(error))
+            note_copy(self._backups, archive.name, name, copy)
+            raise
+        if found != archive.sha256:
+            told = "damaged: a restore test found other bytes than were stored"
+            copy = Copy(CopyState.PENDING, now_ms, error=told)
+            note_copy(self._backups, archive.name, name, copy)
+        return found == archive.sha256
+
+    def _tested(self, begun: RestoreTest, newest: tuple[Archive, str] | None) -> RestoreTest:
+        if newest is None or self._target is None:
+            told = "there is no remote copy; see heroctl backup status"
+            if newest is not None:
+                told = "no key here opens the backups; test them where their private key is"
+            return replace(begun, verdict=Verdict.CANNOT_TEST, error=told)
+        archive, name = newest
+        started_s = self._clock.monotonic_s()
+        with TemporaryDirectory(dir=self._spool_dir, prefix="restore-test-") as folder:
+            path = Path(folder, archive.name)
+            if not self._fetch(archive, name, path):
+                return _judged(begun, (Check("copy", False, "not the bytes that were stored"),))
+            if not is_called(archive.name, path):
+                return _judged(begun, (Check("copy", False, "another archive under its name"),))
+            path, checks = self._with_changes(path, name)
+            fetched_s = self._clock.monotonic_s() - started_s
+            tested = self._target.test(path)
+        seconds = {"download": fetched_s, **tested.seconds} if tested.seconds else {}
+        return _judged(replace(begun, seconds=seconds), (*checks, *tested.checks))
+
+    def _with_changes(self, path: Path, place: str) -> tuple[Path, tuple[Check, ...]]:
+        """The archive with all that changed since, as far as the same destination has it, and
+        whether nothing is missing there."""
+        if self._adds_changes is None or place not in self._changes:
+            return path, ()
+        stored = SegmentStore([self._changes[place]], log.warning)
+        header = outline(path).manifest.header
+        listed = stored.list_after(header.cluster_id, header.revision)
+        if not (names := filter_following(listed, header)):
+            return path, ()
+        with faults(path.parent):
+            (folder := path.with_name("changes")).mkdir()
+        stored.copy(in_order(names), folder, self._go_on)
+        newest = path.with_name("with-changes")
+        try:
+            made = self._adds_changes.add(path, folder, newest)
+        except RecoveryError as error:
+            return path, (Check("changes", False, str(error)),)
+        if made is None:
+            return path, ()
+        pieces = counted(made.pieces, "piece")
+        if made.behind_hole:
+            told = f"a hole after {pieces}: those up to revision {made.behind_hole} are of no use"
+            return newest, (Check("changes", False, told),)
+        return newest, (Check("changes", True, f"{pieces}, no hole"),)
+
+
+def _verdict_of(error: HeroctlError) -> Verdict:
+    """What an error on the way says about the backup."""
+    if isinstance(error, ObjectMissing):
+        return Verdict.FAILED
+    is_refused = isinstance(error, StorageDenied | WrongKey | ConfigError)
+    return Verdict.CANNOT_TEST if is_refused else Verdict.ERROR
+
+
+def _judged(test: RestoreTest, checks: tuple[Check, ...]) -> RestoreTest:
+    bad = [f"{check.name}: {check.told}" for check in checks if not check.passed]
+    verdict = Verdict.FAILED if bad else Verdict.PASSED
+    return replace(test, verdict=verdict, checks=checks, error="; ".join(bad) or None)
