@@ -147,7 +147,7 @@ def _take(link: str) -> None:
             page.route("**/console.css", _with_font)
             page.goto(link.partition("/?")[0] + path)
             if name == "console-backups":
-                page.get_by_text("Is lost").wait_for()  # a node has worked it out
+                page.get_by_text("Data loss").wait_for()  # a node has worked it out
             page.screenshot(path=FOLDER / f"{name}.png")
 
 

@@ -1,1 +1,1 @@
-"""The console: pages about one cluster, for the browser of who started it."""
+"""The web console that `heroctl ui` serves to the browser of the user who started it."""

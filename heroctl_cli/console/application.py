@@ -1,6 +1,6 @@
-"""From a request to an answer: who may ask, which page it is, and what it becomes as HTML.
+"""Request handling for the console: authentication, page routing and HTML responses.
 
-Knows nothing of sockets and threads (web.py).
+Sockets and threads are handled in web.py.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from .rendering import render
 Read = Callable[[Cluster, Request], Page]
 Act = Callable[[Cluster, Request], None]
 
-# First part of the path, and whether the name of one thing follows.
+# The key is the first path segment and whether a resource name follows it.
 _PAGES: Final[Mapping[tuple[str, bool], Read]] = {
     ("overview", False): overview.read,
     ("backups", False): backups.read,
@@ -46,22 +46,25 @@ _ACTIONS: Final[Mapping[tuple[str, bool], Act]] = {
     ("jobs", True): job.act,
     ("secrets", True): secrets.act,
 }
-_REFUSALS: Final = {"denied": "You may not do that", "not_found": "That does not exist"}
-_FIRST: Final = "/overview"
-_TYPES: Final = {
+_ERROR_TITLES: Final = {"denied": "Permission denied", "not_found": "Not found"}
+_HOME_PATH: Final = "/overview"
+_CONTENT_TYPES: Final = {
     ".css": "text/css; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
     ".svg": "image/svg+xml",
 }
-_STATIC: Final[Mapping[str, Path]] = {
+_STATIC_FILES: Final[Mapping[str, Path]] = {
     path.name: path for path in (Path(__file__).parent / "static").iterdir()
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """An answer to a browser. Each one has the headers of guards.HEADERS, too. `body`: in pieces
-    when they come one by one."""
+    """An HTTP response to the browser.
+
+    `body` is an iterable of chunks for a streamed response. The server adds `guards.HEADERS` to
+    every response.
+    """
 
     status: int
     body: bytes | Iterable[bytes] = b""
@@ -70,107 +73,122 @@ class Response:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A page with a few words and what to do."""
+    """The model of a page that shows a short message and a suggested next step."""
 
     text: str
     hint: str = ""
 
 
 class Application:
-    """The console of one process. `client` has the rights of its user; `connects` opens another one
-    for each stream. Calls may overlap."""
+    """The console's request handler. It can serve concurrent requests.
+
+    `client` has the permissions of the user who started the console. `connect` opens another client
+    for each event stream.
+    """
 
     def __init__(
-        self, session: guards.Session, client: Client, connects: Callable[[], Client]
+        self, session: guards.Session, client: Client, connect: Callable[[], Client]
     ) -> None:
         self._session = session
         self._client = client
-        self._connects = connects
+        self._connect = connect
 
     def answer(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes, user: int | None
     ) -> Response:
-        """What a browser of that user gets for one request."""
+        """Return the response to one request from a browser that runs as the local `user`."""
         if not guards.is_here(headers.get("Host")):
-            return _refused(421, "This name does not lead to the console", "Open it by its link.")
+            return _build_error_response(
+                421, "Unrecognized host name", "Open the link that heroctl ui printed."
+            )
         try:
             url = urlsplit(target)
             query = dict(parse_qsl(url.query, errors="strict"))
             names = [unquote(part, errors="strict") for part in url.path.split("/")[1:]]
         except ValueError:
-            return _refused(400, "This address cannot be read")
+            return _build_error_response(400, "Invalid URL")
         if names[0] == "static":
-            return _static("/".join(names[1:]))
+            return _serve_static_file("/".join(names[1:]))
         if not self._session.knows(headers.get("Cookie"), user):
-            return self._enter(query.get("key", "") if url.path == "/" else "", user)
+            return self._log_in(query.get("key", "") if url.path == "/" else "", user)
         if url.path == "/":
-            return Response(303, headers={"Location": _FIRST})
+            return Response(303, headers={"Location": _HOME_PATH})
         if url.path == "/changes":
             events = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}
-            return Response(200, self._changes(query.get("prefix", "")), events)
+            return Response(200, self._stream_changes(query.get("prefix", "")), events)
         form = dict(parse_qsl(body.decode(errors="replace"))) if method == "POST" else {}
         request = Request(url.path, "/".join(names[1:]), query, form, SystemClock().time_ms())
-        place = names[0], len(names) > 1
+        route = names[0], len(names) > 1
         if method != "POST":
-            return self._page(request, _PAGES.get(place))
+            return self._render_page(request, _PAGES.get(route))
         if not self._session.made(url.path, form.get("token", "")):
-            return _refused(403, "This was not sent by the page", "Load the page, and try again.")
-        return self._act(request, _ACTIONS.get(place))
+            return _build_error_response(
+                403, "Invalid form token", "Reload the page and try again."
+            )
+        return self._handle_form(request, _ACTIONS.get(route))
 
-    def _enter(self, key: str, user: int | None) -> Response:
-        """Lets in who has the link. The page leads on by itself: after a redirect the browser would
-        keep the cookie back when the link was clicked in another page."""
+    def _log_in(self, key: str, user: int | None) -> Response:
+        """Exchange the key of the login link for a session cookie.
+
+        The page forwards the browser itself. After an HTTP redirect, the browser would withhold the
+        cookie if the link had been clicked on another site.
+        """
         if not key:
-            return _refused(
+            return _build_error_response(
                 403,
-                "This console is not open in this browser",
-                "Open its link, or type heroctl ui for another one.",
+                "This browser is not logged in to the console",
+                "Open the link that heroctl ui printed, or run heroctl ui again for a new link.",
             )
         cookie = self._session.opened_by(key, user)
         if cookie is None:
-            return _refused(
+            return _build_error_response(
                 403,
                 "This link has been used",
-                "It opens the console once. If that was not you, end heroctl ui with Ctrl-C; "
-                "type heroctl ui for another link.",
+                "A link works only once. If someone else used it, stop heroctl ui with Ctrl-C. "
+                "Run heroctl ui again for a new link.",
             )
-        return _html(200, "enter.html", {}, {"Set-Cookie": cookie})
+        return _build_html_response(200, "enter.html", {}, {"Set-Cookie": cookie})
 
-    def _changes(self, prefix: str) -> Iterator[bytes]:
-        """A server-sent event whenever something changes, and a sign of life in between, until the
-        node ends it. The browser comes back by itself."""
-        with suppress(HeroctlError), self._connects() as client:
+    def _stream_changes(self, prefix: str) -> Iterator[bytes]:
+        """Yield a server-sent event for each change, with keep-alive comments in between.
+
+        The stream lasts until the node ends the watch. The browser then reconnects on its own.
+        """
+        with suppress(HeroctlError), self._connect() as client:
             for event in client.events("/v1/watch", {"prefix": prefix}):
                 yield b":\n\n" if event.name == "bookmark" else b"data:\n\n"
 
-    def _act(self, request: Request, act: Act | None) -> Response:
-        """Does what a form asks for, then shows its page."""
+    def _handle_form(self, request: Request, act: Act | None) -> Response:
+        """Perform the action of a submitted form, then redirect to its page."""
         if act is None:
-            return _refused(405, "There is nothing to change here")
+            return _build_error_response(405, "This page does not accept changes")
         try:
             act(Cluster(self._client), request)
         except HeroctlError as error:
-            failed = _failed(error)
-            return self._page(request, lambda *_: failed, is_live=False)  # it stays to be read
+            error_page = _build_error_page(error)
+            # Live reloading would remove the error before the user can read it.
+            return self._render_page(request, lambda *_: error_page, is_live=False)
         return Response(303, headers={"Location": request.path})
 
-    def _page(self, request: Request, read: Read | None, *, is_live: bool = True) -> Response:
-        rail: Frame | None = None
+    def _render_page(
+        self, request: Request, read: Read | None, *, is_live: bool = True
+    ) -> Response:
+        sidebar: Frame | None = None
         cluster: Cluster | None = None
         try:
             cluster = Cluster(self._client)
-            rail = frame(cluster.status, request.now_ms)
-            page = _missing() if read is None else read(cluster, request)
+            sidebar = frame(cluster.status, request.now_ms)
+            page = _build_not_found_page() if read is None else read(cluster, request)
         except HeroctlError as error:
-            page = _failed(error)
-        return _html(
+            page = _build_error_page(error)
+        return _build_html_response(
             page.status,
             page.template,
             {
                 "title": page.title,
                 "page": page.model,
                 "watch": page.watch,
-                "frame": rail,
+                "frame": sidebar,
                 "is_live": is_live,
                 "copy_age": describe_copy_age(cluster.age_s if cluster else None),
                 "path": request.path,
@@ -180,35 +198,35 @@ class Application:
         )
 
 
-def _missing() -> Page:
-    return Page("There is no such page", "message.html", Message("The menu has all pages."), 404)
+def _build_not_found_page() -> Page:
+    return Page("Page not found", "message.html", Message("Choose a page from the menu."), 404)
 
 
-def _failed(error: HeroctlError) -> Page:
-    """The page instead of one that the cluster did not give."""
-    title = "No answer from the cluster"
+def _build_error_page(error: HeroctlError) -> Page:
+    """Return the error page for a request to the cluster that failed."""
+    title = "No response from the cluster"
     if isinstance(error, CommandRejected | UsageError):
         reason = getattr(error, "reason", "")
-        title = _REFUSALS.get(reason, "The cluster refused that")
-    told = Message(error.message, error.hint or "")
-    return Page(title, "message.html", told, error.http_status)
+        title = _ERROR_TITLES.get(reason, "The cluster rejected the request")
+    message = Message(error.message, error.hint or "")
+    return Page(title, "message.html", message, error.http_status)
 
 
-def _refused(status: int, title: str, hint: str = "") -> Response:
+def _build_error_response(status: int, title: str, hint: str = "") -> Response:
     page = {"title": title, "page": Message(hint), "path": "/", "watch": ""}
     values = {**page, "frame": None, "is_live": False}
-    return _html(status, "message.html", values)
+    return _build_html_response(status, "message.html", values)
 
 
-def _html(
+def _build_html_response(
     status: int, template: str, values: Mapping[str, Any], headers: Mapping[str, str] | None = None
 ) -> Response:
-    told = {"Content-Type": "text/html; charset=utf-8", **(headers or {})}
-    return Response(status, render(template, values).encode(), told)
+    all_headers = {"Content-Type": "text/html; charset=utf-8", **(headers or {})}
+    return Response(status, render(template, values).encode(), all_headers)
 
 
-def _static(name: str) -> Response:
-    path = _STATIC.get(name)
+def _serve_static_file(name: str) -> Response:
+    path = _STATIC_FILES.get(name)
     if path is None:
-        return _refused(404, "There is no such file")
-    return Response(200, path.read_bytes(), {"Content-Type": _TYPES[path.suffix]})
+        return _build_error_response(404, "File not found")
+    return Response(200, path.read_bytes(), {"Content-Type": _CONTENT_TYPES[path.suffix]})

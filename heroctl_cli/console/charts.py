@@ -1,4 +1,4 @@
-"""Seven days as lines: one picture for each series of the metric history. Pure."""
+"""Line charts of the last seven days of metric history."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from heroctl_core.base.formatting import age, size
 
 from .formatting import number
 
-Points = Mapping[int, float]  # by time in milliseconds
+Points = Mapping[int, float]  # Values by time in milliseconds.
 DAYS_MS: Final = 7 * 24 * 3_600_000
 STEP_S: Final = 3600
 _WIDTH, _HEIGHT = 700, 48
@@ -20,7 +20,7 @@ _WIDTH, _HEIGHT = 700, 48
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """A picture with its numbers: what holds now, and a second one beside it."""
+    """A line chart with its current value, a secondary label and its SVG points."""
 
     title: str
     now: str
@@ -29,23 +29,25 @@ class Line:
 
 
 def by_time(
-    series: Iterable[Mapping[str, Any]], join: Callable[[Iterable[float]], float]
+    series: Iterable[Mapping[str, Any]], combine: Callable[[Iterable[float]], float]
 ) -> dict[int, float]:
-    """One value for each step of several series, as /v1/metrics gives them."""
-    found: dict[int, list[float]] = {}
-    for each in series:
-        for at, value in each["samples"]:
-            time_ms = round(datetime.fromisoformat(at).timestamp() * 1000)
-            found.setdefault(time_ms, []).append(value)
-    return {time_ms: join(found[time_ms]) for time_ms in sorted(found)}
+    """Merge several series from /v1/metrics into one value per timestamp, using `combine`."""
+    values_by_time: dict[int, list[float]] = {}
+    for one_series in series:
+        for timestamp, value in one_series["samples"]:
+            time_ms = round(datetime.fromisoformat(timestamp).timestamp() * 1000)
+            values_by_time.setdefault(time_ms, []).append(value)
+    return {time_ms: combine(values_by_time[time_ms]) for time_ms in sorted(values_by_time)}
 
 
 def rates(values: Points) -> dict[int, float]:
-    """How much a number that only rises rose in a minute, for each step but the first. One that
-    fell was put back by a restore."""
+    """Return the increase per minute of a counter for each step but the first.
+
+    A counter that decreases was reset by a restore, and counts as no increase.
+    """
     return {
-        later: max(0.0, values[later] - values[before]) * 60_000 / (later - before)
-        for before, later in pairwise(values)
+        later: max(0.0, values[later] - values[earlier]) * 60_000 / (later - earlier)
+        for earlier, later in pairwise(values)
     }
 
 
@@ -53,13 +55,16 @@ def line(
     title: str,
     values: Points,
     now_ms: int,
-    shown: Callable[[float], str],
+    format_value: Callable[[float], str],
     *,
-    beside: str = "",
+    secondary_label: str = "",
     top: float = 0.0,
 ) -> Line | None:
-    """The picture of the last seven days; None while there is nothing to draw. `top`: the value at
-    the upper edge, else the highest; `beside`: else that is told."""
+    """Return a chart of the last seven days, or None if there are fewer than two points.
+
+    `top` is the value at the upper edge, and `secondary_label` is shown next to the current value.
+    Both default to the highest value.
+    """
     recent = {at: value for at, value in values.items() if at > now_ms - DAYS_MS}
     if len(recent) < 2:
         return None
@@ -69,30 +74,35 @@ def line(
         f"{_WIDTH * (1 - (now_ms - at) / DAYS_MS):.0f},{_HEIGHT * (1 - value / scale):.1f}"
         for at, value in recent.items()
     )
-    return Line(title, shown([*recent.values()][-1]), beside or f"most {shown(highest)}", points)
+    return Line(
+        title,
+        format_value([*recent.values()][-1]),
+        secondary_label or f"max {format_value(highest)}",
+        points,
+    )
 
 
 def drawn(lines: Sequence[Line | None]) -> tuple[Line, ...]:
-    """Those that there are."""
-    return tuple(each for each in lines if each is not None)
+    """Return the charts that have data, dropping each None."""
+    return tuple(chart for chart in lines if chart is not None)
 
 
 def seconds(value: float) -> str:
-    """A span as one judges it."""
+    """Format a duration in seconds, or in a larger unit from two minutes on."""
     return f"{value:.0f} s" if value < 120 else age(int(value))
 
 
 def milliseconds(value: float) -> str:
-    """A short one."""
+    """Format a short duration, given in seconds, as milliseconds."""
     return f"{value * 1000:.0f} ms" if value >= 0.01 else f"{value * 1000:.1f} ms"
 
 
 def whole(value: float) -> str:
-    """A count."""
+    """Format a value as a whole number."""
     return number(round(value))
 
 
 def room(value: float) -> str:
-    """Bytes, without a decimal where it says little."""
+    """Format a size in bytes, omitting the decimal place from 100 units on."""
     amount, unit = size(int(value)).split(" ")
     return f"{float(amount):.0f} {unit}" if float(amount) >= 100 else f"{amount} {unit}"

@@ -1,4 +1,4 @@
-"""The answers of the cluster for one page, and how old they are."""
+"""Access to the cluster's API for one page, with tracking of how stale the data is."""
 
 from __future__ import annotations
 
@@ -10,43 +10,52 @@ from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client, path_of,
 from heroctl_core.errors import CommandRejected, NotApplied
 
 
-def _or_infinite(age_s: float | None) -> float:
+def _replace_unknown_age(age_s: float | None) -> float:
     """Treat a node that has not been up to date since its start as infinitely far behind."""
     return math.inf if age_s is None else age_s
 
 
 class Cluster:
-    """Asks one node. Without a quorum it takes what that node has, as the command line does, and
-    `age_s` says how old it may be. For one thread."""
+    """Sends the requests for one page to a node. It is not thread-safe.
+
+    Without a quorum it falls back to the node's local state, as the CLI does, and `age_s` reports
+    how old that state may be.
+    """
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self.status: Mapping[str, Any] = client.get("/v1/status").body
         has_quorum, age_s = self.status["has_quorum"], self.status["age_s"]
-        self.age_s: float | None = None if has_quorum else _or_infinite(age_s)
+        self.age_s: float | None = None if has_quorum else _replace_unknown_age(age_s)
 
     def get(
-        self, path: str, query: Mapping[str, object] | None = None, *, of_node: bool = False
+        self, path: str, query: Mapping[str, object] | None = None, *, node_local: bool = False
     ) -> Any:
-        """The body of the answer to a read. `of_node`: what any node says by itself, so that the
-        route knows no `consistency`."""
-        if of_node:
+        """Send a GET request and return the response body.
+
+        Set `node_local` for routes that every node answers by itself, which have no `consistency`
+        parameter.
+        """
+        if node_local:
             return self._client.get(path, query).body
         if self.age_s is None:
             try:
                 return self._client.get(path, query).body
             except NotApplied:
                 self.age_s = 0.0
-        answer = self._client.get(path, {**(query or {}), "consistency": "stale"})
-        self.age_s = max(self.age_s, answer.age_s or 0.0)
-        return answer.body
+        response = self._client.get(path, {**(query or {}), "consistency": "stale"})
+        self.age_s = max(self.age_s, response.age_s or 0.0)
+        return response.body
 
     def allowed(
-        self, path: str, query: Mapping[str, object] | None = None, *, of_node: bool = False
+        self, path: str, query: Mapping[str, object] | None = None, *, node_local: bool = False
     ) -> Any:
-        """The same, and None for who may not read it or asks a node of an older release."""
+        """Return the body of a GET response, or None if access is denied or nothing is found.
+
+        A node of an older release may not have the route.
+        """
         try:
-            return self.get(path, query, of_node=of_node)
+            return self.get(path, query, node_local=node_local)
         except CommandRejected as error:
             if error.reason not in ("denied", "not_found"):
                 raise
@@ -57,10 +66,10 @@ class Cluster:
         return "total" in (self.allowed(path_of(*parts), {"limit": 1}) or {})
 
     def write(self, method: str, path: str, body: object, *, expect: int | None = None) -> Any:
-        """The body of the answer to a write, which counts only at the revision `expect`."""
+        """Send a write and return the response body. `expect` is the required revision, if any."""
         return self._client.write(method, path, body, expect=expect).body
 
     def plan(self, backup: str) -> Any:
-        """What a restore of that backup would do. The node fetches and reads all of it."""
+        """Return the dry-run result of restoring `backup`. The node reads the whole archive."""
         path = with_query(path_of("backup", "restore", backup), {"dry_run": True})
         return self._client.write("POST", path, {}, timeout_s=TRANSFER_TIMEOUT_S).body

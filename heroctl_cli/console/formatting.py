@@ -1,4 +1,4 @@
-"""How pages write times and numbers. Times are UTC; no I/O."""
+"""Formatting of times, numbers and links for the console. All times are in UTC."""
 
 from __future__ import annotations
 
@@ -10,68 +10,76 @@ from heroctl_core.base.formatting import age
 from heroctl_core.base.schedule import Schedule, complaint
 
 _DAY_MS = 86_400_000
-_PIECE = re.compile(r"(?:^|(?<= ))(?:--?\w[^ ]* (?!-)[^ ]+|[^ ]*)")
-_GROUP = "\N{NARROW NO-BREAK SPACE}"
+_UNBREAKABLE_PART = re.compile(r"(?:^|(?<= ))(?:--?\w[^ ]* (?!-)[^ ]+|[^ ]*)")
+_THOUSANDS_SEPARATOR = "\N{NARROW NO-BREAK SPACE}"
 
 
 def number(value: int) -> str:
-    """A whole number in groups of three digits: 3 412."""
-    return f"{value:,}".replace(",", _GROUP)
+    """Format an integer in groups of three digits, such as `3 412`."""
+    return f"{value:,}".replace(",", _THOUSANDS_SEPARATOR)
 
 
 def moment(text: str, now_ms: int) -> str:
-    """A time in RFC 3339 as one looks it up: Today 07:09, Yesterday 16:40, 18 Dec 09:27, and with
-    the year when it is another one."""
+    """Format an RFC 3339 time as `Today 07:09`, `Yesterday 16:40` or `18 Dec 09:27`.
+
+    The year is included if it is not the current one.
+    """
     at, now = (
         datetime.fromisoformat(text).astimezone(UTC),
         datetime.fromtimestamp(now_ms / 1e3, UTC),
     )
     days = (now.date() - at.date()).days
-    near = {-1: "Tomorrow", 0: "Today", 1: "Yesterday"}.get(days)
+    relative_day = {-1: "Tomorrow", 0: "Today", 1: "Yesterday"}.get(days)
     year = "" if at.year == now.year else f" {at.year}"
-    return f"{near or f'{at.day} {at:%b}{year}'} {at:%H:%M}"
+    return f"{relative_day or f'{at.day} {at:%b}{year}'} {at:%H:%M}"
 
 
 def describe_cron(line: str, zone: str) -> str:
-    """Put a cron line into words, or show it as it is. This machine need not know the zone."""
-    words = line if complaint(line) else Schedule(line).words().removesuffix(" (UTC)")
-    return f"{words} ({zone})"
+    """Describe a cron expression in words, or return it unchanged if it cannot be parsed.
+
+    The time zone is only displayed, so this machine does not need to know it.
+    """
+    description = line if complaint(line) else Schedule(line).words().removesuffix(" (UTC)")
+    return f"{description} ({zone})"
 
 
 def unbroken(command: str) -> list[str]:
-    """The pieces of a command between which a line may end: an option stays with its value. With
-    one space between them they are the command again, which may name something with two."""
-    return _PIECE.findall(command)
+    """Split a command at the points where a line may wrap, keeping options with their values.
+
+    Joining the parts with single spaces gives the exact command, even if a name in it contains
+    consecutive spaces.
+    """
+    return _UNBREAKABLE_PART.findall(command)
 
 
 def link(page: str, name: str) -> str:
-    """The address of the page about the one thing of that name."""
+    """Return the URL path of the detail page for the resource called `name`."""
     return f"/{page}/{quote(name, safe='')}"
 
 
-def query(**asked: object) -> str:
-    """The end of an address that asks for this; what is empty is left out."""
-    return "?" + urlencode({key: value for key, value in asked.items() if value})
+def query(**parameters: object) -> str:
+    """Return a query string for the parameters, omitting those that are empty."""
+    return "?" + urlencode({key: value for key, value in parameters.items() if value})
 
 
 def ago(text: str, now_ms: int) -> str:
-    """How long a time in RFC 3339 is past, as one judges it: 4 hours ago."""
+    """Format how long ago an RFC 3339 time was, such as `4 hours ago`."""
     seconds = now_ms // 1000 - int(datetime.fromisoformat(text).timestamp())
     return f"{age(max(0, seconds))} ago"
 
 
-def inside(told: str) -> str:
-    """What `moment` gave, inside a sentence: yesterday 16:40."""
-    return told[:1].lower() + told[1:]  # a date begins with its day
+def inside(text: str) -> str:
+    """Lowercase the first letter of a formatted time for use inside a sentence."""
+    return text[:1].lower() + text[1:]  # A date starts with a digit and is not affected.
 
 
 def since(text: str, now_ms: int) -> str:
-    """A time behind `since`: 04:11 of today, else with its day."""
+    """Format a time to follow the word "since", omitting the date if it is today."""
     return inside(moment(text, now_ms).removeprefix("Today "))
 
 
 def due(text: str, now_ms: int) -> str:
-    """A time to come: due at 03:00, or on 14 January."""
+    """Format a future time as `due at 03:00` or `on 14 January`."""
     at = datetime.fromisoformat(text).astimezone(UTC)
     if at.timestamp() * 1000 - now_ms < _DAY_MS:
         return f"due at {at:%H:%M}"
@@ -79,7 +87,7 @@ def due(text: str, now_ms: int) -> str:
 
 
 def day(text: str, now_ms: int) -> str:
-    """The day of a time: 14 Nov, and with the year when it is another one."""
+    """Format the date of a time as `14 Nov`, adding the year if it is not the current one."""
     at, now = (
         datetime.fromisoformat(text).astimezone(UTC),
         datetime.fromtimestamp(now_ms / 1e3, UTC),

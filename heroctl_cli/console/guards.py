@@ -1,9 +1,9 @@
-"""Who may use the console of one process, and what a browser may do with its pages. No I/O.
+"""Access control for the console: the login link, session cookie and security headers.
 
-Other web pages in the same browser, other users of the machine and what others wrote into the
-catalogue are all outside. A browser sends a cookie to every port of a host and not only to ours, so
-that whoever has another one may read it. Thus it is worth something only from the user whose
-browser got it, and a page is changed only by a form that we made.
+Other web pages in the same browser, other users of the machine and the contents of the catalogue
+are all untrusted. A browser sends a cookie to every port of a host, so anyone who listens on
+another port can read it. The cookie is therefore accepted only from the local user whose browser
+received it, and changes require a CSRF token from a form that the console rendered.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ import secrets
 from collections.abc import Mapping
 from typing import Final
 
-# Any port: it is another one behind `ssh -L`. A foreign name that leads here is refused (DNS
-# rebinding).
-_HERE: Final = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?")
+# Any port is allowed, because `ssh -L` changes it. Other host names are refused, to prevent DNS
+# rebinding.
+_LOOPBACK_HOST: Final = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?")
 
 HEADERS: Final[Mapping[str, str]] = {
     "Content-Security-Policy": "; ".join(
@@ -38,50 +38,55 @@ HEADERS: Final[Mapping[str, str]] = {
 
 
 def is_here(host: str | None) -> bool:
-    """Whether a Host header names this machine as its own browser does."""
-    return host is not None and _HERE.fullmatch(host.lower()) is not None
+    """Check whether a Host header is a loopback name or address."""
+    return host is not None and _LOOPBACK_HOST.fullmatch(host.lower()) is not None
 
 
 class Session:
-    """The secrets of one run of the console, for the one who reads its link.
+    """The secrets of one run of the console.
 
-    The link opens once. Whoever comes first gets the cookie; everybody else is told so, and cannot
-    come in unseen.
+    The login link works only once. The first visitor receives the cookie and later visitors are
+    told that the link has been used, so an intruder cannot go unnoticed.
     """
 
     def __init__(self, port: int) -> None:
         self.link_key = secrets.token_urlsafe(32)
-        self._unused = {self.link_key}
+        self._unused_keys = {self.link_key}
         self._cookie = secrets.token_urlsafe(32)
-        self._forms = secrets.token_bytes(32)
-        self._name = f"heroctl-{port}"  # two consoles of one machine share the cookies
+        self._csrf_key = secrets.token_bytes(32)
+        self._cookie_name = f"heroctl-{port}"  # Consoles on the same machine share a cookie jar.
         self._user: int | None = None
 
     def opened_by(self, key: str, user: int | None) -> str | None:
-        """The Set-Cookie header for who comes with the link, the first time only. `user`: whose
-        browser it is (peer.py)."""
+        """Redeem the link's key and return a Set-Cookie value, or None if it is wrong or used.
+
+        `user` is the id of the local user that runs the browser (see peer.py).
+        """
         try:
-            self._unused.remove(key)
+            self._unused_keys.remove(key)
         except KeyError:
             return None
         self._user = user
-        return f"{self._name}={self._cookie}; Path=/; HttpOnly; SameSite=Strict"
+        return f"{self._cookie_name}={self._cookie}; Path=/; HttpOnly; SameSite=Strict"
 
     def knows(self, cookies: str | None, user: int | None) -> bool:
-        """Whether a Cookie header has this run's, and comes from the user who got it."""
+        """Check whether the session cookie is present and comes from the user who received it."""
         if user != self._user:
             return False
         pairs = (part.strip().partition("=") for part in (cookies or "").split(";"))
-        return any(name == self._name and _is_same(value, self._cookie) for name, _, value in pairs)
+        return any(
+            name == self._cookie_name and _equals_in_constant_time(value, self._cookie)
+            for name, _, value in pairs
+        )
 
     def token_of(self, path: str) -> str:
-        """What a form must send along to change what the page at `path` is about."""
-        return hmac.digest(self._forms, path.encode(), "sha256").hex()
+        """Return the CSRF token that forms on the page at `path` must submit."""
+        return hmac.digest(self._csrf_key, path.encode(), "sha256").hex()
 
     def made(self, path: str, token: str) -> bool:
-        """Whether the page at `path` had that token."""
-        return _is_same(token, self.token_of(path))
+        """Check whether `token` is the CSRF token of the page at `path`."""
+        return _equals_in_constant_time(token, self.token_of(path))
 
 
-def _is_same(given: str, ours: str) -> bool:
-    return hmac.compare_digest(given.encode(errors="replace"), ours.encode())
+def _equals_in_constant_time(given: str, expected: str) -> bool:
+    return hmac.compare_digest(given.encode(errors="replace"), expected.encode())

@@ -1,4 +1,4 @@
-"""The first sentence of the console: the first thing that holds, and what it means. Pure."""
+"""The console's headline: the most important fact about the cluster's health."""
 
 from __future__ import annotations
 
@@ -11,8 +11,19 @@ from heroctl_core.base.formatting import age, counted
 from .formatting import since
 from .page import State
 
-Status = Mapping[str, Any]  # the answer of /v1/status
-_IN_WORDS: Final = ("No", "One", "Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine")
+Status = Mapping[str, Any]  # The response of /v1/status.
+_NUMBER_WORDS: Final = (
+    "No",
+    "One",
+    "Two",
+    "Three",
+    "Four",
+    "Five",
+    "Six",
+    "Seven",
+    "Eight",
+    "Nine",
+)
 # Critical alerts about the cluster itself, rather than about its backups.
 _CLUSTER_ALERTS: Final = frozenset(
     {"read_only", "state_differs", "contested", "certificate_expired"}
@@ -21,7 +32,7 @@ _CLUSTER_ALERTS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A piece of a sentence; `is_bold`: what one looks for in it."""
+    """A fragment of a sentence. Key figures are shown in bold."""
 
     text: str
     is_bold: bool = False
@@ -32,7 +43,7 @@ Sentence = tuple[Part, ...]
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """How the cluster is: `state` has the first words, `sentence` what they mean."""
+    """The health of the cluster: a headline in `state` and an explanation in `sentence`."""
 
     state: State
     sentence: Sentence
@@ -41,50 +52,63 @@ class Verdict:
 def verdict(
     status: Status, now_ms: int, *, steps_left: str = "", recovery_s: int | None = None
 ) -> Verdict:
-    """What holds first. For the first page also which steps a new cluster has left, and how long a
-    restore takes."""
+    """Return the health summary for the most serious condition that applies.
+
+    The overview page also passes the remaining setup steps and the duration of the last successful
+    restore test.
+    """
     if not status["has_quorum"]:
-        return Verdict(State("bad", "Nothing can be written"), _who_is_away(status, now_ms))
+        return Verdict(
+            State("bad", "The cluster is read-only"), _describe_lost_quorum(status, now_ms)
+        )
     if status.get("is_rehearsal"):
         text = "This cluster makes no backups and sends no alerts. Do not use it in production."
         return Verdict(State("warn", "This is a rehearsal"), (Part(text),))
     if status["is_paused"]:
-        told = "No backups, no alerts, and nothing expires, until you type heroctl cluster resume."
-        return Verdict(State("warn", "Paused since the restore"), (Part(told),))
+        explanation = (
+            "Backups, alerts and expiry are suspended until you run heroctl cluster resume."
+        )
+        return Verdict(State("warn", "Paused since the restore"), (Part(explanation),))
     if alerts_of(status, "critical"):
         names = {alert.get("name") for alert in alerts_of(status, "critical")}
-        works = "The cluster itself works." if names.isdisjoint(_CLUSTER_ALERTS) else ""
-        return Verdict(State("bad", "Not safe"), (*loss(status), *_also(works)))
+        cluster_note = "The cluster itself is healthy." if names.isdisjoint(_CLUSTER_ALERTS) else ""
+        return Verdict(
+            State("bad", "Not safe"), (*loss(status), *_make_optional_sentence(cluster_note))
+        )
     if "recovery_point" not in status:
-        told = "This node has just started, or is of a release that does not say it."
-        return Verdict(State("none", "Not known yet"), (Part(told),))
+        explanation = "This node has just started, or its release does not report a recovery point."
+        return Verdict(State("none", "Not known yet"), (Part(explanation),))
     if is_new(status):
-        return Verdict(State("warn", "Not safe yet"), (*loss(status), *_also(steps_left)))
+        return Verdict(
+            State("warn", "Not safe yet"), (*loss(status), *_make_optional_sentence(steps_left))
+        )
     if status["recovery_point"]["seconds"] is None:
         return Verdict(State("bad", "Not safe"), loss(status))
-    safe = (*loss(status), *_restore(recovery_s))
+    safe = (*loss(status), *_describe_restore_duration(recovery_s))
     if warnings := alerts_of(status, "warning"):
-        words = f"Safe, with {counted(len(warnings), 'warning')}"
-        return Verdict(State("warn", words), safe)
-    if away := sum(not member["is_connected"] for member in status["members"]):
-        return Verdict(State("warn", f"Safe, with {counted(away, 'node')} away"), safe)
+        headline = f"Safe, with {counted(len(warnings), 'warning')}"
+        return Verdict(State("warn", headline), safe)
+    if unreachable := sum(not member["is_connected"] for member in status["members"]):
+        return Verdict(
+            State("warn", f"Safe, with {counted(unreachable, 'node')} unreachable"), safe
+        )
     if notices := status.get("warnings"):
         return Verdict(State("warn", f"Safe, with {counted(len(notices), 'warning')}"), safe)
-    return Verdict(State("ok", "All is well"), safe)
+    return Verdict(State("ok", "Healthy"), safe)
 
 
 def is_new(status: Status) -> bool:
-    """Whether no backup of the cluster has ever been restored."""
+    """Check whether the cluster has never passed a restore test."""
     return "restore_tested_at" in status and status["restore_tested_at"] is None
 
 
 def alerts_of(status: Status, severity: str) -> Sequence[Mapping[str, Any]]:
-    """Those that hold; an older node tells none."""
+    """Return the active alerts of one severity. Older nodes report no alerts."""
     return [alert for alert in status.get("alerts", ()) if alert["severity"] == severity]
 
 
 def voters(status: Status) -> Sequence[Mapping[str, Any]]:
-    """The members whose majority decides."""
+    """Return the members that vote."""
     return [member for member in status["members"] if member["voter"]]
 
 
@@ -95,33 +119,33 @@ def count_spare_voters(status: Status) -> int:
 
 
 def in_words(number: int) -> str:
-    """A small number at the begin of a sentence."""
-    return _IN_WORDS[number] if number < len(_IN_WORDS) else str(number)
+    """Spell out a number below ten, capitalized for the start of a sentence."""
+    return _NUMBER_WORDS[number] if number < len(_NUMBER_WORDS) else str(number)
 
 
 def loss(status: Status) -> Sentence:
-    """What a fire would take: the number of `heroctl status`."""
+    """Describe the data that a site loss would cost, using the recovery point in the status."""
     point = status.get("recovery_point")
-    if point is None:  # an older node does not know it
+    if point is None:  # Older nodes do not report a recovery point.
         return ()
-    fire = "everything burned" if point["offsite"] else "every node were lost"
-    begin = Part(f"If {fire} now, you would lose ")
+    scenario = "the whole site were lost" if point["offsite"] else "every node were lost"
+    prefix = Part(f"If {scenario} now, you would lose ")
     if point["seconds"] is None:
         where = "offsite" if point["offsite"] else "elsewhere"
-        return begin, Part("everything", is_bold=True), Part(f": there is no backup {where}.")
+        return prefix, Part("everything", is_bold=True), Part(f": there is no backup {where}.")
     end = f", provided that {point['condition']}." if point.get("condition") else "."
     if not point["seconds"]:
-        return begin, Part("nothing", is_bold=True), Part(end)
-    most = "at most " if point["at_most"] else ""
+        return prefix, Part("nothing", is_bold=True), Part(end)
+    bound = "at most " if point["at_most"] else ""
     lost = Part(age(point["seconds"], round_up=point["at_most"]), is_bold=True)
-    return begin, Part(f"{most}the last "), lost, Part(f" of changes{end}")
+    return prefix, Part(f"{bound}the last "), lost, Part(f" of changes{end}")
 
 
-def _also(text: str) -> Sentence:
+def _make_optional_sentence(text: str) -> Sentence:
     return (Part(f" {text}"),) if text else ()
 
 
-def _restore(recovery_s: int | None) -> Sentence:
+def _describe_restore_duration(recovery_s: int | None) -> Sentence:
     if recovery_s is None:
         return ()
     return (
@@ -131,13 +155,19 @@ def _restore(recovery_s: int | None) -> Sentence:
     )
 
 
-def _who_is_away(status: Status, now_ms: int) -> Sentence:
-    all_of, at = voters(status), Part(since(status["mode_since"], now_ms), is_bold=True)
-    away = sum(not member["is_connected"] for member in all_of)
+def _describe_lost_quorum(status: Status, now_ms: int) -> Sentence:
+    members, at = voters(status), Part(since(status["mode_since"], now_ms), is_bold=True)
+    unreachable_count = sum(not member["is_connected"] for member in members)
     missing = -count_spare_voters(status)
     if missing <= 0:
-        return Part("No node leads since "), at, Part(". Look at their disks and their network.")
-    unreachable, total, needed = (in_words(n).lower() for n in (away, len(all_of), missing))
+        return (
+            Part("There has been no leader since "),
+            at,
+            Part(". Check the nodes' disks and network."),
+        )
+    unreachable, total, needed = (
+        in_words(n).lower() for n in (unreachable_count, len(members), missing)
+    )
     # This node may be the one that is cut off, so the others are not said to be down.
     reason = f"It cannot reach {unreachable} of {total} nodes. Start or reconnect {needed} of them."
     return Part("This node has had no quorum since "), at, Part(". " + reason)

@@ -1,4 +1,4 @@
-"""What stands beside every page: the cluster, its state in a few words, the way to all pages."""
+"""The sidebar of every page: the cluster's name, its health and the navigation menu."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from heroctl_core.base.formatting import counted
 from .health_summary import alerts_of, verdict
 from .page import State
 
-# Path, name, the sections of the state that are counted, and whether a gap is above.
+# Each entry has the path, the title, the state sections to count, and whether a gap precedes it.
 _PAGES: Final[tuple[tuple[str, str, tuple[str, ...], bool], ...]] = (
     ("overview", "Overview", (), False),
     ("backups", "Backups", (), False),
@@ -21,15 +21,18 @@ _PAGES: Final[tuple[tuple[str, str, tuple[str, ...], bool], ...]] = (
     ("ingress", "Ingress", ("ingress",), False),
     ("locks", "Locks and tasks", (), False),
     ("secrets", "Secrets", ("secrets",), True),
-    ("access", "Who may do what", (), False),
+    ("access", "Access control", (), False),
     ("audit", "Audit log", (), False),
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """One page in the menu. `count`: how many things it lists, None where that says nothing.
-    `alarm`: what is wrong there, `is_bad` when somebody has to come at once."""
+    """An entry in the navigation menu.
+
+    `count` is the number of items on the page, or None if a count makes no sense. `alarm`
+    summarizes the active alerts, and `is_critical` means that one needs immediate attention.
+    """
 
     path: str
     name: str
@@ -41,38 +44,38 @@ class Link:
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """The rail of every page."""
+    """The contents of the sidebar."""
 
     cluster: str
     node: str
-    caller: str  # who asked it; empty where an older node does not tell
+    caller: str  # The authenticated caller; empty if an older node does not report it.
     state: State
     links: tuple[Link, ...]
 
 
 def describe_copy_age(age_s: float | None) -> str:
-    """Say how old the node's copy of the state is; None means that it is current."""
+    """Describe how old the node's local state is, or return "" if `age_s` is None."""
     if age_s is None:
         return ""
     if math.isinf(age_s):
-        return "The age of its copy is unknown."
-    return f"Its copy is {counted(int(age_s), 'second')} old."
+        return "The age of its data is unknown."
+    return f"Its data is {counted(int(age_s), 'second')} old."
 
 
 def frame(status: Mapping[str, Any], now_ms: int) -> Frame:
-    """The rail, from the answer of /v1/status."""
+    """Build the sidebar from the response of /v1/status."""
     rows, alerts = status["rows"], status.get("alerts", ())
     alarm = counted(len(alerts), "alert") if alerts else ""
     links = (
         Link(
             f"/{path}",
             name,
-            sum(rows.get(each, 0) for each in sections) if sections else None,
+            sum(rows.get(section, 0) for section in sections) if sections else None,
             gap,
             alarm if path == "overview" else "",
             bool(alerts_of(status, "critical")),
         )
         for path, name, sections, gap in _PAGES
     )
-    told = status["cluster"], status["node"], status.get("caller", "")
-    return Frame(*told, verdict(status, now_ms).state, tuple(links))
+    names = status["cluster"], status["node"], status.get("caller", "")
+    return Frame(*names, verdict(status, now_ms).state, tuple(links))

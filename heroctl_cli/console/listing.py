@@ -1,4 +1,4 @@
-"""What all lists share: a sentence, a search, rows of cells, and the way to the next page."""
+"""Building blocks for list pages: summary, search, table cells and pagination."""
 
 from __future__ import annotations
 
@@ -13,12 +13,14 @@ from .formatting import number, query
 from .page import Request, State
 
 PER_PAGE: Final = 25
-_OTHERS: Final = frozenset("=!()")  # a selector has one of them, a name that is looked for none
+_SELECTOR_CHARACTERS: Final = frozenset(
+    "=!()"
+)  # A search with any of these characters is a label selector.
 
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """One cell: a text, with something quiet before it, perhaps a link; or a state; or a time."""
+    """A table cell that shows a state, a time, or text with an optional prefix and link."""
 
     text: str = ""
     quiet: str = ""
@@ -29,8 +31,7 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A heading. `kind`: how its cells are laid out, as a class of the style sheet; `less` is left
-    out where there is little room."""
+    """A table column. `kind` is its CSS class; `less` hides the column on narrow screens."""
 
     title: str
     kind: Literal["", "nowrap", "less"] = "nowrap"
@@ -38,7 +39,7 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class Pages:
-    """Where this page stands. `next`, `back`: links, or empty at an end."""
+    """The position of a page in a list, and links to its neighbors (empty at either end)."""
 
     words: str = ""
     next: str = ""
@@ -47,8 +48,13 @@ class Pages:
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """A list of one kind. `search`: what was looked for, None where one cannot search. `choices`:
-    narrower lists by what `only` is in their address, with their names; `only`: the one shown."""
+    """The model of a list page.
+
+    Attributes:
+        search: The search text, or None if the list cannot be searched.
+        choices: The title of each filter, by the value of the `only` query parameter.
+        only: The active filter.
+    """
 
     title: str
     answer: str
@@ -65,8 +71,10 @@ class Listing:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A page of documents, and its place in the whole list. `authors`: who wrote each revision, as
-    far as this user may know."""
+    """One page of documents and its position in the whole list.
+
+    `authors` maps revisions to their authors, as far as the user may read the audit log.
+    """
 
     items: tuple[Mapping[str, Any], ...]
     pages: Pages
@@ -75,26 +83,26 @@ class Found:
     is_filtered: bool  # A search, a filter or a page position leaves rows out.
 
     def describe_total(self, total: int, one: str, many: str) -> str:
-        """Say how many rows the cluster has, and whether the list may leave some out."""
+        """Describe how many rows the cluster has, and whether the list may leave some out."""
         count = f"{number(total)} {one if total == 1 else many}"
         if self.sees_all or not total:
             return f"{count}."
         return f"{count} in the cluster. The list has only those that you may see."
 
     def describe_empty(self, noun: str, if_none_exist: str) -> str:
-        """Say why the list has no rows."""
+        """Explain why the list has no rows."""
         if self.is_filtered:
-            return f"No {noun} fits."
+            return f"No {noun} matches."
         return if_none_exist if self.sees_all else f"There is no {noun} that you may see."
 
     def changed(self, item: Mapping[str, Any]) -> tuple[Cell, Cell]:
-        """When it was written, and by whom."""
+        """Return the cells that show when an item was last modified and by whom."""
         meta = item["meta"]
         return Cell(at=meta["modified_at"]), Cell(self.authors.get(str(meta["revision"]), ""))
 
 
 def labels(item: Mapping[str, Any]) -> Cell:
-    """The labels of a document."""
+    """Return a cell that shows the labels of a document."""
     return Cell(", ".join(f"{key}={value}" for key, value in item["labels"].items()))
 
 
@@ -103,47 +111,61 @@ def find(
     request: Request,
     *parts: str,
     has_labels: bool = False,
-    narrowed: Mapping[str, object] | None = None,
-    place_of: str = "",
+    filters: Mapping[str, object] | None = None,
+    list_id: str = "",
 ) -> Found:
-    """The page that was asked for of what is at the API path of `parts`, by name. `narrowed`: what
-    `only` in the address means to the node; `place_of`: which list the address turns, where a page
-    has several."""
-    asked, given = request.query.get("q", "").strip(), request.query
-    is_selector = has_labels and not _OTHERS.isdisjoint(asked)
-    wanted = {"selector" if is_selector else "prefix": asked or None, **(narrowed or {})}
-    is_meant = given.get("of", "") == place_of
-    place = {key: given[key] for key in ("after", "before") if is_meant and given.get(key)}
-    # One more than is shown says whether there is another page.
-    found = cluster.get(path_of(*parts), {**wanted, **place, "limit": PER_PAGE + 1})
-    items = tuple(found["items"][-PER_PAGE:] if "before" in place else found["items"][:PER_PAGE])
-    following = items[-1]["name"] if found["next"] else ""
-    first = request.first if place else 1
+    """Fetch the requested page of the collection at the API path `parts`, ordered by name.
+
+    `filters` are the API parameters for the active filter. `list_id` identifies the list on a page
+    that has several, so that each can be paged separately.
+    """
+    search, parameters = request.query.get("q", "").strip(), request.query
+    is_selector = has_labels and not _SELECTOR_CHARACTERS.isdisjoint(search)
+    api_query = {"selector" if is_selector else "prefix": search or None, **(filters or {})}
+    is_this_list = parameters.get("of", "") == list_id
+    page_cursor = {
+        key: parameters[key] for key in ("after", "before") if is_this_list and parameters.get(key)
+    }
+    # Fetch one extra row to learn whether there is another page.
+    response = cluster.get(path_of(*parts), {**api_query, **page_cursor, "limit": PER_PAGE + 1})
+    items = tuple(
+        response["items"][-PER_PAGE:] if "before" in page_cursor else response["items"][:PER_PAGE]
+    )
+    next_name = items[-1]["name"] if response["next"] else ""
+    first = request.first if page_cursor else 1
     last = first + len(items) - 1
 
-    def to(number_of: int, **at: str) -> str:
-        """The page that begins at that place."""
-        ahead = {**at, "of": place_of, "from": number_of} if number_of > 1 else {}
-        return query(q=asked, only=narrowed and given["only"], **ahead)
+    def build_page_link(position: int, **cursor: str) -> str:
+        """Return the link to the page that starts at `position`."""
+        paging = {**cursor, "of": list_id, "from": position} if position > 1 else {}
+        return query(q=search, only=filters and parameters["only"], **paging)
 
-    total = found.get("total")  # an older node does not tell it
-    of = "" if total is None else f" of {number(total)}"
-    words = (
-        f"{number(first)}–{number(last)}{of}, by name" if items and (first > 1 or following) else ""
+    total = response.get("total")  # Older nodes do not report a total.
+    total_suffix = "" if total is None else f" of {number(total)}"
+    label = (
+        f"{number(first)}–{number(last)}{total_suffix}, by name"
+        if items and (first > 1 or next_name)
+        else ""
     )
     pages = Pages(
-        words,
-        next=to(last + 1, after=following) if following else "",
-        back=to(first - PER_PAGE, before=items[0]["name"] if items else "") if place else "",
+        label,
+        next=build_page_link(last + 1, after=next_name) if next_name else "",
+        back=build_page_link(first - PER_PAGE, before=items[0]["name"] if items else "")
+        if page_cursor
+        else "",
     )
     sees_all = total is not None or cluster.sees_all(*parts)
-    return Found(items, pages, authors(cluster, items), sees_all, bool(asked or narrowed or place))
+    return Found(
+        items, pages, authors(cluster, items), sees_all, bool(search or filters or page_cursor)
+    )
 
 
 def authors(cluster: Cluster, items: tuple[Mapping[str, Any], ...]) -> Mapping[str, str]:
-    """Revision → who wrote it; nothing for who may not read the audit log."""
+    """Return the author of each item's revision, or nothing without audit log permission."""
     if not items:
         return {}
     revisions = ",".join(str(item["meta"]["revision"]) for item in items)
-    answer = cluster.allowed(path_of("audit", "authors"), {"revisions": revisions}, of_node=True)
-    return answer["authors"] if answer else {}
+    response = cluster.allowed(
+        path_of("audit", "authors"), {"revisions": revisions}, node_local=True
+    )
+    return response["authors"] if response else {}

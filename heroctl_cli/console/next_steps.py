@@ -1,4 +1,4 @@
-"""What to do: the alerts of a bad day, and the steps of the first one. Pure."""
+"""The action items on the overview: active alerts, and setup steps for a new cluster."""
 
 from __future__ import annotations
 
@@ -17,13 +17,16 @@ from .page import Tone
 
 Answer = Mapping[str, Any]
 _TIME: Final = re.compile(r"\b[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:]{8}Z")
-_BACKUP: Final = re.compile(r"\bheroctl-[\w.-]+\.tar\.gz")
-_NAMED: Final = re.compile(r"[\w@.-]+: ")  # as in near: access denied
+_ARCHIVE_NAME: Final = re.compile(r"\bheroctl-[\w.-]+\.tar\.gz")
+_LEADING_NAME: Final = re.compile(r"[\w@.-]+: ")  # A leading name, as in "near: access denied".
 
 
 @dataclass(frozen=True, slots=True)
 class Alert:
-    """What is wrong, why, what to type, and who is on it. `name` and `subject` say which it is."""
+    """An alert as displayed, with its cause, suggested commands and acknowledgement.
+
+    `name` and `subject` together identify the alert.
+    """
 
     tone: Tone
     title: str
@@ -37,7 +40,7 @@ class Alert:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One thing that a new cluster needs. `blocks` are texts of several lines for server.yaml."""
+    """A setup step for a new cluster. `blocks` are snippets for server.yaml."""
 
     title: str
     text: str
@@ -47,42 +50,52 @@ class Step:
 
 
 def alerts(status: Status, now_ms: int) -> tuple[Alert, ...]:
-    """Those that hold, what is critical first."""
-    found = [*alerts_of(status, "critical"), *alerts_of(status, "warning")]
-    return tuple(_alert(each, now_ms) for each in found)
+    """Return the active alerts for display, critical ones first."""
+    active = [*alerts_of(status, "critical"), *alerts_of(status, "warning")]
+    return tuple(_build_alert_item(alert, now_ms) for alert in active)
 
 
-def _alert(alert: Answer, now_ms: int) -> Alert:
-    seen, began, subject = alert.get("acknowledged"), alert.get("since"), alert["subject"]
+def _build_alert_item(alert: Answer, now_ms: int) -> Alert:
+    acknowledgement, started_at, subject = (
+        alert.get("acknowledged"),
+        alert.get("since"),
+        alert["subject"],
+    )
     cause = alert.get("cause", "").removeprefix(f"{subject}: ")
     parts = (cause, alert.get("advice", alert["action"]))
     return Alert(
         "bad" if alert["severity"] == "critical" else "warn",
-        _sentence(alert.get("what", alert["text"]), now_ms, subject).removesuffix("."),
-        " ".join(_sentence(part, now_ms) for part in parts if part),
+        _format_sentence(alert.get("what", alert["text"]), now_ms, subject).removesuffix("."),
+        " ".join(_format_sentence(part, now_ms) for part in parts if part),
         tuple(alert.get("commands", ())),
         alert["name"],
         subject,
-        f"Since {since(began, now_ms)}." if began else "",
-        f"{seen['by']} is on it since {since(seen['at'], now_ms)}" if seen else "",
+        f"Since {since(started_at, now_ms)}." if started_at else "",
+        f"Acknowledged by {acknowledgement['by']} since {since(acknowledgement['at'], now_ms)}"
+        if acknowledgement
+        else "",
     )
 
 
-def _sentence(text: str, now_ms: int, name: str = "") -> str:
-    """With times as one reads them and backups by their time, a full stop, and a capital letter
-    unless it begins with a name."""
-    told = _BACKUP.sub(lambda found: f"the backup of {_time_in(found[0])}", text)
-    told = _TIME.sub(lambda found: inside(moment(found[0], now_ms)), told).removesuffix(".")
-    is_name = (name and told.startswith(name)) or _NAMED.match(told)
-    return f"{told if is_name else told[:1].upper() + told[1:]}."
+def _format_sentence(text: str, now_ms: int, name: str = "") -> str:
+    """Format alert text as a sentence, with readable times and backups named by their time.
+
+    The first letter is capitalized unless the text starts with a name.
+    """
+    sentence = _ARCHIVE_NAME.sub(
+        lambda match: f"the backup of {_extract_creation_time(match[0])}", text
+    )
+    sentence = _TIME.sub(lambda match: inside(moment(match[0], now_ms)), sentence).removesuffix(".")
+    is_name = (name and sentence.startswith(name)) or _LEADING_NAME.match(sentence)
+    return f"{sentence if is_name else sentence[:1].upper() + sentence[1:]}."
 
 
-def _time_in(name: str) -> str:
-    says = parse_name(name)
-    return name if says is None else rfc3339(says.created_ms)
+def _extract_creation_time(name: str) -> str:
+    parsed = parse_name(name)
+    return name if parsed is None else rfc3339(parsed.created_ms)
 
 
-_PLACES: Final = """\
+_DESTINATIONS_EXAMPLE: Final = """\
 backup:
   enabled: true
   schedule: "0 3 * * *"
@@ -97,68 +110,81 @@ backup:
       region: REGION
       bucket: NAME
       offsite: true"""
-_CHANNEL: Final = """\
+_CHANNEL_EXAMPLE: Final = """\
 alerts:
   - name: chat
     type: slack
     url_file: /etc/heroctl/chat.url"""
-_RELOAD: Final = "systemctl reload heroctl-server"
+_RELOAD_COMMAND: Final = "systemctl reload heroctl-server"
 
 
 def steps(status: Status, backups: Answer) -> tuple[Step, ...]:
-    """What every new cluster needs, done or not."""
-    copied = [key["by"] or "somebody" for key in backups.get("keys", ()) if key["copied_at"]]
-    places = backups.get("destinations", {})
-    goes = backups["next_run"] is not None and any(each["offsite"] for each in places.values())
+    """Return all setup steps for a new cluster, both completed and remaining."""
+    confirmed_by = [
+        key["by"] or "an unknown user" for key in backups.get("keys", ()) if key["copied_at"]
+    ]
+    destinations = backups.get("destinations", {})
+    has_offsite_backups = backups["next_run"] is not None and any(
+        destination["offsite"] for destination in destinations.values()
+    )
     channels = status.get("alert_channels", ())
-    has_unit = status.get("has_unit", True)  # a node of 0.4.0 does not say
-    reload_it = "reload it" if has_unit else "restart the node"
+    has_unit = status.get("has_unit", True)  # Nodes of release 0.4.0 do not report this.
+    reload_instruction = "reload it" if has_unit else "restart the node"
     return (
-        _nodes(status),
-        Step("A copy of the backup key is elsewhere", f"{copied[0]} showed it.", is_done=True)
-        if copied
+        _build_nodes_step(status),
+        Step(
+            "A copy of the backup key is stored elsewhere",
+            f"Confirmed by {confirmed_by[0]}.",
+            is_done=True,
+        )
+        if confirmed_by
         else Step(
             "Keep a copy of the backup key elsewhere",
             "Backups cannot be restored without the key, and no copy of it has been confirmed. "
             "Keep a copy outside the cluster, then confirm it:",
             commands=("heroctl key confirm copy.key",),
         ),
-        Step("Backups have a place to go", f"They go to {' and '.join(places)}.", is_done=True)
-        if goes
+        Step(
+            "Backup destinations are configured",
+            f"Backups are stored at {' and '.join(destinations)}.",
+            is_done=True,
+        )
+        if has_offsite_backups
         else Step(
-            "Say where backups go",
+            "Configure backup destinations",
             "Add these keys to backup: in server.yaml on every node, then "
-            f"{reload_it}. One place must be offsite.",
-            (_PLACES,),
-            (_RELOAD,) if has_unit else (),
+            f"{reload_instruction}. One destination must be offsite.",
+            (_DESTINATIONS_EXAMPLE,),
+            (_RELOAD_COMMAND,) if has_unit else (),
         ),
         Step("An alert channel is configured", f"{', '.join(channels)}.", is_done=True)
         if channels
         else Step(
-            "Say who hears when something fails",
-            f"A chat, a mail address or a pager. Add it to server.yaml, {reload_it}, then try it:",
-            (_CHANNEL,),
+            "Configure an alert channel",
+            f"Add a chat, email or pager channel to server.yaml, {reload_instruction}, "
+            "then test it:",
+            (_CHANNEL_EXAMPLE,),
             ("heroctl alert test",),
         ),
         Step(
-            "Prove that a backup comes back",
-            "This makes one, restores it on a node made for it, and measures the time.",
+            "Run a restore test",
+            "This creates a backup, restores it on a temporary node and times the recovery.",
             commands=("heroctl backup run && heroctl backup test --run",),
         ),
     )
 
 
-def left(all_of: Sequence[Step]) -> str:
-    """How many steps are to do; nothing without any."""
-    if not (count := sum(not step.is_done for step in all_of)):
+def left(setup_steps: Sequence[Step]) -> str:
+    """Describe how many setup steps remain, or return "" if there are none."""
+    if not (count := sum(not step.is_done for step in setup_steps)):
         return ""
     return f"{in_words(count)} step{' is' if count == 1 else 's are'} left."
 
 
-def _nodes(status: Status) -> Step:
+def _build_nodes_step(status: Status) -> Step:
     names = [member["name"] for member in voters(status)]
     if len(names) < 3:
-        told = "With three, one may fail, and writes go on. On each new machine:"
-        return Step("Three nodes", told, commands=("heroctl cluster join HOST:PORT",))
-    told = f"{', '.join(names[:-1])} and {names[-1]} are members. {facts.nodes(status).note}"
-    return Step(f"{in_words(len(names))} nodes", told, is_done=True)
+        text = "With three nodes, one can fail without stopping writes. On each new machine, run:"
+        return Step("Run three nodes", text, commands=("heroctl cluster join HOST:PORT",))
+    text = f"{', '.join(names[:-1])} and {names[-1]} are members. {facts.nodes(status).note}"
+    return Step(f"{in_words(len(names))} nodes", text, is_done=True)

@@ -1,4 +1,4 @@
-"""What a page is made of: values that its module gives, and a template shows."""
+"""The values that page modules receive from the application and pass to templates."""
 
 from __future__ import annotations
 
@@ -6,13 +6,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-_DIGITS: Final = 12  # of a place that a list may have
+_POSITION_DIGITS: Final = 12  # A list position must have fewer digits than this.
 Tone = Literal["ok", "warn", "bad", "none"]
 
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """A mark and a word, never colour alone. `mark`: another than that of the tone, as `wait`."""
+    """A status badge with an icon and a label, so that color is never the only signal.
+
+    `icon` overrides the tone's default icon, for example with `wait`.
+    """
 
     tone: Tone
     word: str
@@ -21,10 +24,10 @@ class State:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """A page: its name in the browser's tab, its template, and what the template calls `page`.
+    """A page to render: its title, its template and the model that the template calls `page`.
 
-    The browser loads it again every few seconds, and at once when something changes under the
-    prefix `watch` (GET /v1/watch).
+    The browser reloads it every few seconds, and immediately when something under the prefix
+    `watch` changes (GET /v1/watch).
     """
 
     title: str
@@ -36,7 +39,7 @@ class Page:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What a browser asks for. `name`: of the one thing that the page is about, or empty."""
+    """A request from the browser. `name` is the resource of a detail page, or empty."""
 
     path: str
     name: str = ""
@@ -46,6 +49,6 @@ class Request:
 
     @property
     def first(self) -> int:
-        """The place in the whole list where this page of it begins, from 1."""
-        given = self.query.get("from", "")
-        return max(1, int(given)) if given.isdecimal() and len(given) < _DIGITS else 1
+        """The position in the whole list at which this page starts, counted from 1."""
+        text = self.query.get("from", "")
+        return max(1, int(text)) if text.isdecimal() and len(text) < _POSITION_DIGITS else 1

@@ -1,4 +1,4 @@
-"""Whose program is at the other end of a connection on this machine, as the kernel lists it."""
+"""Lookup of the local user at the other end of a TCP connection, using /proc/net."""
 
 from __future__ import annotations
 
@@ -10,27 +10,32 @@ from pathlib import Path
 from typing import Final
 
 Address = tuple[str, int]
-_TABLES: Final = (Path("/proc/net/tcp"), Path("/proc/net/tcp6"))  # a socket of IPv6 reaches IPv4
-_IS_OPEN: Final = "01"  # what is closed belongs to nobody, and is listed as root's
+# An IPv6 socket can connect to an IPv4 address.
+_TABLES: Final = (Path("/proc/net/tcp"), Path("/proc/net/tcp6"))
+_ESTABLISHED: Final = "01"  # A closed socket has no owner and is listed as root's.
 
 
-def user_of(theirs: Address, ours: Address) -> int | None:
-    """The id of the user whose program connected from `theirs` to `ours`, both of IPv4; None for
-    one that is not listed here, as behind the port of a virtual machine."""
-    theirs_listed, ours_listed = _listed(*theirs), _listed(*ours)
-    for _, local, remote, state, _, _, _, user, *_ in _rows():
-        if local.endswith(theirs_listed) and remote.endswith(ours_listed) and state == _IS_OPEN:
+def user_of(peer: Address, server: Address) -> int | None:
+    """Return the id of the user that connected from `peer` to `server` over IPv4.
+
+    Return None if the kernel does not list the connection, for example if it comes through a port
+    forwarded from a virtual machine.
+    """
+    peer_hex, server_hex = _format_proc_address(*peer), _format_proc_address(*server)
+    for _, local, remote, state, _, _, _, user, *_ in _read_socket_tables():
+        if local.endswith(peer_hex) and remote.endswith(server_hex) and state == _ESTABLISHED:
             return int(user)
     return None
 
 
-def _rows() -> Iterator[list[str]]:
+def _read_socket_tables() -> Iterator[list[str]]:
     for table in _TABLES:
-        with suppress(OSError), table.open(encoding="ascii") as lines:  # a kernel without IPv6
+        # A kernel without IPv6 has no tcp6 table.
+        with suppress(OSError), table.open(encoding="ascii") as lines:
             yield from map(str.split, lines)
 
 
-def _listed(host: str, port: int) -> str:
-    """An address as the kernel writes it, its number in the order of this machine."""
+def _format_proc_address(host: str, port: int) -> str:
+    """Format an address as /proc/net/tcp does, with the IP address in host byte order."""
     number = int.from_bytes(socket.inet_aton(host), sys.byteorder)
     return f"{number:08X}:{port:04X}"

@@ -1,4 +1,4 @@
-"""Restore tests: of each month how long a recovery took, and the last ones in words. Pure."""
+"""Restore test history: a monthly chart of recovery times and a list of recent tests."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from typing import Any, Final
 from .page import State
 
 _MONTHS: Final = 12
-_COLUMN: Final = 100  # of the picture; each month has one
-_HEIGHT, _TOP = 72.0, 11.2  # the longest recovery ends below the top
+_COLUMN_WIDTH: Final = 100  # The width of one month in the chart.
+_HEIGHT, _TOP = 72.0, 11.2  # The longest recovery time is drawn just below the top edge.
 _VERDICTS: Final[Mapping[str, State]] = {
     "passed": State("ok", "passed"),
     "failed": State("bad", "failed"),
-    "error": State("warn", "no verdict"),
-    "cannot_test": State("warn", "no verdict"),
+    "error": State("warn", "inconclusive"),
+    "cannot_test": State("warn", "inconclusive"),
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Month:
-    """The newest test of a month. `seconds` of one that passed; `state` of one that did not."""
+    """The latest restore test of a month: `seconds` if it passed, or `state` if it did not."""
 
     name: str
     seconds: int | None = None
@@ -32,7 +32,7 @@ class Month:
 
 @dataclass(frozen=True, slots=True)
 class Year:
-    """Twelve months, this one last; `line` and `dots` are the picture of their seconds."""
+    """The last twelve months, oldest first. `line` and `dots` are the chart's SVG paths."""
 
     months: tuple[Month, ...]
     line: str
@@ -41,7 +41,7 @@ class Year:
 
 @dataclass(frozen=True, slots=True)
 class Test:
-    """One restore test."""
+    """One restore test in the list of recent tests."""
 
     at: str
     state: State
@@ -50,19 +50,22 @@ class Test:
 
 
 def year_of(tests: Sequence[Mapping[str, Any]], now_ms: int) -> Year:
-    """The year until now, of tests with the newest first."""
+    """Build the chart of the last twelve months from `tests`, which are newest first."""
     now = datetime.fromtimestamp(now_ms / 1000, UTC)
-    this = now.year * 12 + now.month - 1
+    current_month = now.year * 12 + now.month - 1
     newest: dict[int, Mapping[str, Any]] = {}
     for test in tests:
         at = datetime.fromisoformat(test["started_at"]).astimezone(UTC)
         newest.setdefault(at.year * 12 + at.month - 1, test)
-    months = tuple(_month(n, newest.get(n)) for n in range(this - _MONTHS + 1, this + 1))
-    return Year(months, *_picture(months))
+    months = tuple(
+        _build_month(n, newest.get(n))
+        for n in range(current_month - _MONTHS + 1, current_month + 1)
+    )
+    return Year(months, *_build_svg_paths(months))
 
 
-def newest_first(tests: Sequence[Mapping[str, Any]], most: int) -> tuple[Test, ...]:
-    """The last ones in words."""
+def newest_first(tests: Sequence[Mapping[str, Any]], limit: int) -> tuple[Test, ...]:
+    """Return table rows for the `limit` most recent restore tests."""
     return tuple(
         Test(
             test["started_at"],
@@ -70,21 +73,21 @@ def newest_first(tests: Sequence[Mapping[str, Any]], most: int) -> tuple[Test, .
             seconds_of(test),
             (test["destination"] or "").removeprefix("local@"),
         )
-        for test in tests[:most]
+        for test in tests[:limit]
     )
 
 
 def seconds_of(test: Mapping[str, Any]) -> int | None:
-    """How long the recovery took, as `heroctl backup test` tells it, in whole seconds."""
+    """Return a test's recovery time in whole seconds, as `heroctl backup test` reports it."""
     return None if test["recovery_s"] is None else max(1, round(test["recovery_s"]))
 
 
 def last_recovery_s(tests: Sequence[Mapping[str, Any]]) -> int | None:
-    """That of the newest test that passed."""
+    """Return the recovery time of the latest test that passed, or None if none has."""
     return next((seconds_of(test) for test in tests if test["verdict"] == "passed"), None)
 
 
-def _month(number: int, test: Mapping[str, Any] | None) -> Month:
+def _build_month(number: int, test: Mapping[str, Any] | None) -> Month:
     name = f"{datetime(2000, number % 12 + 1, 1, tzinfo=UTC):%b}"
     if test is None:
         return Month(name)
@@ -93,11 +96,11 @@ def _month(number: int, test: Mapping[str, Any] | None) -> Month:
     return Month(name, seconds_of(test))
 
 
-def _picture(months: Sequence[Month]) -> tuple[str, str]:
-    """The path through the months that have seconds, broken where one has none; and their dots."""
+def _build_svg_paths(months: Sequence[Month]) -> tuple[str, str]:
+    """Return the SVG paths of the line and the dots. The line breaks at months without data."""
     longest = max((month.seconds or 0 for month in months), default=0) or 1
     points = [
-        None if month.seconds is None else _point(number, month.seconds / longest)
+        None if month.seconds is None else _format_svg_point(number, month.seconds / longest)
         for number, month in enumerate(months)
     ]
     runs: Iterator[list[str]] = (
@@ -109,6 +112,6 @@ def _picture(months: Sequence[Month]) -> tuple[str, str]:
     return line, "".join(f"M{point}h0" for point in points if point)
 
 
-def _point(number: int, share: float) -> str:
-    x, y = number * _COLUMN + _COLUMN // 2, _HEIGHT - (_HEIGHT - _TOP) * share
+def _format_svg_point(number: int, share: float) -> str:
+    x, y = number * _COLUMN_WIDTH + _COLUMN_WIDTH // 2, _HEIGHT - (_HEIGHT - _TOP) * share
     return f"{x} {y:.1f}"

@@ -1,5 +1,8 @@
-"""Pages as HTML, by Jinja2: it escapes whatever a template shows, which string formatting of the
-standard library leaves to each line that somebody writes."""
+"""HTML rendering with Jinja2.
+
+Jinja2 escapes every value automatically, whereas the standard library's string formatting leaves
+that to each call site.
+"""
 
 from __future__ import annotations
 
@@ -14,50 +17,53 @@ from heroctl_core.base.formatting import counted, size
 from ..terminal import output
 from . import formatting
 
-_FOLDER = Path(__file__).parent / "templates"
+_TEMPLATE_DIR = Path(__file__).parent / "templates"
 
 
 @jinja2.pass_context
-def _moment(context: jinja2.runtime.Context, text: str) -> str:
+def _format_time_filter(context: jinja2.runtime.Context, text: str) -> str:
     return formatting.moment(text, context["now_ms"])
 
 
 @jinja2.pass_context
-def _ago(context: jinja2.runtime.Context, text: str) -> str:
+def _format_ago_filter(context: jinja2.runtime.Context, text: str) -> str:
     return formatting.ago(text, context["now_ms"])
 
 
-def _shown(value: object) -> object:
+def _escape_control_characters(value: object) -> object:
     return output.visible(value) if type(value) is str else value
 
 
-def _environment() -> jinja2.Environment:
-    """What a terminal would obey is written out here as there: a mark that turns the direction of
-    reading around would make a value look like another."""
-    made = jinja2.Environment(
-        loader=jinja2.FileSystemLoader(_FOLDER),
+def _create_environment() -> jinja2.Environment:
+    """Create the Jinja2 environment.
+
+    Control characters are escaped as they are in terminal output, because a bidirectional override
+    could make one value look like another.
+    """
+    environment = jinja2.Environment(
+        loader=jinja2.FileSystemLoader(_TEMPLATE_DIR),
         autoescape=True,
-        finalize=_shown,
+        finalize=_escape_control_characters,
         undefined=jinja2.StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    made.filters |= {
-        "ago": _ago,
+    environment.filters |= {
+        "ago": _format_ago_filter,
         "counted": counted,
-        "inside": formatting.inside,
-        "moment": _moment,
+        "format_time": _format_time_filter,
+        "lowercase_first": formatting.inside,
         "number": formatting.number,
-        "query": lambda asked: formatting.query(**asked),
+        "query": lambda parameters: formatting.query(**parameters),
         "size": size,
-        "unbroken": formatting.unbroken,
+        "split_for_wrapping": formatting.unbroken,
     }
-    return made
+    return environment
 
 
-_ENVIRONMENT = _environment()
+_ENVIRONMENT = _create_environment()
 
 
 def render(template: str, values: Mapping[str, Any]) -> str:
-    """The page that a template makes of these values."""
+    """Render a template with the given values."""
     return _ENVIRONMENT.get_template(template).render(values)

@@ -1,4 +1,4 @@
-"""What a restore of one backup would do, and what to type for it."""
+"""The restore panel of the backups page: a preview of the restore and the commands to run."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ from .copies import Backup
 from .formatting import number
 from .recovery import last_recovery_s
 
-_PLAN_MS: Final = 10 * 60_000  # a plan is shown for so long
-# What comes back and is lost, as people call it; metrics come every minute.
+_PREVIEW_TTL_MS: Final = 10 * 60_000  # A preview is cached for this long.
+# Singular and plural labels by kind. Metrics are left out because they change every minute.
 _KINDS: Final = {
     "jobs": ("job", "jobs"),
     "secrets": ("secret", "secrets"),
     "ext-heroctl-settings": ("setting", "settings"),
     "ingress": ("route", "routes"),
     "nodes": ("machine", "machines"),
-    "acl_rules": ("acl rule", "acl rules"),
-    "acl": ("right", "rights"),
+    "acl_rules": ("ACL rule", "ACL rules"),
+    "acl": ("ACL entry", "ACL entries"),
     "ext-heroctl-tasks": ("task", "tasks"),
 }
-_FATES: Final = {"dropped": "lost", "changed": "as it was", "returned": "back again"}
+_EFFECT_LABELS: Final = {"dropped": "lost", "changed": "rolled back", "returned": "restored"}
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a restore of one backup would do, seen at `at_ms`; `refused`: why it would not."""
+    """A preview of a restore, computed at `at_ms`. `refused` is the reason if it would fail."""
 
     comes_back: str
     is_lost: tuple[str, ...]
@@ -42,7 +42,7 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """A way to restore it: what it is for, and what to type."""
+    """One way to restore a backup, with an explanation and the command to run."""
 
     title: str
     text: str
@@ -51,7 +51,7 @@ class Way:
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """That of the backup that was chosen. `plan` is None until somebody has asked for it."""
+    """The restore panel for the selected backup. `plan` is None until it is requested."""
 
     backup: Backup
     plan: Plan | None
@@ -60,20 +60,23 @@ class Restore:
 
 
 class Plans:
-    """Those that were worked out lately, by backup. The page is loaded again every few seconds, and
-    a node reads the whole archive for a plan. Any thread."""
+    """A thread-safe cache of the most recent restore preview.
+
+    The page reloads every few seconds, and a node has to read the whole archive to compute a
+    preview.
+    """
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._known: dict[str, Plan] = {}
+        self._previews: dict[str, Plan] = {}
 
     def get(self, name: str, now_ms: int) -> Plan | None:
-        """The plan; None when there is none, or an old one."""
-        plan = self._known.get(name)
-        return plan if plan is not None and now_ms - plan.at_ms < _PLAN_MS else None
+        """Return the cached preview for a backup, or None if there is none or it has expired."""
+        plan = self._previews.get(name)
+        return plan if plan is not None and now_ms - plan.at_ms < _PREVIEW_TTL_MS else None
 
     def ask(self, cluster: Cluster, name: str, now_ms: int) -> None:
-        """Has the node work it out; one at a time."""
+        """Ask the node for a preview unless one is cached. Only one request runs at a time."""
         with self._lock:
             if self.get(name, now_ms) is not None:
                 return
@@ -81,35 +84,38 @@ class Plans:
                 plan = plan_of(cluster.plan(name), now_ms)
             except HeroctlError as error:
                 plan = Plan("", (), error.message, now_ms)
-            self._known = {name: plan}
+            self._previews = {name: plan}
 
 
-def plan_of(answer: Mapping[str, Any], now_ms: int) -> Plan:
-    """The plan in words, of the answer to a dry run."""
-    counts, refusals = answer["counts"], answer["refusals"]
-    back = [_counted(counts[kind], kind) for kind in _KINDS if counts.get(kind)]
-    lost = [_lost(loss) for loss in answer["lost"] if loss["kind"] in _KINDS]
+def plan_of(response: Mapping[str, Any], now_ms: int) -> Plan:
+    """Summarize the response of a restore dry run for display."""
+    counts, refusals = response["counts"], response["refusals"]
+    restored = [_format_count(counts[kind], kind) for kind in _KINDS if counts.get(kind)]
+    lost = [_describe_loss(loss) for loss in response["lost"] if loss["kind"] in _KINDS]
     refused = "; ".join(refusal["message"] for refusal in refusals)
-    return Plan(", ".join(back) or "nothing", tuple(filter(None, lost)), refused, now_ms)
+    return Plan(", ".join(restored) or "nothing", tuple(filter(None, lost)), refused, now_ms)
 
 
-def _lost(loss: Mapping[str, Any]) -> str:
-    """What becomes of one kind, with names where they are few."""
-    told = []
-    for fate, words in _FATES.items():
-        if loss[fate]:
-            names = loss["names"].get(fate)
-            named = f": {', '.join(names)}" if names else ""
-            told.append(f"{_counted(loss[fate], loss['kind'])} {words}{named}")
-    return "; ".join(told)
+def _describe_loss(loss: Mapping[str, Any]) -> str:
+    """Describe what a restore does to the rows of one kind, naming them if there are few."""
+    descriptions = []
+    for effect, label in _EFFECT_LABELS.items():
+        if loss[effect]:
+            names = loss["names"].get(effect)
+            name_list = f": {', '.join(names)}" if names else ""
+            descriptions.append(f"{_format_count(loss[effect], loss['kind'])} {label}{name_list}")
+    return "; ".join(descriptions)
 
 
-def _counted(count: int, kind: str) -> str:
+def _format_count(count: int, kind: str) -> str:
     return f"{number(count)} {_KINDS[kind][count != 1]}"
 
 
 def restore_of(backup: Backup, tests: Sequence[Mapping[str, Any]], plan: Plan | None) -> Restore:
-    """What to type for a backup: its time is shorter than its name."""
+    """Build the restore panel for a backup.
+
+    The commands select the backup by its time, which is shorter than its name.
+    """
     seconds, at = last_recovery_s(tests), in_command(backup.created_at)
     return Restore(
         backup,
@@ -117,18 +123,18 @@ def restore_of(backup: Backup, tests: Sequence[Mapping[str, Any]], plan: Plan | 
         "" if seconds is None else f"about {age(seconds)}",
         (
             Way(
-                "See the plan first",
-                "It changes nothing.",
+                "Preview the restore",
+                "A dry run changes nothing.",
                 f"heroctl snapshot restore --online --dry-run --at {at}",
             ),
             Way(
-                "All of it, while the cluster runs",
-                "The state before is kept, so there is a way back.",
+                "Restore the running cluster",
+                "The previous state is saved, so you can undo the restore.",
                 f"heroctl snapshot restore --online --at {at}",
             ),
             Way(
-                "When every node is lost",
-                "On a new machine with server.yaml and the backup key.",
+                "Restore after losing every node",
+                "Run this on a new machine that has server.yaml and the backup key.",
                 f"heroctl snapshot restore --at {at}",
             ),
         ),

@@ -1,4 +1,4 @@
-"""Former versions of a row: what each changed, only the part that differs, and the way back."""
+"""The version history of a resource: diffs between versions, and reverting to one."""
 
 from __future__ import annotations
 
@@ -13,15 +13,17 @@ from heroctl_core.client.http_client import path_of
 from .cluster import Cluster
 from .page import Request
 
-_SEPARATORS: Final = ":/,@ "  # a part that differs begins behind one
-_WRITERS: Final = 10
-_KEPT_CHARACTERS: Final = 12  # of what is the same before it
+_SEPARATORS: Final = ":/,@ "  # The differing part of a value starts after one of these.
+_WRITERS_MAX: Final = 10
+_PREFIX_CHARACTERS_MAX: Final = 12  # At most this much of the common prefix is shown.
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A field with its value before and after; None: it was not there, or is gone. `same`: what
-    both begin with."""
+    """The old and new value of a field, without their common prefix.
+
+    A value is None if the field was added or removed.
+    """
 
     path: str
     same: str
@@ -31,7 +33,7 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """One version. `changes`: None where nothing before it is known."""
+    """One version of a resource. `changes` is None if the previous version is unknown."""
 
     number: int
     revision: int
@@ -41,14 +43,14 @@ class Version:
 
 
 def versions(history: Sequence[Mapping[str, Any]]) -> tuple[Version, ...]:
-    """The versions that a node tells of, the present one first."""
+    """Convert the history that a node returns into versions for display, newest first."""
     return tuple(
         Version(
             meta["version"],
             meta["revision"],
             meta["modified_at"],
             meta.get("by"),
-            _changes(meta["changes"]) if "changes" in meta else None,
+            _build_field_changes(meta["changes"]) if "changes" in meta else None,
         )
         for meta in (item["meta"] for item in history)
     )
@@ -56,7 +58,7 @@ def versions(history: Sequence[Mapping[str, Any]]) -> tuple[Version, ...]:
 
 @dataclass(frozen=True, slots=True)
 class Writers:
-    """The first tokens by name that may write a row, each with its reason, and how many more."""
+    """The first tokens that may write a resource, with reasons, and the number of others."""
 
     shown: tuple[tuple[str, str], ...]
     more: int
@@ -64,43 +66,43 @@ class Writers:
 
 
 def writers(cluster: Cluster, kind: str, name: str) -> Writers | None:
-    """Who may write a row; None for who may not read policies."""
-    asked = {"action": "write", "resource": kind, "name": name}
-    found = cluster.allowed(path_of("acl", "who"), asked)
-    if found is None:
+    """Return the tokens that may write a resource, or None if the user may not read policies."""
+    query = {"action": "write", "resource": kind, "name": name}
+    response = cluster.allowed(path_of("acl", "who"), query)
+    if response is None:
         return None
-    told = [(each["token"], each["why"]) for each in found["items"]]
+    tokens = [(item["token"], item["why"]) for item in response["items"]]
     sees_all = cluster.sees_all("acl", "policies")
-    return Writers(tuple(told[:_WRITERS]), max(0, len(told) - _WRITERS), sees_all)
+    return Writers(tuple(tokens[:_WRITERS_MAX]), max(0, len(tokens) - _WRITERS_MAX), sees_all)
 
 
 def revert(cluster: Cluster, request: Request, kind: str) -> None:
-    """Writes the version `to` again, unless somebody wrote another one since the page was made."""
+    """Revert to the form's version `to`, unless the resource changed after the page loaded."""
     body = {"version": int(request.form["to"])}
     expect = int(request.form["seen"])
     cluster.write("POST", path_of(f"{kind}-revert", request.name), body, expect=expect)
 
 
-def _changes(told: Mapping[str, Sequence[Any]]) -> tuple[Change, ...]:
-    return tuple(change(path, *pair) for path, pair in told.items())
+def _build_field_changes(changes: Mapping[str, Sequence[Any]]) -> tuple[Change, ...]:
+    return tuple(change(path, *pair) for path, pair in changes.items())
 
 
 def change(path: str, before: Any, after: Any) -> Change:
-    """How a field changed, without what is the same in front."""
-    path, old, new = path.removeprefix("spec."), _text(before), _text(after)
+    """Return the difference between two values of a field, separating their common prefix."""
+    path, old, new = path.removeprefix("spec."), _format_value(before), _format_value(after)
     if old is None or new is None or old == new:
         return Change(path, "", old, new)
-    alike = takewhile(lambda pair: pair[0] == pair[1], zip(old, new, strict=False))
-    same = "".join(character for character, _ in alike)
-    begin = max((same.rfind(each) + 1 for each in _SEPARATORS), default=0)
-    shown = same[:begin]
-    if len(shown) > _KEPT_CHARACTERS:
-        cut = shown.find("/", begin - _KEPT_CHARACTERS)
-        shown = "…" + shown[cut if cut >= 0 else begin - _KEPT_CHARACTERS :]
-    return Change(path, shown, old[begin:], new[begin:])
+    matching = takewhile(lambda pair: pair[0] == pair[1], zip(old, new, strict=False))
+    common = "".join(character for character, _ in matching)
+    start = max((common.rfind(separator) + 1 for separator in _SEPARATORS), default=0)
+    prefix = common[:start]
+    if len(prefix) > _PREFIX_CHARACTERS_MAX:
+        cut = prefix.find("/", start - _PREFIX_CHARACTERS_MAX)
+        prefix = "…" + prefix[cut if cut >= 0 else start - _PREFIX_CHARACTERS_MAX :]
+    return Change(path, prefix, old[start:], new[start:])
 
 
-def _text(value: Any) -> str | None:
+def _format_value(value: Any) -> str | None:
     if value is None or isinstance(value, str):
         return value
     return json.dumps(value, ensure_ascii=False)

@@ -1,6 +1,7 @@
-"""The web server of the console: a thread for each connection of a browser, on loopback only.
+"""The console's web server, which listens on loopback and uses one thread per connection.
 
-The standard library's is enough: a handful of browsers of one person, whom guards.py lets in.
+The standard library's server is sufficient, because it serves only the few browser connections of
+the one user that guards.py admits.
 """
 
 from __future__ import annotations
@@ -25,24 +26,28 @@ from .guards import HEADERS, Session
 from .peer import user_of
 
 _LOOPBACK: Final = "127.0.0.1"
-_IDLE_S: Final = 60.0
+_IDLE_TIMEOUT_S: Final = 60.0
 _ACCEPT_PAUSE_S: Final = 0.5
-_FORM_BYTES: Final = 65_536
-_SIZE: Final = re.compile("[0-9]{1,5}")  # Python refuses to read a number of any length
+_FORM_BYTES_MAX: Final = 65_536
+_CONTENT_LENGTH: Final = re.compile("[0-9]{1,5}")  # int() rejects numbers with too many digits.
 
 
 @contextmanager
-def served(connects: Callable[[], Client], port: int = 0) -> Iterator[str]:
-    """The link of a console that runs until the end of the block. Busy when the port is taken,
-    Unreachable when no node answers."""
+def served(connect: Callable[[], Client], port: int = 0) -> Iterator[str]:
+    """Run a console for the duration of the block, and yield its login link.
+
+    Raises:
+        Busy: The port is in use.
+        Unreachable: No node responds.
+    """
     try:
-        server = _Server(port)
+        server = _ConsoleServer(port)
     except OSError as error:
-        told = f"port {port} of {_LOOPBACK} cannot be used: {error.strerror}"
-        raise Busy(told, hint="name another --port") from error
-    with server, connects() as client:
+        message = f"port {port} of {_LOOPBACK} cannot be used: {error.strerror}"
+        raise Busy(message, hint="choose another port with --port") from error
+    with server, connect() as client:
         session = Session(server.server_port)
-        server.application = Application(session, client, connects)
+        server.application = Application(session, client, connect)
         Thread(target=server.serve_forever, name="console", daemon=True).start()
         try:
             yield f"http://{_LOOPBACK}:{server.server_port}/?key={session.link_key}"
@@ -50,15 +55,15 @@ def served(connects: Callable[[], Client], port: int = 0) -> Iterator[str]:
             server.shutdown()
 
 
-class _Server(ThreadingHTTPServer):
-    daemon_threads = True  # a browser keeps its connection
+class _ConsoleServer(ThreadingHTTPServer):
+    daemon_threads = True  # Browsers keep their connections open.
     application: Application
 
     def __init__(self, port: int) -> None:
-        super().__init__((_LOOPBACK, port), _Handler)
+        super().__init__((_LOOPBACK, port), _ConsoleRequestHandler)
 
     def server_bind(self) -> None:
-        """Without the question for the machine's name that http.server asks of the network."""
+        """Bind the socket without the DNS lookup of the host name that http.server makes."""
         socketserver.TCPServer.server_bind(self)
         self.server_name, self.server_port = self.server_address[:2]  # type: ignore[assignment]
 
@@ -73,39 +78,39 @@ class _Server(ThreadingHTTPServer):
             raise
 
     def handle_error(self, request: object, client_address: object) -> None:
-        """Tells on the terminal what failed, but not that a browser turned to another page."""
+        """Print an error to the terminal, unless the browser merely closed the connection."""
         if not isinstance(sys.exception(), ConnectionError):
             super().handle_error(request, client_address)  # type: ignore[arg-type]
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _ConsoleRequestHandler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     server_version, sys_version = "HeroCtl", ""
-    timeout = _IDLE_S
+    timeout = _IDLE_TIMEOUT_S
 
     def do_GET(self) -> None:
-        self._answer(b"")
+        self._handle_request(b"")
 
     def do_POST(self) -> None:
         size = self.headers.get("Content-Length", "")
-        if not _SIZE.fullmatch(size) or int(size) > _FORM_BYTES:
+        if not _CONTENT_LENGTH.fullmatch(size) or int(size) > _FORM_BYTES_MAX:
             self.close_connection = True
             self.send_error(413 if size.isdecimal() else 411)
             return
-        self._answer(self.rfile.read(int(size)))
+        self._handle_request(self.rfile.read(int(size)))
 
-    def _answer(self, body: bytes) -> None:
+    def _handle_request(self, body: bytes) -> None:
         headers = cast(Mapping[str, str], self.headers)
-        application = cast(_Server, self.server).application
+        application = cast(_ConsoleServer, self.server).application
         try:
             user = user_of(self.client_address, self.connection.getsockname())
             response = application.answer(self.command, self.path, headers, body, user)
         except Exception:
-            self.send_error(500)  # the terminal of `heroctl ui` has the rest
+            self.send_error(500)  # The details go to the terminal of `heroctl ui`.
             raise
-        self._send(response)
+        self._write_response(response)
 
-    def _send(self, response: Response) -> None:
+    def _write_response(self, response: Response) -> None:
         self.send_response(response.status)
         for name, value in response.headers.items():
             self.send_header(name, value)
@@ -120,10 +125,10 @@ class _Handler(BaseHTTPRequestHandler):
             self.wfile.write(part)
 
     def end_headers(self) -> None:
-        """Every answer has them, those of http.server too."""
+        """Add the security headers to every response, including those of http.server itself."""
         for name, value in HEADERS.items():
             self.send_header(name, value)
         super().end_headers()
 
     def log_message(self, *_: object) -> None:
-        """Nothing: the link has a secret in it."""
+        """Log nothing, because the login link contains a secret."""

@@ -114,7 +114,7 @@ def test_a_choice_moves_with_its_row(tmp_path: Path) -> None:
             rows.nth(number).check()
             time = page.locator("label[for^=b] time").nth(number).get_attribute("datetime")
             page.get_by_text(f"heroctl snapshot restore --online --at {time}").first.wait_for()
-            page.get_by_text("Let a node work it out").wait_for(state="detached")
+            page.get_by_text("Compute the restore plan").wait_for(state="detached")
         chosen = rows.nth(1).get_attribute("value")
         backed_up(served.node, days=1)
         rows.nth(5).wait_for()
@@ -173,8 +173,8 @@ def _goes_by_keyboard(page: Any) -> None:
     page.wait_for_url("**team%3Dpayments*")
     _tab_to(page, "pay-api")
     page.keyboard.press("Enter")
-    page.get_by_text("as it is now").wait_for()
-    _tab_to(page, "Go back to 1")
+    page.get_by_text("current version").wait_for()
+    _tab_to(page, "Revert to version 1")
     page.keyboard.press("Enter")
     page.get_by_role("heading", name="Version 3").wait_for()
 
@@ -191,9 +191,9 @@ def _tab_to(page: Any, wanted: str) -> None:
 def _loses_its_nodes(page: Any, cluster: LocalCluster) -> None:
     """Without two nodes nothing can be written; without all the page says since when."""
     cluster.kill("node-2", "node-3")
-    page.get_by_role("heading", name="Nothing can be written").wait_for()
-    page.get_by_text("Its copy is").wait_for()
+    page.get_by_role("heading", name="The cluster is read-only").wait_for()
+    page.get_by_text("Its data is").wait_for()
     cluster.kill("node-1")
     page.clock.fast_forward("00:11")
-    page.get_by_text("No answer from the cluster since").wait_for()
-    assert page.get_by_role("heading", name="Nothing can be written").is_visible()
+    page.get_by_text("No response from the cluster since").wait_for()
+    assert page.get_by_role("heading", name="The cluster is read-only").is_visible()

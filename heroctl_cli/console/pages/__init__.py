@@ -1,1 +1,1 @@
-"""What the pages say: a module for each, from the API's answers to a value for its template."""
+"""One module per console page, each of which turns API responses into a template model."""

@@ -1,4 +1,4 @@
-"""Who may do what: a question with its answer, and the policies that decide."""
+"""The access control page: a permission check, and the list of policies."""
 
 from __future__ import annotations
 
@@ -19,8 +19,10 @@ from ..page import Page, Request
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """May this token do that? `allowed` is None if there is no answer; `why` is then empty, or says
-    why the question could not be answered."""
+    """A check of whether a token may perform an action, and its result.
+
+    `allowed` is None if there is no result. `why` is then empty or explains why the check failed.
+    """
 
     token: str
     action: str
@@ -31,7 +33,7 @@ class Question:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """A policy: its rules as sentences, and the tokens that have it."""
+    """A policy with its rules in words and the tokens that hold it."""
 
     name: str
     rules: tuple[str, ...]
@@ -40,7 +42,7 @@ class Policy:
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """All that the page shows."""
+    """The model of the access control page."""
 
     question: Question
     actions: tuple[str, ...]
@@ -50,23 +52,31 @@ class Access:
 
 
 def read(cluster: Cluster, request: Request) -> Page:
-    """The page, with the answer to what was asked."""
+    """Load the access control page, including the result of a submitted permission check."""
     policies = find(cluster, request, "acl", "policies")
-    held = holders(_list_all(cluster, "roles"), _list_all(cluster, "tokens"), request.now_ms)
+    holders_by_policy = holders(
+        _fetch_all_acl_items(cluster, "roles"),
+        _fetch_all_acl_items(cluster, "tokens"),
+        request.now_ms,
+    )
     model = Access(
-        _answered(cluster, request),
+        _run_permission_check(cluster, request),
         ACTIONS,
         tuple(
-            Policy(each["name"], tuple(map(sentence, each["rules"])), held.get(each["name"], ()))
-            for each in policies.items
+            Policy(
+                policy["name"],
+                tuple(map(sentence, policy["rules"])),
+                holders_by_policy.get(policy["name"], ()),
+            )
+            for policy in policies.items
         ),
         policies.pages,
         policies.sees_all,
     )
-    return Page("Who may do what", "access.html", model, watch="acl/")
+    return Page("Access control", "access.html", model, watch="acl/")
 
 
-def _list_all(cluster: Cluster, kind: str) -> list[Mapping[str, Any]]:
+def _fetch_all_acl_items(cluster: Cluster, kind: str) -> list[Mapping[str, Any]]:
     page = cluster.get(path_of("acl", kind))
     items: list[Mapping[str, Any]] = page["items"]
     while page["next"]:
@@ -75,40 +85,42 @@ def _list_all(cluster: Cluster, kind: str) -> list[Mapping[str, Any]]:
     return items
 
 
-def _answered(cluster: Cluster, request: Request) -> Question:
+def _run_permission_check(cluster: Cluster, request: Request) -> Question:
     token, action, what = (request.query.get(name, "") for name in ("token", "action", "what"))
-    asked = Question(token, action, what)
+    unanswered = Question(token, action, what)
     kind, slash, name = what.partition("/")
     if not (token and action and what):
-        return asked
+        return unanswered
     if not (kind and slash and name):
-        return Question(token, action, what, None, "ask for a kind and a name, as in job/web")
+        return Question(token, action, what, None, "enter a kind and a name, such as job/web")
     query = {"token": token, "action": action, "resource": kind, "name": name}
     try:
-        told = cluster.get(path_of("acl", "can"), query)
+        decision = cluster.get(path_of("acl", "can"), query)
     except CommandRejected as error:  # as for a token that does not exist
         return Question(token, action, what, None, error.message)
-    return Question(token, action, what, told["allowed"], told["why"])
+    return Question(token, action, what, decision["allowed"], decision["why"])
 
 
 def holders(
     roles: Sequence[Mapping[str, Any]], tokens: Sequence[Mapping[str, Any]], now_ms: int
 ) -> dict[str, tuple[str, ...]]:
-    """Policy → the tokens that have it, by themselves or by a role."""
-    of_role = {role["name"]: role["policies"] for role in roles}
-    found: dict[str, tuple[str, ...]] = {ANONYMOUS: ("every caller without a token",)}
+    """Map each policy to the tokens that hold it, directly or through a role."""
+    policies_by_role = {role["name"]: role["policies"] for role in roles}
+    by_policy: dict[str, tuple[str, ...]] = {ANONYMOUS: ("every caller without a token",)}
     for token in tokens:
-        names = {*token["policies"]}.union(*(of_role.get(role, ()) for role in token["roles"]))
+        names = {*token["policies"]}.union(
+            *(policies_by_role.get(role, ()) for role in token["roles"])
+        )
         expires = token["expires"]
         is_expired = expires and datetime.fromisoformat(expires).timestamp() * 1000 <= now_ms
         holder = f"{token['name']} (expired)" if is_expired else token["name"]
         for name in names:
-            found[name] = (*found.get(name, ()), holder)
-    return found
+            by_policy[name] = (*by_policy.get(name, ()), holder)
+    return by_policy
 
 
 def sentence(rule: Mapping[str, Any]) -> str:
-    """A rule in words."""
+    """Describe a policy rule in words, such as `may read job web`."""
     verb = "must not" if rule["effect"] == "deny" else "may"
     joined = (" or " if rule["effect"] == "deny" else " and ").join(rule["actions"])
     all_actions = "do anything" if rule["effect"] == "deny" else "do everything"

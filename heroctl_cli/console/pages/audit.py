@@ -1,4 +1,4 @@
-"""Who did what, the newest first."""
+"""The audit log page, which lists the newest records first."""
 
 from __future__ import annotations
 
@@ -14,66 +14,66 @@ from ..formatting import link, number, query
 from ..listing import PER_PAGE, Cell, Column, Listing, Pages
 from ..page import Page, Request, State
 
-_WITH_PAGE = ("job", "secret")
+_KINDS_WITH_PAGE = ("job", "secret")
 _COLUMNS = (
-    Column("At"),
-    Column("Who", ""),
-    Column("What", ""),
-    Column("From", "less"),
+    Column("Time"),
+    Column("Actor", ""),
+    Column("Action", ""),
+    Column("Source", "less"),
     Column("Result"),
 )
 
 
 def read(cluster: Cluster, request: Request) -> Page:
-    """The newest records, or as many from the one at the place `from` on."""
+    """Load one page of audit records, starting at the position in the `from` parameter."""
     first, only = request.first, request.query.get("only", "")
     search = request.query.get("q", "").strip()
-    most = min(first + PER_PAGE, limits.AUDIT_ROWS)
-    asked = {"limit": most, "rights": only == "rights", "contains": search or None}
-    found = cluster.get(path_of("audit"), asked)["items"]
-    return Page("Audit log", "list.html", listed(found[::-1], first, search, only))
+    limit = min(first + PER_PAGE, limits.AUDIT_ROWS)
+    parameters = {"limit": limit, "rights": only == "rights", "contains": search or None}
+    records = cluster.get(path_of("audit"), parameters)["items"]
+    return Page("Audit log", "list.html", listed(records[::-1], first, search, only))
 
 
 def listed(
     records: Sequence[Mapping[str, Any]], first: int, search: str = "", only: str = ""
 ) -> Listing:
-    """The list from the place `first` on, of records with the newest first."""
-    shown = records[first - 1 : first - 1 + PER_PAGE]
-    last = first - 1 + len(shown)
+    """Build the list of `records`, which are newest first, starting at position `first`."""
+    visible = records[first - 1 : first - 1 + PER_PAGE]
+    last = first - 1 + len(visible)
 
-    def to(place: int) -> str:
-        return query(q=search, only=only, **({"from": place} if place > 1 else {}))
+    def build_page_link(position: int) -> str:
+        return query(q=search, only=only, **({"from": position} if position > 1 else {}))
 
     return Listing(
         "Audit log",
-        "Who wrote what, newest first.",
+        "Recorded actions, newest first.",
         _COLUMNS,
-        tuple(map(cells, shown)),
-        "No record fits." if search or only or first > 1 else "No record yet.",
+        tuple(map(cells, visible)),
+        "No record matches." if search or only or first > 1 else "No records yet.",
         search,
-        "Who or what",
+        "Actor or action",
         "ana  or  job web",
-        choices={"": "Everything", "rights": "Rights, snapshots and restores"},
+        choices={"": "Everything", "rights": "Permissions, snapshots and restores"},
         only=only,
         pages=Pages(
-            f"{number(first)}–{number(last)}, newest first" if shown else "",
-            next=to(last + 1) if len(records) > last else "",
-            back=to(first - PER_PAGE) if first > 1 else "",
+            f"{number(first)}–{number(last)}, newest first" if visible else "",
+            next=build_page_link(last + 1) if len(records) > last else "",
+            back=build_page_link(first - PER_PAGE) if first > 1 else "",
         ),
     )
 
 
 def what(record: Mapping[str, Any]) -> Cell:
-    """What was done, with a link to the one thing that was written and has a page."""
-    told = briefly(record["what"])
-    verb, kind, name = (*told[0].split(" ", 2), "", "")[:3] if told else ("", "", "")
-    if len(told) > 1 or verb != "put" or kind not in _WITH_PAGE:
-        return Cell(", ".join(told))
+    """Return the cell that describes a record's action, with a link to its job or secret."""
+    actions = briefly(record["what"])
+    verb, kind, name = (*actions[0].split(" ", 2), "", "")[:3] if actions else ("", "", "")
+    if len(actions) > 1 or verb != "put" or kind not in _KINDS_WITH_PAGE:
+        return Cell(", ".join(actions))
     return Cell(f"{kind} {name}", f"{verb} ", link(f"{kind}s", name))
 
 
 def cells(record: Mapping[str, Any]) -> tuple[Cell, ...]:
-    """A record in the list."""
+    """Return the table cells for an audit record."""
     is_applied = record["result"] == "applied"
     return (
         Cell(at=record["time"]),

@@ -1,4 +1,4 @@
-"""The page of backups: what there is, what a restore of one would do, and what to type."""
+"""The backups page: stored backups, a restore preview and the commands to restore."""
 
 from __future__ import annotations
 
@@ -20,13 +20,17 @@ from ..page import Page, Request
 from ..restoring import Plans, Restore, restore_of
 
 _PER_PAGE: Final = 14
-_TESTS: Final = 5
-_PLANS: Final = Plans()
+_RECENT_TESTS: Final = 5
+_PREVIEWS: Final = Plans()
 
 
 @dataclass(frozen=True, slots=True)
 class Backups:
-    """The page. `ask` is the way to the plan of `restore`; `first`: the place of the first row."""
+    """The model of the backups page.
+
+    `preview_url` requests the preview of the selected backup. `first` is the position of the first
+    row.
+    """
 
     answer: str
     facts: tuple[Fact, ...]
@@ -42,125 +46,139 @@ class Backups:
 
 
 def read(cluster: Cluster, request: Request) -> Page:
-    """The page as it is now, with the backup that was chosen."""
-    found = cluster.get(path_of("backup", "status"), of_node=True)
-    schedule = cluster.get(path_of("backup", "schedule"), of_node=True)
-    tests = cluster.allowed(path_of("backup", "tests"), of_node=True)
-    if (asked := request.query.get("plan")) is not None:
-        _PLANS.ask(cluster, asked, request.now_ms)
+    """Load the backups page, with the restore panel for the selected backup."""
+    backup_status = cluster.get(path_of("backup", "status"), node_local=True)
+    schedule = cluster.get(path_of("backup", "schedule"), node_local=True)
+    tests = cluster.allowed(path_of("backup", "tests"), node_local=True)
+    if (preview_name := request.query.get("plan")) is not None:
+        _PREVIEWS.ask(cluster, preview_name, request.now_ms)
     model = backups(
-        cluster.status, found, schedule, tests["items"] if tests else (), request, _PLANS
+        cluster.status, backup_status, schedule, tests["items"] if tests else (), request, _PREVIEWS
     )
     return Page("Backups", "backups.html", model)
 
 
 def act(cluster: Cluster, request: Request) -> None:
-    """Begins a backup or a restore test."""
-    what = request.form.get("do")
-    if what not in ("runs", "tests"):
-        raise UsageError("this page begins backups and restore tests")
-    cluster.write("POST", path_of("backup", what), {})
+    """Start a backup or a restore test, as the submitted form requests."""
+    action = request.form.get("do")
+    if action not in ("runs", "tests"):
+        raise UsageError("this page can only start a backup or a restore test")
+    cluster.write("POST", path_of("backup", action), {})
 
 
 def backups(
     status: Mapping[str, Any],
-    found: Mapping[str, Any],
+    backup_status: Mapping[str, Any],
     schedule: Mapping[str, Any],
     tests: Sequence[Mapping[str, Any]],
     request: Request,
-    plans: Plans,
+    previews: Plans,
 ) -> Backups:
-    """The page that these answers make."""
-    now_ms, total = request.now_ms, len(found["snapshots"])
-    first = request.first if request.first <= total else 1  # old ones are deleted meanwhile
-    all_of = copies.matrix(found, 1, total).rows
-    good = [backup for backup in all_of if backup.can_be_chosen]
-    asked = request.query.get("of")
-    chosen = next((each for each in good if each.name == asked), next(iter(good), None))
-    shown, name = copies.matrix(found, first, _PER_PAGE), chosen.name if chosen else ""
+    """Build the model of the backups page from the API responses."""
+    now_ms, total = request.now_ms, len(backup_status["snapshots"])
+    # Old backups may have been deleted in the meantime.
+    first = request.first if request.first <= total else 1
+    all_rows = copies.matrix(backup_status, 1, total).rows
+    verified = [backup for backup in all_rows if backup.can_be_chosen]
+    requested = request.query.get("of")
+    selected = next((row for row in verified if row.name == requested), next(iter(verified), None))
+    table, name = copies.matrix(backup_status, first, _PER_PAGE), selected.name if selected else ""
     return Backups(
-        _answer(len(good), total),
-        _facts(status, found, schedule, now_ms),
-        shown,
-        _pages(first, len(shown.rows), total, asked),
+        _describe_backup_count(len(verified), total),
+        _build_tiles(status, backup_status, schedule, now_ms),
+        table,
+        _build_pagination(first, len(table.rows), total, requested),
         first,
-        None if chosen is None else restore_of(chosen, tests, plans.get(name, now_ms)),
-        chosen is not None and all(copy.tone != "ok" for copy in chosen.copies[1:]),
+        None if selected is None else restore_of(selected, tests, previews.get(name, now_ms)),
+        selected is not None and all(copy.tone != "ok" for copy in selected.copies[1:]),
         "?" + urlencode({"of": name, "from": first, "plan": name}),
         schedule.get("keeps", {}).get("every_second_days", 0),
         recovery.year_of(tests, now_ms) if tests else None,
-        recovery.newest_first(tests, _TESTS),
+        recovery.newest_first(tests, _RECENT_TESTS),
     )
 
 
-def _answer(good: int, total: int) -> str:
+def _describe_backup_count(verified_count: int, total: int) -> str:
     if not total:
         return "There is no backup yet."
-    if good == total:
+    if verified_count == total:
         return "Every backup has a confirmed copy."
-    return f"{number(good)} of {number(total)} backups have a confirmed copy."
+    return f"{number(verified_count)} of {number(total)} backups have a confirmed copy."
 
 
-def _pages(first: int, shown: int, total: int, chosen: str | None) -> Pages:
-    def link(place: int) -> str:
-        return "?" + urlencode({"from": place} | ({"of": chosen} if chosen else {}))
+def _build_pagination(first: int, row_count: int, total: int, selected: str | None) -> Pages:
+    def build_page_link(position: int) -> str:
+        return "?" + urlencode({"from": position} | ({"of": selected} if selected else {}))
 
-    last = first + shown - 1
+    last = first + row_count - 1
     return Pages(
         f"{number(first)}–{number(last)} of {number(total)}" if total > _PER_PAGE else "",
-        next=link(last + 1) if last < total else "",
-        back=link(max(1, first - _PER_PAGE)) if first > 1 else "",
+        next=build_page_link(last + 1) if last < total else "",
+        back=build_page_link(max(1, first - _PER_PAGE)) if first > 1 else "",
     )
 
 
-def _facts(
-    status: Mapping[str, Any], found: Mapping[str, Any], schedule: Mapping[str, Any], now_ms: int
+def _build_tiles(
+    status: Mapping[str, Any],
+    backup_status: Mapping[str, Any],
+    schedule: Mapping[str, Any],
+    now_ms: int,
 ) -> tuple[Fact, ...]:
-    keys = (_key(key, now_ms) for key in found.get("keys", ())[:1])
-    return (_next(status, found, schedule, now_ms), _changes(found), _kept(found, schedule), *keys)
+    keys = (_summarize_backup_key(key, now_ms) for key in backup_status.get("keys", ())[:1])
+    return (
+        _summarize_next_backup(status, backup_status, schedule, now_ms),
+        _summarize_backup_lag(backup_status),
+        _summarize_retention(backup_status, schedule),
+        *keys,
+    )
 
 
-def _next(
-    status: Mapping[str, Any], found: Mapping[str, Any], schedule: Mapping[str, Any], now_ms: int
+def _summarize_next_backup(
+    status: Mapping[str, Any],
+    backup_status: Mapping[str, Any],
+    schedule: Mapping[str, Any],
+    now_ms: int,
 ) -> Fact:
-    if found["next_run"] is None:
+    if backup_status["next_run"] is None:
         return Fact("Next backup", "None", "Automatic backups are off.", "bad")
     if reason := explain_standstill(status):
         return Fact("Next backup", "On hold", reason, "warn")
-    words = schedule["words"]
-    told = f"{words[0].upper()}{words[1:]}."
-    return Fact("Next backup", moment(found["next_run"], now_ms), told)
+    description = schedule["words"]
+    note = f"{description[0].upper()}{description[1:]}."
+    return Fact("Next backup", moment(backup_status["next_run"], now_ms), note)
 
 
-def _changes(found: Mapping[str, Any]) -> Fact:
-    """How much each place lacks, by the numbers of `heroctl backup status`."""
-    if (exposure := found.get("exposure")) is None:
-        note = "With backup.continuous they are sent between two backups."
-        return Fact("Changes since the newest", "Not stored", note)
-    places = exposure["destinations"].items()
-    lacks = ", ".join(f"{name} {each['lacks_s']:.0f} s" for name, each in places)
-    if problems := [f"{name}: {each['problem']}" for name, each in places if each.get("problem")]:
-        return Fact("Changes not yet there", lacks, "; ".join(problems), "warn")
-    limit = " These are upper bounds; the leader knows more." if exposure.get("at_most") else ""
-    return Fact("Changes not yet there", lacks, f"They are sent at a fixed interval.{limit}")
+def _summarize_backup_lag(backup_status: Mapping[str, Any]) -> Fact:
+    """Summarize the backup lag of each destination, as `heroctl backup status` reports it."""
+    if (lag := backup_status.get("exposure")) is None:
+        note = "Enable backup.continuous to upload changes between backups."
+        return Fact("Changes since the last backup", "Not stored", note)
+    destinations = lag["destinations"].items()
+    lag_text = ", ".join(f"{name} {entry['lacks_s']:.0f} s" for name, entry in destinations)
+    if problems := [
+        f"{name}: {entry['problem']}" for name, entry in destinations if entry.get("problem")
+    ]:
+        return Fact("Backup lag", lag_text, "; ".join(problems), "warn")
+    limit = " These are upper bounds; the leader has exact values." if lag.get("at_most") else ""
+    return Fact("Backup lag", lag_text, f"Changes are uploaded at a fixed interval.{limit}")
 
 
-def _kept(found: Mapping[str, Any], schedule: Mapping[str, Any]) -> Fact:
-    keeps = schedule.get("keeps", {})
+def _summarize_retention(backup_status: Mapping[str, Any], schedule: Mapping[str, Any]) -> Fact:
+    retention = schedule.get("keeps", {})
     spans = ("daily", "weekly", "monthly", "yearly")
-    more = [f"{keeps[span]} {span}" for span in spans if keeps.get(span)]
+    longer_periods = [f"{retention[span]} {span}" for span in spans if retention.get(span)]
     note = (
-        f"Then {', '.join(more)} ones."
-        if more
-        else "Older ones are deleted, except the newest few."
+        f"Beyond that, {', '.join(longer_periods)} backups are kept."
+        if longer_periods
+        else "Older backups are deleted, except the newest few."
     )
-    if found["next_run"] is None:
+    if backup_status["next_run"] is None:
         note = "Nothing is deleted while automatic backups are off."
-    return Fact("Kept", counted(keeps.get("retention_days", 0), "day"), note)
+    return Fact("Retention", counted(retention.get("retention_days", 0), "day"), note)
 
 
-def _key(key: Mapping[str, Any], now_ms: int) -> Fact:
+def _summarize_backup_key(key: Mapping[str, Any], now_ms: int) -> Fact:
     if key["copied_at"] is None:
-        return Fact("Key", key["key_id"], "Nobody has shown a copy of it.", "warn")
-    told = f"{key['by'] or 'Somebody'} showed a copy of it on {day(key['copied_at'], now_ms)}."
-    return Fact("Key", key["key_id"], told)
+        return Fact("Backup key", key["key_id"], "No copy of it has been confirmed.", "warn")
+    note = f"{key['by'] or 'An unknown user'} confirmed a copy on {day(key['copied_at'], now_ms)}."
+    return Fact("Backup key", key["key_id"], note)

@@ -1,4 +1,4 @@
-"""The routes from the outside to jobs, and whether those run."""
+"""The ingress page, which lists the routes and whether their jobs are running."""
 
 from __future__ import annotations
 
@@ -17,38 +17,44 @@ _COLUMNS = (
     Column("Route", ""),
     Column("Reported running"),
     Column("Host and path", ""),
-    Column("To", "less"),
+    Column("Target", "less"),
     Column("Changed"),
     Column("By"),
 )
 
 
 def read(cluster: Cluster, request: Request) -> Page:
-    """The page of routes that was asked for."""
-    found = find(cluster, request, "ingress")
-    names = {route["job"] for route in found.items}
+    """Load the requested page of ingress routes."""
+    result = find(cluster, request, "ingress")
+    names = {route["job"] for route in result.items}
     jobs = {name: cluster.allowed(path_of("jobs", name)) for name in names}
-    model = listed(found, jobs, cluster.status["rows"]["ingress"], request.query.get("q", ""))
+    model = listed(result, jobs, cluster.status["rows"]["ingress"], request.query.get("q", ""))
     return Page("Ingress", "list.html", model, watch="ingress/")
 
 
-def listed(found: Found, jobs: Mapping[str, Any], total: int, search: str) -> Listing:
-    """The list, of so many routes in all. `jobs`: those to which these lead, None for one that this
-    user may not see."""
+def listed(result: Found, jobs: Mapping[str, Any], total: int, search: str) -> Listing:
+    """Build the list of routes, out of `total` routes in the cluster.
+
+    `jobs` has the target job of each route by name, or None if the user may not see it.
+    """
     return Listing(
         "Ingress",
-        found.describe_total(total, "route", "routes"),
+        result.describe_total(total, "route", "routes"),
         _COLUMNS,
-        tuple((*cells(route, jobs[route["job"]]), *found.changed(route)) for route in found.items),
-        found.describe_empty("route", "No routes yet: heroctl ingress put -f FILE makes some."),
+        tuple(
+            (*cells(route, jobs[route["job"]]), *result.changed(route)) for route in result.items
+        ),
+        result.describe_empty(
+            "route", "No routes yet. Create one with heroctl ingress put -f FILE."
+        ),
         search,
         example="shop",
-        pages=found.pages,
+        pages=result.pages,
     )
 
 
 def cells(route: Mapping[str, Any], job: Mapping[str, Any] | None) -> tuple[Cell, ...]:
-    """A route in the list."""
+    """Return the table cells for an ingress route."""
     scheme = "https" if route.get("tls", True) else "http"
     return (
         Cell(route["name"]),

@@ -1,4 +1,4 @@
-"""One job: what changed in it and by whom, how it runs, and what it says."""
+"""The detail page of a job: its version history, status and spec."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from ..page import Page, Request, State
 from ..versions import Version, Writers, revert, versions, writers
 from .jobs import copies, image_parts
 
-# Keys of a status and of a spec as headings; another key is its own.
-_STATUS_NAMES: Final = {"running": "Running", "nodes": "On"}
-_NAMES: Final = {
+# The headings for keys of a status and of a spec. Any other key is shown as it is.
+_STATUS_HEADINGS: Final = {"running": "Running", "nodes": "Nodes"}
+_SPEC_HEADINGS: Final = {
     "image": "Image",
-    "replicas": "Copies",
+    "replicas": "Replicas",
     "schedule": "Schedule",
     "ports": "Ports",
     "env": "Environment",
@@ -37,7 +37,7 @@ _NAMES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """A value, behind its key when it stands in a map; `href`: what it names."""
+    """One line of a field's value, with its key if it comes from a map, and an optional link."""
 
     value: str
     key: str = ""
@@ -46,7 +46,7 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """A heading and what is below it."""
+    """A field of a job's spec or status, with its heading and its lines."""
 
     name: str
     lines: tuple[Line, ...]
@@ -54,7 +54,7 @@ class Field:
 
 @dataclass(frozen=True, slots=True)
 class Image:
-    """A version of an image, since when a job names it, and the one that it named before."""
+    """A job's image version, the time since which it is in use, and the previous image."""
 
     version: str
     since: str
@@ -64,7 +64,7 @@ class Image:
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """All that the page shows."""
+    """The model of a job's detail page."""
 
     name: str
     image: Image | None
@@ -79,47 +79,49 @@ class Job:
 
 
 def read(cluster: Cluster, request: Request) -> Page:
-    """The page about the job of that name."""
+    """Load the detail page of the job named in the request."""
     history = cluster.get(path_of("job-history", request.name))["items"]
-    may_write = writers(cluster, "job", request.name)
-    return Page(request.name, "job.html", shown(history, may_write), watch=f"jobs/{request.name}")
+    allowed_writers = writers(cluster, "job", request.name)
+    return Page(
+        request.name, "job.html", shown(history, allowed_writers), watch=f"jobs/{request.name}"
+    )
 
 
 def act(cluster: Cluster, request: Request) -> None:
-    """Goes back to the version that was chosen."""
+    """Revert the job to the version selected in the form."""
     revert(cluster, request, "job")
 
 
-def shown(history: Sequence[Mapping[str, Any]], may_write: Writers | None = None) -> Job:
-    """The page of a job, from its versions, the present one first."""
+def shown(history: Sequence[Mapping[str, Any]], allowed_writers: Writers | None = None) -> Job:
+    """Build the model of a job's page from its versions, which are newest first."""
     job = history[0]
     meta = job["meta"]
     status = meta.get("status") or {}
-    told = status if isinstance(status, dict) else {"status": status}
+    status_fields = status if isinstance(status, dict) else {"status": status}
     return Job(
         job["name"],
         image(history),
         copies(job),
         versions(history),
-        tuple(fields(told, _STATUS_NAMES)),
+        tuple(fields(status_fields, _STATUS_HEADINGS)),
         meta.get("status_at"),
-        tuple(fields(job["spec"], _NAMES)),
+        tuple(fields(job["spec"], _SPEC_HEADINGS)),
         tuple(
             Line(f"{key}={value}", href="/jobs?" + urlencode({"q": f"{key}={value}"}))
             for key, value in job["labels"].items()
         ),
         f"heroctl job get -o yaml {as_last_argument(job['name'])}",
-        may_write,
+        allowed_writers,
     )
 
 
 def image(history: Sequence[Mapping[str, Any]]) -> Image | None:
-    """Which version of its image the job names, since when, and which one before."""
-    images = [each["spec"].get("image") for each in history]
+    """Return the job's image version, when it was set and the previous image, if it has one."""
+    images = [item["spec"].get("image") for item in history]
     name, version = image_parts(images[0])
     if not version:
         return None
-    count = len(list(takewhile(lambda each: each == images[0], images)))
+    count = len(list(takewhile(lambda candidate: candidate == images[0], images)))
     meta, before = history[count - 1]["meta"], ""
     if count < len(images) and isinstance(previous := images[count], str):
         previous_name, previous_version = image_parts(previous)
@@ -128,30 +130,32 @@ def image(history: Sequence[Mapping[str, Any]]) -> Image | None:
     return Image(version, meta["modified_at"], before, count < len(images) or meta["version"] == 1)
 
 
-def fields(values: Mapping[str, Any], names: Mapping[str, str]) -> Iterator[Field]:
-    """Each key with its values, one in a line: those that have names first, in their order."""
-    named = {key: values[key] for key in names if key in values}
-    for key, value in {**named, **values}.items():
-        yield Field(names.get(key, key), tuple(_lines(value, is_secrets=key == "secrets")))
+def fields(values: Mapping[str, Any], headings: Mapping[str, str]) -> Iterator[Field]:
+    """Yield a field for each key, starting with the keys in `headings` in their order."""
+    known = {key: values[key] for key in headings if key in values}
+    for key, value in {**known, **values}.items():
+        yield Field(
+            headings.get(key, key), tuple(_split_into_lines(value, is_secrets=key == "secrets"))
+        )
 
 
-def _lines(value: Any, *, is_secrets: bool = False) -> Iterator[Line]:
+def _split_into_lines(value: Any, *, is_secrets: bool = False) -> Iterator[Line]:
     if isinstance(value, dict):
-        for key, each in value.items():
-            is_name = is_secrets and isinstance(each, str)
-            yield Line(_text(each), key, link("secrets", each) if is_name else "")
-    elif isinstance(value, list) and all(_is_word(each) for each in value):
+        for key, item in value.items():
+            is_name = is_secrets and isinstance(item, str)
+            yield Line(_format_value(item), key, link("secrets", item) if is_name else "")
+    elif isinstance(value, list) and all(_is_word(item) for item in value):
         yield Line(", ".join(value))
     elif isinstance(value, list):
-        yield from (Line(_text(each)) for each in value)
+        yield from (Line(_format_value(item)) for item in value)
     else:
-        yield Line(_text(value))
+        yield Line(_format_value(value))
 
 
 def _is_word(value: Any) -> bool:
     return isinstance(value, str) and re.fullmatch(r"\w[\w.-]*", value) is not None
 
 
-def _text(value: Any) -> str:
-    """A value as YAML has it in one line."""
+def _format_value(value: Any) -> str:
+    """Format a value on one line, as it would appear in YAML."""
     return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)

@@ -1,5 +1,8 @@
-"""The list of jobs. `replicas`, `image` and `schedule` of a spec and `running` of a status are what
-most who declare jobs call them; whoever calls them otherwise sees an empty cell."""
+"""The page that lists jobs.
+
+The columns rely on the conventional keys `replicas`, `image` and `schedule` in a spec and `running`
+in a status. A job that uses other keys has empty cells.
+"""
 
 from __future__ import annotations
 
@@ -23,61 +26,61 @@ _COLUMNS = (
     Column("By"),
 )
 
-_CHOICES = {"": "All", "lacking": "Too few copies", "today": "Changed today"}
+_FILTER_TITLES = {"": "All", "lacking": "Too few replicas", "today": "Changed today"}
 _ZONE_KEYS = ("timezone", "time_zone", "timeZone", "tz")
 _DAY_MS = 86_400_000
 
 
 def read(cluster: Cluster, request: Request) -> Page:
-    """The page of jobs that was asked for."""
+    """Load the requested page of jobs."""
     today = rfc3339(request.now_ms // _DAY_MS * _DAY_MS)
-    means: dict[str, dict[str, object]] = {
+    filters_by_choice: dict[str, dict[str, object]] = {
         "lacking": {"lacks_copies": 1},
         "today": {"changed_since": today},
     }
     only = request.query.get("only", "")
-    found = find(cluster, request, "jobs", has_labels=True, narrowed=means.get(only))
-    model = listed(found, cluster.status["rows"]["jobs"], request.query.get("q", ""), only)
+    result = find(cluster, request, "jobs", has_labels=True, filters=filters_by_choice.get(only))
+    model = listed(result, cluster.status["rows"]["jobs"], request.query.get("q", ""), only)
     return Page("Jobs", "list.html", model, watch="jobs/")
 
 
-def listed(found: Found, total: int, search: str, only: str = "") -> Listing:
-    """The list, of so many jobs in all."""
+def listed(result: Found, total: int, search: str, only: str = "") -> Listing:
+    """Build the list of jobs, out of `total` jobs in the cluster."""
     return Listing(
         "Jobs",
-        f"{found.describe_total(total, 'job', 'jobs')} HeroCtl stores jobs and does not run them.",
+        f"{result.describe_total(total, 'job', 'jobs')} HeroCtl stores jobs and does not run them.",
         _COLUMNS,
-        tuple((*cells(job), *found.changed(job)) for job in found.items),
-        found.describe_empty("job", "No jobs yet: heroctl apply -f FOLDER makes some."),
+        tuple((*cells(job), *result.changed(job)) for job in result.items),
+        result.describe_empty("job", "No jobs yet. Create them with heroctl apply -f DIRECTORY."),
         search,
         "Name or label",
         "pay-  or  team=payments",
-        choices=_CHOICES,
+        choices=_FILTER_TITLES,
         only=only,
-        pages=found.pages,
+        pages=result.pages,
     )
 
 
 def cells(job: Mapping[str, Any]) -> tuple[Cell, ...]:
-    """What a job is called, how much of it runs, of which image, and its labels."""
-    quiet, version = image_parts(job["spec"].get("image"))
+    """Return the cells for a job's name, replicas, schedule, image and labels."""
+    image_name, version = image_parts(job["spec"].get("image"))
     return (
         Cell(job["name"], href=link("jobs", job["name"])),
         Cell(state=copies(job)),
         Cell(quiet=describe_schedule(job["spec"])),
-        Cell(version, quiet),
+        Cell(version, image_name),
         labels(job),
     )
 
 
 def copies(job: Mapping[str, Any]) -> State | None:
-    """How many copies run of those that should, where both are told."""
-    status, wanted = job["meta"].get("status"), job["spec"].get("replicas")
+    """Return a badge with the running and desired replicas, or None if either is unknown."""
+    status, desired = job["meta"].get("status"), job["spec"].get("replicas")
     running = status.get("running") if isinstance(status, dict) else None
-    if type(running) is not int or type(wanted) is not int:
+    if type(running) is not int or type(desired) is not int:
         return None
-    word = f"{number(running)} of {number(wanted)}"
-    return State("ok", word) if running >= wanted else State("warn", word, "wait")
+    label = f"{number(running)} of {number(desired)}"
+    return State("ok", label) if running >= desired else State("warn", label, "wait")
 
 
 def describe_schedule(spec: Mapping[str, Any]) -> str:
@@ -90,8 +93,10 @@ def describe_schedule(spec: Mapping[str, Any]) -> str:
 
 
 def image_parts(image: object) -> tuple[str, str]:
-    """An image without its registry: its name with a colon, and its version. What has no version is
-    all name."""
+    """Split an image into its name with a colon and its version, dropping the registry.
+
+    An image without a version is returned whole as the second part.
+    """
     if not isinstance(image, str):
         return "", ""
     registry, slash, rest = image.partition("/")

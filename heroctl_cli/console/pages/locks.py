@@ -1,4 +1,4 @@
-"""Who holds locks, who waits for them, and what runs by the clock."""
+"""The page that lists locks with their holders and waiters, and scheduled tasks."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from ..formatting import describe_cron
 from ..listing import Cell, Column, Found, Listing, Pages, find
 from ..page import Page, Request, State, Tone
 
-_LOCKS = (
+_LOCK_COLUMNS = (
     Column("Lock", ""),
     Column("Since"),
     Column("Holder", ""),
     Column("Waiting", ""),
 )
-_TASKS = (
+_TASK_COLUMNS = (
     Column("Task", ""),
     Column("Last run"),
-    Column("When", ""),
+    Column("Schedule", ""),
     Column("Process", "less"),
-    Column("Next"),
+    Column("Next run"),
 )
 _TONES: Mapping[str, Tone] = {
     "done": "ok",
@@ -37,21 +37,24 @@ _TONES: Mapping[str, Tone] = {
 
 @dataclass(frozen=True, slots=True)
 class Coordination:
-    """Both lists."""
+    """The model of the locks and tasks page."""
 
     locks: Listing
     tasks: Listing
 
 
 def read(cluster: Cluster, request: Request) -> Page:
-    """The page of locks that was asked for, and of tasks."""
-    locks, tasks = _find(cluster, request, "locks"), _find(cluster, request, "tasks", "tasks")
+    """Load the requested pages of the lock list and the task list."""
+    locks, tasks = (
+        _fetch_if_permitted(cluster, request, "locks"),
+        _fetch_if_permitted(cluster, request, "tasks", "tasks"),
+    )
     search = request.query.get("q", "")
     model = Coordination(
         Listing(
             "Locks",
             "",
-            _LOCKS,
+            _LOCK_COLUMNS,
             tuple(lock_cells(lock) for lock in locks.items),
             locks.describe_empty("lock", "No lock is held."),
             search,
@@ -60,19 +63,21 @@ def read(cluster: Cluster, request: Request) -> Page:
         Listing(
             "Tasks",
             "",
-            _TASKS,
+            _TASK_COLUMNS,
             tuple(task_cells(task, cluster.status) for task in tasks.items),
-            tasks.describe_empty("task", "No tasks yet: a service has some with cp.task."),
+            tasks.describe_empty("task", "No tasks yet. A service defines them with cp.task."),
             pages=tasks.pages,
         ),
     )
     return Page("Locks and tasks", "locks.html", model, watch="locks/")
 
 
-def _find(cluster: Cluster, request: Request, collection: str, place_of: str = "") -> Found:
-    """Find one of the two lists. A user who may see only the other one still gets the page."""
+def _fetch_if_permitted(
+    cluster: Cluster, request: Request, collection: str, list_id: str = ""
+) -> Found:
+    """Fetch one of the two lists, or an empty one if the user may not see it."""
     try:
-        return find(cluster, request, collection, place_of=place_of)
+        return find(cluster, request, collection, list_id=list_id)
     except CommandRejected as error:
         if error.reason != "denied":
             raise
@@ -80,7 +85,7 @@ def _find(cluster: Cluster, request: Request, collection: str, place_of: str = "
 
 
 def lock_cells(lock: Mapping[str, Any]) -> tuple[Cell, ...]:
-    """A lock in the list."""
+    """Return the table cells for a lock."""
     return (
         Cell(lock["name"]),
         Cell(at=lock["meta"]["created_at"]),
@@ -90,25 +95,25 @@ def lock_cells(lock: Mapping[str, Any]) -> tuple[Cell, ...]:
 
 
 def task_cells(task: Mapping[str, Any], status: Mapping[str, Any]) -> tuple[Cell, ...]:
-    """A task in the list."""
+    """Return the table cells for a scheduled task."""
     last = next(iter(task["runs"]), None)
-    words = describe_cron(task["cron"], task["zone"])
+    schedule = describe_cron(task["cron"], task["zone"])
     return (
         Cell(task["name"]),
         Cell(state=State(_TONES.get(last["state"], "none"), last["state"])) if last else Cell(),
-        Cell(words),
+        Cell(schedule),
         Cell(task["process"] or ""),
-        _next_run(task, status),
+        _build_next_run_cell(task, status),
     )
 
 
-def _next_run(task: Mapping[str, Any], status: Mapping[str, Any]) -> Cell:
-    """Show when the task runs next, or why it will not."""
+def _build_next_run_cell(task: Mapping[str, Any], status: Mapping[str, Any]) -> Cell:
+    """Return the cell that shows when the task runs next, or why it will not run."""
     if task["paused_by"]:
         return Cell(f"paused by {task['paused_by']}")
     reasons = {
-        "not without a quorum": not status["has_quorum"],
-        "not while the cluster is paused": status["is_paused"],
+        "on hold: no quorum": not status["has_quorum"],
+        "on hold: cluster paused": status["is_paused"],
         "no process runs it": not task["process"],
         "unknown": task["next_at"] is None,
     }

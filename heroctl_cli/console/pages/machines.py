@@ -1,4 +1,4 @@
-"""The machines that the catalogue knows, and when each was heard."""
+"""The page that lists the machines in the catalogue and their last heartbeats."""
 
 from __future__ import annotations
 
@@ -14,35 +14,37 @@ _COLUMNS = (
     Column("State"),
     Column("Address", ""),
     Column("Labels", "less"),
-    Column("Heard"),
-    Column("Has", ""),
+    Column("Last seen"),
+    Column("Resources", ""),
 )
 
 
 def read(cluster: Cluster, request: Request) -> Page:
-    """The page of machines that was asked for."""
-    found = find(cluster, request, "nodes", has_labels=True)
-    model = listed(found, cluster.status["rows"]["nodes"], request.query.get("q", ""))
+    """Load the requested page of machines."""
+    result = find(cluster, request, "nodes", has_labels=True)
+    model = listed(result, cluster.status["rows"]["nodes"], request.query.get("q", ""))
     return Page("Machines", "list.html", model, watch="nodes/")
 
 
-def listed(found: Found, total: int, search: str) -> Listing:
-    """The list, of so many machines in all."""
+def listed(result: Found, total: int, search: str) -> Listing:
+    """Build the list of machines, out of `total` machines in the cluster."""
     return Listing(
         "Machines",
-        found.describe_total(total, "machine", "machines"),
+        result.describe_total(total, "machine", "machines"),
         _COLUMNS,
-        tuple(map(cells, found.items)),
-        found.describe_empty("machine", "No machines yet: heroctl node put -f FILE names some."),
+        tuple(map(cells, result.items)),
+        result.describe_empty(
+            "machine", "No machines yet. Register one with heroctl node put -f FILE."
+        ),
         search,
         "Name or label",
         "node-  or  hall=a",
-        pages=found.pages,
+        pages=result.pages,
     )
 
 
 def cells(machine: Mapping[str, Any]) -> tuple[Cell, ...]:
-    """A machine in the list. One that never said that it lives has no state."""
+    """Return the table cells for a machine. Its state is unknown until its first heartbeat."""
     meta, resources = machine["meta"], machine["resources"]
     state = meta.get("state")
     return (

@@ -1,4 +1,4 @@
-"""The first page: are we safe? The verdict, what to do, four facts, and what they rest on."""
+"""The overview page: health summary, action items, summary tiles and supporting detail."""
 
 from __future__ import annotations
 
@@ -17,10 +17,12 @@ from ..listing import Cell
 from ..page import Page, Request, State
 from . import audit
 
-_BACKUPS: Final = 4
-_CHANGES: Final = 4
-_RECORDS: Final = 50  # of which some may have been refused
-_P99, _DISK, _ALL_DISK, _LACKS, _REVISION = (
+_BACKUP_ROWS: Final = 4
+_CHANGE_ROWS: Final = 4
+_AUDIT_RECORDS: Final = (
+    50  # Fetch more records than are shown, because some may be rejected writes.
+)
+_COMMIT_P99, _DISK_FREE, _DISK_SIZE, _BACKUP_LAG, _REVISION = (
     f"heroctl_{name}"
     for name in (
         "raft_commit_p99_seconds",
@@ -34,7 +36,7 @@ _P99, _DISK, _ALL_DISK, _LACKS, _REVISION = (
 
 @dataclass(frozen=True, slots=True)
 class Answers:
-    """What the cluster says, as the command line gets it. Empty or None: this user may not know."""
+    """The API responses for the overview. One is empty or None if the user may not read it."""
 
     status: Mapping[str, Any]
     backups: Mapping[str, Any] | None = None
@@ -47,7 +49,7 @@ class Answers:
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A member of the cluster. `behind`: log entries that it lacks, None where nobody knows."""
+    """A cluster member in the table of nodes. `behind` is its replication lag in log entries."""
 
     name: str
     role: State
@@ -58,7 +60,7 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """Something that somebody wrote."""
+    """A write in the table of recent changes."""
 
     at: str
     by: str
@@ -67,8 +69,11 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """The page. `steps` are there until a backup was restored once; `backups` is None for who may
-    not see them."""
+    """The model of the overview page.
+
+    `steps` is empty once a restore test has passed. `backups` is None if the user may not see
+    backups.
+    """
 
     verdict: Verdict
     alerts: tuple[next_steps.Alert, ...]
@@ -83,49 +88,49 @@ class Overview:
 
 
 def read(cluster: Cluster, request: Request) -> Page:
-    """The page as it is now."""
+    """Load the overview page."""
     week = {"step_s": charts.STEP_S, "since": rfc3339(request.now_ms - charts.DAYS_MS)}
 
-    def series(name: str, aggregate: str) -> Sequence[Mapping[str, Any]]:
+    def fetch_series(name: str, aggregate: str) -> Sequence[Mapping[str, Any]]:
         query = {**week, "aggregate": aggregate}
-        found = cluster.allowed(path_of("metrics", name), query)
-        return found["items"] if found else ()
+        response = cluster.allowed(path_of("metrics", name), query)
+        return response["items"] if response else ()
 
-    def items(*parts: str, **query: object) -> Sequence[Mapping[str, Any]]:
-        found = cluster.allowed(path_of(*parts), query, of_node=parts[0] == "backup")
-        return found["items"] if found else ()
+    def fetch_items(*parts: str, **query: object) -> Sequence[Mapping[str, Any]]:
+        response = cluster.allowed(path_of(*parts), query, node_local=parts[0] == "backup")
+        return response["items"] if response else ()
 
-    answers = Answers(
+    responses = Answers(
         cluster.status,
-        cluster.allowed(path_of("backup", "status"), of_node=True),
-        cluster.allowed(path_of("backup", "schedule"), of_node=True) or {},
-        items("backup", "tests"),
-        items("cluster", "members"),
-        items("audit", limit=_RECORDS),
+        cluster.allowed(path_of("backup", "status"), node_local=True),
+        cluster.allowed(path_of("backup", "schedule"), node_local=True) or {},
+        fetch_items("backup", "tests"),
+        fetch_items("cluster", "members"),
+        fetch_items("audit", limit=_AUDIT_RECORDS),
         {
-            name: series(name, aggregate)
+            name: fetch_series(name, aggregate)
             for name, aggregate in {
-                _P99: "max",
-                _DISK: "min",
-                _ALL_DISK: "last",
-                _LACKS: "max",
+                _COMMIT_P99: "max",
+                _DISK_FREE: "min",
+                _DISK_SIZE: "last",
+                _BACKUP_LAG: "max",
                 _REVISION: "last",
             }.items()
         },
     )
-    model = overview(answers, request.now_ms)
+    model = overview(responses, request.now_ms)
     return Page(model.verdict.state.word, "overview.html", model)
 
 
 def act(cluster: Cluster, request: Request) -> None:
-    """Notes that this user is on an alert."""
+    """Acknowledge the alert named in the form on behalf of the user."""
     body = {"name": request.form.get("alert"), "subject": request.form.get("subject", "")}
     cluster.write("POST", path_of("alerts", "acknowledge"), body)
 
 
-def overview(answers: Answers, now_ms: int) -> Overview:
-    """The page that these answers make."""
-    status, backups, tests = answers.status, answers.backups, answers.tests
+def overview(responses: Answers, now_ms: int) -> Overview:
+    """Build the model of the overview page from the API responses."""
+    status, backups, tests = responses.status, responses.backups, responses.tests
     steps = next_steps.steps(status, backups) if backups is not None and is_new(status) else ()
     recovery_s = recovery.last_recovery_s(tests)
     return Overview(
@@ -133,43 +138,48 @@ def overview(answers: Answers, now_ms: int) -> Overview:
         next_steps.alerts(status, now_ms),
         tuple(status.get("warnings", ())),
         steps,
-        _facts(answers, now_ms),
-        copies.matrix(backups, 1, _BACKUPS) if backups and backups["snapshots"] else None,
+        _build_tiles(responses, now_ms),
+        copies.matrix(backups, 1, _BACKUP_ROWS) if backups and backups["snapshots"] else None,
         recovery.year_of(tests, now_ms) if tests else None,
-        _nodes(answers, now_ms),
-        tuple(_changes(answers.records, now_ms))[:_CHANGES],
-        _week(answers, now_ms),
+        _build_member_rows(responses, now_ms),
+        tuple(_list_recent_changes(responses.records, now_ms))[:_CHANGE_ROWS],
+        _build_weekly_charts(responses, now_ms),
     )
 
 
-def _facts(answers: Answers, now_ms: int) -> tuple[facts.Fact, ...]:
-    nodes, backups = facts.nodes(answers.status), answers.backups
+def _build_tiles(responses: Answers, now_ms: int) -> tuple[facts.Fact, ...]:
+    nodes, backups = facts.nodes(responses.status), responses.backups
     if backups is None:
         return (nodes,)
-    next_test = answers.schedule.get("next_test_at")
+    next_test = responses.schedule.get("next_test_at")
     return (
         nodes,
-        facts.newest_backup(answers.status, backups, now_ms),
+        facts.newest_backup(responses.status, backups, now_ms),
         facts.copies(backups),
-        facts.restore_test(answers.status, backups, answers.tests, next_test, now_ms),
+        facts.restore_test(responses.status, backups, responses.tests, next_test, now_ms),
     )
 
 
-def _nodes(answers: Answers, now_ms: int) -> tuple[Node, ...]:
-    """As the leader sees them; clocks are known to the node that was asked."""
-    own = answers.status["members"]
-    clocks = {member["name"]: member["clock_ahead_s"] for member in own}
+def _build_member_rows(responses: Answers, now_ms: int) -> tuple[Node, ...]:
+    """Build the table of nodes from the leader's view and the queried node's clock offsets."""
+    local_view = responses.status["members"]
+    clocks = {member["name"]: member["clock_ahead_s"] for member in local_view}
     return tuple(
-        _node(member, clocks.get(member["name"]), now_ms) for member in answers.members or own
+        _build_member_row(member, clocks.get(member["name"]), now_ms)
+        for member in responses.members or local_view
     )
 
 
-def _node(member: Mapping[str, Any], ahead_s: float | None, now_ms: int) -> Node:
+def _build_member_row(member: Mapping[str, Any], ahead_s: float | None, now_ms: int) -> Node:
     role = State("ok", "leader" if member["is_leader"] else member["role"])
     if not member["is_connected"]:
-        heard_s = member["heard_s"]
-        at = None if heard_s is None else since(rfc3339(now_ms - int(heard_s * 1000)), now_ms)
-        role = State("warn", f"away since {at}" if at else "away")
+        last_contact_s = member["heard_s"]
+        at = (
+            None
+            if last_contact_s is None
+            else since(rfc3339(now_ms - int(last_contact_s * 1000)), now_ms)
+        )
+        role = State("warn", f"unreachable since {at}" if at else "unreachable")
     lag = member["lag"]
     return Node(
         member["name"],
@@ -180,8 +190,8 @@ def _node(member: Mapping[str, Any], ahead_s: float | None, now_ms: int) -> Node
     )
 
 
-def _changes(records: Sequence[Mapping[str, Any]], now_ms: int) -> list[Change]:
-    """What was written, the newest first, of records with the newest last."""
+def _list_recent_changes(records: Sequence[Mapping[str, Any]], now_ms: int) -> list[Change]:
+    """Return the applied writes, newest first, from audit records that are oldest first."""
     return [
         Change(
             moment(record["time"], now_ms).removeprefix("Today "),
@@ -193,39 +203,41 @@ def _changes(records: Sequence[Mapping[str, Any]], now_ms: int) -> list[Change]:
     ]
 
 
-def _week(answers: Answers, now_ms: int) -> tuple[charts.Line, ...]:
-    """The pictures of seven days."""
-    series = answers.series
+def _build_weekly_charts(responses: Answers, now_ms: int) -> tuple[charts.Line, ...]:
+    """Build the charts of the last seven days."""
+    series = responses.series
     offsite = [
         name
-        for name, place in (answers.backups or {}).get("destinations", {}).items()
-        if place["offsite"]
+        for name, destination in (responses.backups or {}).get("destinations", {}).items()
+        if destination["offsite"]
     ]
-    lacks = [each for each in series.get(_LACKS, ()) if each["labels"].get("dest") in offsite]
-    size = max(charts.by_time(series.get(_ALL_DISK, ()), min).values(), default=0.0)
+    offsite_lag = [
+        entry for entry in series.get(_BACKUP_LAG, ()) if entry["labels"].get("dest") in offsite
+    ]
+    size = max(charts.by_time(series.get(_DISK_SIZE, ()), min).values(), default=0.0)
     return charts.drawn(
         [
             charts.line(
-                "Changes not yet offsite", charts.by_time(lacks, min), now_ms, charts.seconds
+                "Changes not yet offsite", charts.by_time(offsite_lag, min), now_ms, charts.seconds
             ),
             charts.line(
-                "Writes a minute",
+                "Writes per minute",
                 charts.rates(charts.by_time(series.get(_REVISION, ()), max)),
                 now_ms,
                 charts.whole,
             ),
             charts.line(
-                "Slowest 1 % of writes",
-                charts.by_time(series.get(_P99, ()), max),
+                "Write latency (p99)",
+                charts.by_time(series.get(_COMMIT_P99, ()), max),
                 now_ms,
                 charts.milliseconds,
             ),
             charts.line(
-                "Free disk of the fullest node",
-                charts.by_time(series.get(_DISK, ()), min),
+                "Free disk on the fullest node",
+                charts.by_time(series.get(_DISK_FREE, ()), min),
                 now_ms,
                 charts.room,
-                beside=f"of {charts.room(size)}" if size else "",
+                secondary_label=f"of {charts.room(size)}" if size else "",
                 top=size,
             ),
         ]

@@ -1,4 +1,4 @@
-"""Secrets: which there are and who changed them, never their values."""
+"""The pages that list secrets and show their history. They never show a secret's value."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _COLUMNS = (
 
 @dataclass(frozen=True, slots=True)
 class Secret:
-    """One secret: its versions, and its metadata."""
+    """The model of a secret's detail page."""
 
     name: str
     versions: tuple[Version, ...]
@@ -34,45 +34,47 @@ class Secret:
 
 
 def read(cluster: Cluster, request: Request) -> Page:
-    """The page of secrets that was asked for."""
-    found = find(cluster, request, "secrets")
-    model = listed(found, cluster.status["rows"]["secrets"], request.query.get("q", ""))
+    """Load the requested page of secrets."""
+    result = find(cluster, request, "secrets")
+    model = listed(result, cluster.status["rows"]["secrets"], request.query.get("q", ""))
     return Page("Secrets", "list.html", model, watch="secrets/")
 
 
 def read_one(cluster: Cluster, request: Request) -> Page:
-    """The page about the secret of that name."""
+    """Load the detail page of the secret named in the request."""
     history = cluster.get(path_of("secret-history", request.name))["items"]
-    said = history[0].get("metadata") or {}
-    may_write = writers(cluster, "secret", request.name)
-    model = Secret(request.name, versions(history), said, may_write)
+    metadata = history[0].get("metadata") or {}
+    allowed_writers = writers(cluster, "secret", request.name)
+    model = Secret(request.name, versions(history), metadata, allowed_writers)
     return Page(request.name, "secret.html", model, watch=f"secrets/{request.name}")
 
 
 def act(cluster: Cluster, request: Request) -> None:
-    """Goes back to the version that was chosen."""
+    """Revert the secret to the version selected in the form."""
     revert(cluster, request, "secret")
 
 
-def listed(found: Found, total: int, search: str) -> Listing:
-    """The list, of so many secrets in all."""
+def listed(result: Found, total: int, search: str) -> Listing:
+    """Build the list of secrets, out of `total` secrets in the cluster."""
     return Listing(
         "Secrets",
-        f"{found.describe_total(total, 'secret', 'secrets')} No page shows a value.",
+        f"{result.describe_total(total, 'secret', 'secrets')} Values are never shown.",
         _COLUMNS,
-        tuple((*cells(secret), *found.changed(secret)) for secret in found.items),
-        found.describe_empty("secret", "No secrets yet: heroctl secret put -f FILE makes some."),
+        tuple((*cells(secret), *result.changed(secret)) for secret in result.items),
+        result.describe_empty(
+            "secret", "No secrets yet. Create one with heroctl secret put -f FILE."
+        ),
         search,
         example="pay-",
-        pages=found.pages,
+        pages=result.pages,
     )
 
 
 def cells(secret: Mapping[str, Any]) -> tuple[Cell, ...]:
-    """A secret in the list."""
-    said = secret.get("metadata") or {}
+    """Return the table cells for a secret."""
+    metadata = secret.get("metadata") or {}
     return (
         Cell(secret["name"], href=link("secrets", secret["name"])),
         Cell(str(secret["meta"]["version"])),
-        Cell(", ".join(f"{key}={value}" for key, value in said.items())),
+        Cell(", ".join(f"{key}={value}" for key, value in metadata.items())),
     )

@@ -1,5 +1,5 @@
-// Everything works without this file; it adds the buttons that copy a command.
-const told = document.getElementById('told');
+// Everything works without this file; it only makes the copy buttons work.
+const announcement = document.getElementById('announcement');
 
 document.addEventListener('click', async ({ target }) => {
   const button = target.closest('[data-copy]');
@@ -8,10 +8,10 @@ document.addEventListener('click', async ({ target }) => {
   const name = button.firstChild;
   try {
     await navigator.clipboard.writeText(code.textContent);
-    name.data = told.textContent = 'Copied';
+    name.data = announcement.textContent = 'Copied';
   } catch {
     getSelection().selectAllChildren(code);
-    name.data = told.textContent = 'Selected';
+    name.data = announcement.textContent = 'Selected';
   }
-  setTimeout(() => { name.data = 'Copy'; told.textContent = ''; }, 2000);
+  setTimeout(() => { name.data = 'Copy'; announcement.textContent = ''; }, 2000);
 });

@@ -1,73 +1,73 @@
-// Keeps the page as it would be if it were loaded now: every few seconds, and at once when
-// something changed. What one has typed, chosen or selected stays, because only what differs is
-// replaced. A hidden page rests: a browser has six connections for all of them.
-const EVERY_MS = 5000, SOON_MS = 300, SILENCE_MS = 10000;
-const PARTS = ['title', 'link[rel=icon]', '.rail', 'main']; // what a browser's extensions add stays
+// Refreshes the page every few seconds, and immediately when something changes. Typed text and
+// selections are preserved, because only the nodes that differ are replaced. A hidden tab does not
+// refresh, because all tabs share the browser's limit of six connections.
+const REFRESH_INTERVAL_MS = 5000, MIN_PAUSE_MS = 300, STALE_AFTER_MS = 10000;
+const LIVE_SELECTORS = ['title', 'link[rel=icon]', '.rail', 'main']; // Elements added by browser extensions are kept.
 
-let heard = Date.now(), changes = null, isAsked = false, go = () => {};
-const wake = () => { isAsked = true; go(); };
+let lastResponseMs = Date.now(), changes = null, isRefreshRequested = false, endWait = () => {};
+const requestRefresh = () => { isRefreshRequested = true; endWait(); };
 
-const say = why => { document.querySelector('#stale span').textContent = why; };
+const showError = message => { document.querySelector('#stale span').textContent = message; };
 
-async function load() {
-  const answer = await fetch(location, { signal: AbortSignal.timeout(3 * SILENCE_MS) });
-  if (answer.url !== location.href.split('#')[0]) return wake(); // something else was chosen meanwhile
-  const page = new DOMParser().parseFromString(await answer.text(), 'text/html');
-  if (!page.getElementById('menu')) return say(page.querySelector('h1').textContent);
-  heard = Date.now();
-  for (const part of PARTS) become(document.querySelector(part), page.querySelector(part));
+async function refreshPage() {
+  const response = await fetch(location, { signal: AbortSignal.timeout(3 * STALE_AFTER_MS) });
+  if (response.url !== location.href.split('#')[0]) return requestRefresh(); // The URL changed during the request.
+  const page = new DOMParser().parseFromString(await response.text(), 'text/html');
+  if (!page.getElementById('menu')) return showError(page.querySelector('h1').textContent);
+  lastResponseMs = Date.now();
+  for (const part of LIVE_SELECTORS) patchNode(document.querySelector(part), page.querySelector(part));
 }
 
-function become(old, next) {
+function patchNode(old, next) {
   if (old.isEqualNode(next)) return;
   if (old.nodeName !== next.nodeName) return old.replaceWith(next);
   if (old.nodeType !== Node.ELEMENT_NODE) { old.nodeValue = next.nodeValue; return; }
   for (const { name } of [...old.attributes]) if (!next.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of next.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
-  if (old.type === 'radio') old.checked = next.hasAttribute('checked'); // rows move, what one chose with them
+  if (old.type === 'radio') old.checked = next.hasAttribute('checked'); // The selection follows its row when rows move.
   const nodes = [...old.childNodes], wanted = [...next.childNodes];
-  wanted.forEach((node, at) => nodes[at] ? become(nodes[at], node) : old.append(node));
+  wanted.forEach((node, at) => nodes[at] ? patchNode(nodes[at], node) : old.append(node));
   nodes.slice(wanted.length).forEach(node => node.remove());
 }
 
-function listen() {
+function watchChanges() {
   changes?.close();
   const { watch } = document.body.dataset;
   changes = document.hidden || !watch ? null : new EventSource(`/changes?prefix=${encodeURIComponent(watch)}`);
-  changes?.addEventListener('message', wake);
+  changes?.addEventListener('message', requestRefresh);
 }
 
 setInterval(() => {
   const stale = document.getElementById('stale');
-  stale.querySelector('time').textContent = new Date(heard).toISOString().slice(11, 16);
-  stale.hidden = document.hidden || Date.now() - heard < SILENCE_MS;
+  stale.querySelector('time').textContent = new Date(lastResponseMs).toISOString().slice(11, 16);
+  stale.hidden = document.hidden || Date.now() - lastResponseMs < STALE_AFTER_MS;
 }, 1000);
 
-document.addEventListener('visibilitychange', () => { listen(); wake(); });
-listen();
+document.addEventListener('visibilitychange', () => { watchChanges(); requestRefresh(); });
+watchChanges();
 
-// A choice in such a form shows in the page what comes of it.
+// Changing a field of a data-live form updates the URL and refreshes the page.
 document.addEventListener('change', ({ target }) => {
   const form = target.closest('form[data-live]');
   if (!form) return;
   history.replaceState(null, '', `?${new URLSearchParams(new FormData(form))}`);
-  wake();
+  requestRefresh();
 });
 
-// Such a link leads to something that takes its time: the page has it when that was asked for.
-const asked = new Set();
-function askSoon() {
-  for (const { href } of document.querySelectorAll('a[data-soon]')) {
-    if (!asked.has(href)) fetch(href).then(wake, () => {}).then(() => asked.delete(href));
-    asked.add(href);
+// A data-prefetch link starts a slow computation. Fetch it in the background, then refresh the page.
+const prefetching = new Set();
+function prefetchLinks() {
+  for (const { href } of document.querySelectorAll('a[data-prefetch]')) {
+    if (!prefetching.has(href)) fetch(href).then(requestRefresh, () => {}).then(() => prefetching.delete(href));
+    prefetching.add(href);
   }
 }
 
 for (;;) {
-  askSoon();
-  if (!isAsked) await new Promise(done => { go = done; setTimeout(done, EVERY_MS); });
-  isAsked = false;
+  prefetchLinks();
+  if (!isRefreshRequested) await new Promise(done => { endWait = done; setTimeout(done, REFRESH_INTERVAL_MS); });
+  isRefreshRequested = false;
   if (document.hidden) continue;
-  await load().catch(({ name }) => { if (name === 'TypeError') say('heroctl ui has ended: no answer'); });
-  await new Promise(done => setTimeout(done, SOON_MS));
+  await refreshPage().catch(({ name }) => { if (name === 'TypeError') showError('heroctl ui has stopped: no response'); });
+  await new Promise(done => setTimeout(done, MIN_PAUSE_MS));
 }

@@ -79,7 +79,7 @@ def test_job_page_dates_its_image_and_status(served: ServedNode, browser: Consol
     jobs.put("web", {"image": "caddy:1", "replicas": 2})
     jobs.put_status("web", {"running": 2})
     text = browser.get("/jobs/web").text
-    assert "Before that it was nginx:1." in text and "2 of 2 copies were reported running" in text
+    assert "Before that it was nginx:1." in text and "2 of 2 replicas were reported running" in text
     for replicas in range(3, 15):
         jobs.put("web", {"image": "caddy:1", "replicas": replicas})
     assert "Its image is 1 at least since" in browser.get("/jobs/web").text
@@ -130,7 +130,9 @@ def test_page_after_the_last_row_does_not_call_the_list_empty(
     served.node.secrets.put("a", b"x")
     for path in ("/secrets?after=z&from=26", "/audit?from=26", "/audit?from=5000"):
         text = browser.get(path).text
-        assert "fits." in text and " yet" not in text.partition("Find")[2] and "26–25" not in text
+        assert (
+            "matches." in text and " yet" not in text.partition("Search")[2] and "26–25" not in text
+        )
 
 
 def test_access_page_names_patterns_and_anonymous_callers(
@@ -157,7 +159,7 @@ def test_expired_tokens_are_marked() -> None:
 def test_status_warnings_prevent_all_is_well(served: ServedNode, browser: ConsoleBrowser) -> None:
     backed_up(served.node)
     drilled(served.node)
-    assert "All is well." in browser.get("/overview").text
+    assert "Healthy." in browser.get("/overview").text
     served.node.acl.policies.put("anonymous", [{"resource": "*", "name": "*", "actions": ["*"]}])
     text = browser.get("/overview").text
     assert "Safe, with 1 warning." in text and "Warning: callers without a token may" in text
@@ -177,8 +179,8 @@ def test_no_backup_is_announced_without_a_quorum(
     ("changes", "process", "reason"),
     [
         ({}, None, "no process runs it"),
-        ({"is_paused": True}, "batch:7", "not while the cluster is paused"),
-        ({"has_quorum": False}, "batch:7", "not without a quorum"),
+        ({"is_paused": True}, "batch:7", "on hold: cluster paused"),
+        ({"has_quorum": False}, "batch:7", "on hold: no quorum"),
     ],
 )
 def test_task_that_cannot_run_has_no_next_run(
@@ -196,13 +198,13 @@ def test_task_that_cannot_run_has_no_next_run(
     [
         (
             make_status(True, False, False, False, False, has_quorum=False),
-            "Nothing can be written",
+            "The cluster is read-only",
             "It cannot reach four of five nodes. Start or reconnect two of them.",
         ),
         (
             make_status(True, True, False, has_quorum=False),
-            "Nothing can be written",
-            "Look at their disks and their network.",
+            "The cluster is read-only",
+            "Check the nodes' disks and network.",
         ),
         (
             make_status(True, alerts=[{"severity": "critical", "name": "state_differs"}]),
@@ -225,7 +227,7 @@ def test_verdict_of_a_degraded_cluster(status: dict[str, Any], headline: str, en
 def test_first_step_counts_members_that_are_down() -> None:
     for status in (make_status(True, True, False), make_status(True, True, True, False, False)):
         step = next_steps.steps(status, {"next_run": None})[0]
-        assert step.is_done and step.text.endswith("If one more fails, they stop.")
+        assert step.is_done and step.text.endswith("They stop if one more node fails.")
 
 
 def test_backup_without_a_confirmed_copy_is_not_the_newest() -> None:
@@ -242,4 +244,4 @@ def test_copy_of_a_node_that_never_had_a_quorum_is_not_called_fresh(
 ) -> None:
     served.node.replicator.go_read_only()
     monkeypatch.setattr(Status, "age_s", None)
-    assert "The age of its copy is unknown." in browser.get("/jobs").text
+    assert "The age of its data is unknown." in browser.get("/jobs").text

@@ -32,7 +32,7 @@ def test_a_restore_is_a_command_to_copy(served: ServedNode, browser: ConsoleBrow
     shown = browser.get("/backups")
     assert "Every backup has a confirmed copy." in shown.text and "1–14 of 16" in shown.text
     assert f"heroctl snapshot restore --online --dry-run --at {newest['created_at']}" in shown.text
-    assert "Takes about 35 seconds" in shown.text
+    assert "Duration about 35 seconds" in shown.text
     chosen = browser.get(f"/backups?of={names[1]}&from=1").text
     assert "Restore the backup of yesterday" in chosen
     assert f"heroctl snapshot restore --online --at {yesterday['created_at']}" in chosen
@@ -71,7 +71,7 @@ def test_the_plan_in_words() -> None:
     """What comes back, and what is lost by name; metrics come every minute and are no loss."""
     plan = plan_of(PLAN, NOW_MS)
     assert plan.comes_back == "3\N{NARROW NO-BREAK SPACE}409 jobs, 1 secret"
-    assert plan.is_lost == ("1 job lost: web; 2 jobs as it was",)
+    assert plan.is_lost == ("1 job lost: web; 2 jobs rolled back",)
 
 
 class Cluster:

@@ -34,7 +34,7 @@ def test_only_rows_have_an_older_copy() -> None:
     node = BusyNode()
     cluster = Cluster(cast(Client, node))
     with pytest.raises(Overloaded):
-        cluster.get("/v1/backup/status", of_node=True)
+        cluster.get("/v1/backup/status", node_local=True)
     with pytest.raises(Overloaded):
         cluster.get("/v1/jobs")
     assert node.asked == [None, None, {"consistency": "stale"}]

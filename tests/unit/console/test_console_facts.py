@@ -24,20 +24,20 @@ def status(*connected: bool, has_quorum: bool = True) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("given", "now", "note", "tone"),
     [
-        (status(True, True, True), "3 of 3 work", "One may fail, and writes go on.", "ok"),
-        (status(*[True] * 5), "5 of 5 work", "Two may fail, and writes go on.", "ok"),
-        (status(True, True), "2 of 2 work", "If one fails, writes stop.", "ok"),
+        (status(True, True, True), "3 of 3 online", "One can fail without stopping writes.", "ok"),
+        (status(*[True] * 5), "5 of 5 online", "Two can fail without stopping writes.", "ok"),
+        (status(True, True), "2 of 2 online", "If one fails, writes stop.", "ok"),
         (
             status(True, True, False),
-            *("2 of 3 work", "Writes go on. If one more fails, they stop.", "warn"),
+            *("2 of 3 online", "Writes continue. They stop if one more node fails.", "warn"),
         ),
         (
             status(*[True] * 4, False),
-            *("4 of 5 work", "Writes go on. One more may fail.", "warn"),
+            *("4 of 5 online", "Writes continue. One more can fail.", "warn"),
         ),
         (
             status(True, False, False, has_quorum=False),
-            *("1 of 3 work", "Writes have stopped until 2 work.", "bad"),
+            *("1 of 3 online", "Writes have stopped until 2 are online.", "bad"),
         ),
     ],
 )
@@ -56,15 +56,20 @@ def snapshot(created_at: str = "2026-12-23T03:00:02Z", **states: str) -> dict[st
 @pytest.mark.parametrize(
     ("states", "lacks", "now", "note"),
     [
-        ({"near": "ok", "far": "ok"}, [], "3-2-1 holds", "Three copies, two media, one offsite."),
+        (
+            {"near": "ok", "far": "ok"},
+            [],
+            "3-2-1 rule met",
+            "Three copies, two media, one offsite.",
+        ),
         (
             {"near": "failed", "far": "pending"},
-            *(["1 of 3 copies"], "1 of 3", "The newest is on node-1 only."),
+            *(["1 of 3 copies"], "1 of 3", "The newest backup is on node-1 only."),
         ),
         (
             {"near": "ok", "far": "missing"},
             *(["2 of 3 copies", "no copy offsite"], "2 of 3"),
-            "It falls short: 2 of 3 copies, no copy offsite.",
+            "Below the 3-2-1 rule: 2 of 3 copies, no copy offsite.",
         ),
     ],
 )
@@ -75,7 +80,7 @@ def test_where_the_newest_backup_is(
     found = {"snapshots": [snapshot(**states)], "lacks": lacks, "destinations": PLACES}
     fact = facts.copies(found)
     assert (fact.now, fact.note) == (now, note)
-    assert fact.tone == {"3-2-1 holds": "ok", "1 of 3": "bad", "2 of 3": "warn"}[now]
+    assert fact.tone == {"3-2-1 rule met": "ok", "1 of 3": "bad", "2 of 3": "warn"}[now]
     node, near, far = fact.copies
     assert [each.lacks for each in fact.copies] == [False, *(s != "ok" for s in states.values())]
     assert node.is_node and far.is_away and not near.is_away and far.x - near.x > near.x - node.x
@@ -92,7 +97,7 @@ def test_a_backup_that_is_still_being_copied_is_no_alarm() -> None:
     ("state", "word", "tone"),
     [
         ("ok", "ok", "ok"),
-        ("pending", "on its way", "warn"),
+        ("pending", "uploading", "warn"),
         ("missing", "missing", "warn"),
         ("stale", "stale", "warn"),
         ("unverified", "not verified", "none"),
@@ -105,7 +110,7 @@ def test_the_words_for_a_copy(state: str, word: str, tone: str) -> None:
     [row] = copies.matrix(found, 1, 4).rows
     assert (row.copies[1].word, row.copies[1].tone) == (word, tone)
     found["snapshots"][0]["unread"] = ["near"]
-    assert copies.matrix(found, 1, 4).rows[0].copies[1].word == "ok, unread"
+    assert copies.matrix(found, 1, 4).rows[0].copies[1].word == "ok, not read back"
 
 
 def test_a_year_of_restore_tests() -> None:
@@ -134,7 +139,7 @@ def test_seven_days_as_a_line() -> None:
     values = {NOW_MS - ago * hour: float(value) for ago, value in ((200, 9), (84, 0), (0, 600))}
     found = charts.line("Writes", values, NOW_MS, charts.whole, top=600.0)
     assert found is not None
-    assert (found.now, found.beside, found.points) == ("600", "most 600", "350,48.0 700,0.0")
+    assert (found.now, found.beside, found.points) == ("600", "max 600", "350,48.0 700,0.0")
     assert charts.line("Writes", {NOW_MS: 1.0}, NOW_MS, charts.whole) is None
     rising = {0: 0.0, 60_000: 6.0, 120_000: 2.0}
     assert charts.rates(rising) == {60_000: 6.0, 120_000: 0.0}
@@ -155,7 +160,7 @@ def test_an_alert_reads_as_a_sentence() -> None:
     first, second, third = next_steps.alerts({"alerts": [alert, away, older]}, NOW_MS)
     assert first.title == "The backup of today 03:00 did not get to near"
     assert first.text == "Access denied. Mend it."
-    assert (first.began, first.on_it) == ("Since 21 Dec 04:20.", "ana is on it since 06:12")
+    assert (first.began, first.on_it) == ("Since 21 Dec 04:20.", "Acknowledged by ana since 06:12")
     assert second.title == "node-3 has not answered"
     assert (third.title, third.text, third.commands) == ("No backup", "Make one.", ())
 

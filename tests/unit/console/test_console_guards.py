@@ -86,7 +86,7 @@ def test_only_a_form_of_the_page_changes_something(browser: ConsoleBrowser) -> N
     """A POST with the cookie, but without the token of that very page, does nothing."""
     for form in ({}, {"token": ""}, {"token": "é"}, {"token": "0" * 64}):
         shown = browser.post("/jobs", form)
-        assert (shown.status, "was not sent by the page" in shown.text) == (403, True)
+        assert (shown.status, "Invalid form token" in shown.text) == (403, True)
 
 
 def test_every_answer_forbids_frames_and_foreign_code(

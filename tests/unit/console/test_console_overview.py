@@ -50,11 +50,12 @@ def test_a_new_cluster_is_told_what_to_do(served: ServedNode, browser: ConsoleBr
     """Until a backup was restored once: what is done has a mark, the rest its commands."""
     reads(
         browser.get("/overview"),
-        "Not safe yet. If everything burned now, you would lose everything : there is no backup",
+        "Not safe yet. If the whole site were lost now, you would lose everything : "
+        "there is no backup",
         "Four steps are left.",
-        "1 Three nodes",
+        "1 Run three nodes",
         "heroctl key confirm copy.key",
-        "Done: Backups have a place to go They go to near and far.",
+        "Done: Backup destinations are configured Backups are stored at near and far.",
         "heroctl backup run && heroctl backup test --run",
     )
 
@@ -67,17 +68,17 @@ def test_a_cluster_that_is_well_says_so_first(served: ServedNode, browser: Conso
     served.node.jobs.put("web", {}, actor=Actor("payments-ci", operator=True))
     reads(
         browser.get("/overview"),
-        "All is well. If everything burned now, you would lose the last 60 minutes of changes.",
+        "Healthy. If the whole site were lost now, you would lose the last 60 minutes of changes.",
         "The last successful restore test took 35 seconds .",
         "Newest backup 60 minutes old",
-        "3-2-1 holds",
+        "3-2-1 rule met",
         "Restore test Passed 60 minutes ago",
         "Node’s disk near far, offsite",
         "24 25 26 27 28 29 30 31 32 33 34 35",
         "payments-ci put job web",
         "Changes not yet offsite",
-        "Writes a minute 6",
-        "Free disk of the fullest node 381 GB of 960 GB",
+        "Writes per minute 6",
+        "Free disk on the fullest node 381 GB of 960 GB",
     )
 
 
@@ -91,16 +92,16 @@ def test_a_bad_day_says_what_to_type(served: ServedNode, browser: ConsoleBrowser
     reads(
         shown,
         "Overview 4 alerts",
-        "Not safe. If everything burned now, you would lose the last 2 days of changes.",
-        "The cluster itself works.",
+        "Not safe. If the whole site were lost now, you would lose the last 2 days of changes.",
+        "The cluster itself is healthy.",
         "critical: No snapshot was verified for 2 days",
         "near: access denied; far: access denied.",
         "heroctl backup doctor",
         "<b>node-3 has not answered for 3 hours",
         "heroctl cluster remove '<b>node-3'",
         "Newest backup offsite 2 days old",
-        "1 of 3 The newest is on memory only.",
-        "Restore test Failed 60 minutes ago The last that passed is of",
+        "1 of 3 The newest backup is on memory only.",
+        "Restore test Failed 60 minutes ago The last successful test was on",
         "failed failed",
         "failed",
     )
@@ -108,7 +109,7 @@ def test_a_bad_day_says_what_to_type(served: ServedNode, browser: ConsoleBrowser
     form = {"token": shown.token, "alert": "member_missing", "subject": "<b>node-3"}
     assert browser.post("/overview", form).status == 303
     assert [alert.subject for alert in alerts.current if alert.acknowledged] == ["<b>node-3"]
-    reads(browser.get("/overview"), "is on it since")
+    reads(browser.get("/overview"), "Acknowledged by", "since")
 
 
 def test_a_cluster_without_a_quorum_still_has_its_page(
@@ -119,7 +120,7 @@ def test_a_cluster_without_a_quorum_still_has_its_page(
     drilled(served.node)
     served.node.replicator.go_read_only()
     shown = browser.get("/overview")
-    reads(shown, "Nothing can be written.", "Writes have stopped, although a majority", "Today")
+    reads(shown, "The cluster is read-only.", "Writes have stopped, although a majority", "Today")
 
 
 def test_who_may_see_less_sees_less(served: ServedNode) -> None:
@@ -131,6 +132,6 @@ def test_who_may_see_less_sees_less(served: ServedNode) -> None:
         browser = ConsoleBrowser(link)
         browser.enter()
         shown = browser.get("/overview")
-        reads(shown, "All is well.", "Nodes 1 of 1 work", "memory leader")
-        assert "Last changes" not in shown.text and "Restore test" not in shown.text
+        reads(shown, "Healthy.", "Nodes 1 of 1 online", "memory leader")
+        assert "Recent changes" not in shown.text and "Restore test" not in shown.text
         assert browser.get("/backups").status == 403

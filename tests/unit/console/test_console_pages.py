@@ -37,23 +37,29 @@ def catalogue(served: ServedNode) -> None:
     [
         ("/jobs", ["2 jobs.", "night every day at 02:30", "pay-api 2 of 3 pay/api: 7.2.0"]),
         ("/jobs?q=team=payments", ["pay-api"]),
-        ("/jobs?q=x", ["No job fits."]),
+        ("/jobs?q=x", ["No job matches."]),
         (f"/jobs?after=a&from={'9' * 5000}", ["night"]),
-        ("/jobs?only=lacking", ["Too few copies", "pay-api 2 of 3"]),
+        ("/jobs?only=lacking", ["Too few replicas", "pay-api 2 of 3"]),
         ("/jobs?only=today&q=n", ["Changed today", "night every day"]),
-        ("/jobs?only=lacking&q=n", ["No job fits."]),
+        ("/jobs?only=lacking&q=n", ["No job matches."]),
         (
             "/jobs/pay-api",
-            ["Version 2", "by payments-ci", "…/pay/api: 7.1.0", "Go back to 1", "On node-1"],
+            [
+                "Version 2",
+                "by payments-ci",
+                "…/pay/api: 7.1.0",
+                "Revert to version 1",
+                "Nodes node-1",
+            ],
         ),
         ("/machines", ["hall-a unknown 10.0.0.1", "never cpu 16"]),
         ("/ingress", ["shop 2 of 3 https:// shop.example/"]),
         ("/locks", ["No lock is held.", "No tasks yet"]),
         ("/secrets", ["pay-key 2"]),
-        ("/secrets/pay-key", ["Version 2", "by payments-ci", "Go back to 1"]),
+        ("/secrets/pay-key", ["Version 2", "by payments-ci", "Revert to version 1"]),
         ("/audit", ["payments-ci put secret pay-key", "applied"]),
         ("/audit?q=put+job", ["payments-ci put job pay-api", "ana put job pay-api"]),
-        ("/audit?q=nobody", ["No record fits."]),
+        ("/audit?q=nobody", ["No record matches."]),
         ("/jobs/no-such-job", ["job no-such-job does not exist"]),
     ],
 )
@@ -122,11 +128,11 @@ def test_a_question_about_rights(served: ServedNode, browser: ConsoleBrowser) ->
     asked = "/access?token=test&action=write&what="
     assert "Yes : rule 1 of policy test" in browser.get(asked + "job/pay-api").text
     assert "No : no rule" in browser.get(asked + "job/web").text
-    assert "Cannot answer : ask for a kind and a name" in browser.get(asked + "web").text
+    assert "Cannot answer : enter a kind and a name" in browser.get(asked + "web").text
     assert "test test may write job pay-*" in browser.get("/access").text
-    rule = "Who may change it test rule 1 of policy test allows it"
+    rule = "Write access test rule 1 of policy test allows it"
     assert rule in browser.get("/jobs/pay-api").text
-    assert "No token may." in browser.get("/jobs/night").text
+    assert "No token has write access." in browser.get("/jobs/night").text
 
 
 def test_without_a_quorum_a_node_tells_what_it_has(
@@ -136,7 +142,7 @@ def test_without_a_quorum_a_node_tells_what_it_has(
     served.node.replicator.go_read_only()
     shown = browser.get("/jobs")
     assert shown.status == 200
-    assert "Nothing can be written" in shown.text
+    assert "The cluster is read-only" in shown.text
     assert "pay-api" in shown.text
 
 

@@ -31,7 +31,7 @@ def status(**changes: Any) -> dict[str, Any]:
 
 
 AWAY = [{"voter": True, "is_connected": each} for each in (True, False, False)]
-LOSS = "If everything burned now, you would lose the last 8 seconds of changes."
+LOSS = "If the whole site were lost now, you would lose the last 8 seconds of changes."
 
 
 @pytest.mark.parametrize(
@@ -39,7 +39,7 @@ LOSS = "If everything burned now, you would lose the last 8 seconds of changes."
     [
         (
             {"has_quorum": False, "is_paused": True, "members": AWAY, "alerts": [CRITICAL]},
-            *("bad", "Nothing can be written"),
+            *("bad", "The cluster is read-only"),
             (
                 "This node has had no quorum since 04:11. It cannot reach two of three nodes. "
                 "Start or reconnect one of them."
@@ -47,18 +47,18 @@ LOSS = "If everything burned now, you would lose the last 8 seconds of changes."
         ),
         (
             {"has_quorum": False, "mode_since": "2026-12-22T23:11:00Z"},
-            *("bad", "Nothing can be written"),
-            "No node leads since yesterday 23:11. Look at their disks and their network.",
+            *("bad", "The cluster is read-only"),
+            "There has been no leader since yesterday 23:11. Check the nodes' disks and network.",
         ),
         (
             {"is_paused": True, "alerts": [CRITICAL]},
             *("warn", "Paused since the restore"),
-            "No backups, no alerts, and nothing expires, until you type heroctl cluster resume.",
+            "Backups, alerts and expiry are suspended until you run heroctl cluster resume.",
         ),
         (
             {"alerts": [WARNING, CRITICAL], "restore_tested_at": None},
             *("bad", "Not safe"),
-            f"{LOSS} The cluster itself works.",
+            f"{LOSS} The cluster itself is healthy.",
         ),
         (
             {"restore_tested_at": None, "alerts": [WARNING]},
@@ -66,8 +66,8 @@ LOSS = "If everything burned now, you would lose the last 8 seconds of changes."
         ),
         ({"alerts": [WARNING]}, "warn", "Safe, with 1 warning", LOSS),
         ({"alerts": [WARNING] * 2}, "warn", "Safe, with 2 warnings", LOSS),
-        ({"members": AWAY[:2]}, "warn", "Safe, with 1 node away", LOSS),
-        ({}, "ok", "All is well", LOSS),
+        ({"members": AWAY[:2]}, "warn", "Safe, with 1 node unreachable", LOSS),
+        ({}, "ok", "Healthy", LOSS),
     ],
 )
 def test_the_first_that_holds_is_said(
@@ -83,22 +83,23 @@ def test_the_first_that_holds_is_said(
 @pytest.mark.parametrize(
     ("point", "sentence"),
     [
-        ({"seconds": 0}, "If everything burned now, you would lose nothing."),
+        ({"seconds": 0}, "If the whole site were lost now, you would lose nothing."),
         (
             {"seconds": 0, "offsite": False, "condition": "the disk survives"},
             "If every node were lost now, you would lose nothing, provided that the disk survives.",
         ),
         (
             {"seconds": 172_800},
-            "If everything burned now, you would lose the last 2 days of changes.",
+            "If the whole site were lost now, you would lose the last 2 days of changes.",
         ),
         (
             {"at_most": True},
-            "If everything burned now, you would lose at most the last 8 seconds of changes.",
+            "If the whole site were lost now, you would lose at most the last "
+            "8 seconds of changes.",
         ),
         (
             {"at_most": True, "seconds": 10_799},
-            "If everything burned now, you would lose at most the last 3 hours of changes.",
+            "If the whole site were lost now, you would lose at most the last 3 hours of changes.",
         ),
         (
             {"offsite": False},
