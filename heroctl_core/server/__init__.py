@@ -1,1 +1,1 @@
-"""The HTTP API: a table of routes over the services; only http/request.py knows the library."""
+"""The HTTP API: a route table on top of the node's services, and its transport in http/."""

@@ -1,5 +1,7 @@
-"""The routes of backups: runs and their schedule, what is stored, restore tests, the doctor. Rights
-are checked by what `node` gives."""
+"""Routes for backup runs and schedules, stored archives, restore tests and diagnostics.
+
+The node's services check the permissions.
+"""
 
 from __future__ import annotations
 
@@ -16,44 +18,47 @@ from .wire import Call, Reply
 
 
 def timetable(node: Node, actor: Actor, _: Call) -> Reply:
-    """The schedule of this node's configuration in words, and the next times."""
+    """Return a description of this node's backup schedule and the next run times."""
     return Reply(node.planned.timetable(actor=actor).to_json())
 
 
 def runs(node: Node, actor: Actor, _: Call) -> Reply:
-    """The runs that the cluster remembers with the copies that they made, the newest first."""
-    found = [progress.to_json() for progress in node.planned.runs(actor=actor)]
-    return Reply({"kind": "backup run", "items": found})
+    """List the recorded backup runs and the copies that they made, newest first."""
+    items = [progress.to_json() for progress in node.planned.runs(actor=actor)]
+    return Reply({"kind": "backup run", "items": items})
 
 
 def run(node: Node, actor: Actor, call: Call) -> Reply:
-    """One run, or its newest attempt when it had to begin anew."""
+    """Return one backup run, or its latest attempt if it was restarted."""
     return Reply(node.planned.progress(call.names["name"], actor=actor).to_json())
 
 
 def ask(node: Node, actor: Actor, call: Call) -> Reply:
-    """Asks the leader for a backup now."""
+    """Ask the leader to start a backup now."""
     body = documents.fields(call, "backup run", "accept_older")
     accept_older = bool(body.get("accept_older"))
-    asked = node.planned.ask(accept_older=accept_older, request_id=call.request_id, actor=actor)
-    return Reply(asked.to_json())
+    progress = node.planned.ask(accept_older=accept_older, request_id=call.request_id, actor=actor)
+    return Reply(progress.to_json())
 
 
 _RUN: Final = schemas.answer(name=schemas.TEXT, state=schemas.TEXT, copies=schemas.MAP)
 
 
 def overview(node: Node, actor: Actor, _: Call) -> Reply:
-    """Each snapshot's copies, whether the rule 3-2-1 holds, what retention did last, and how far
-    the changes are stored."""
-    shown, times = node.stored.overview(actor=actor).to_json(), node.planned.timetable()
-    shown["next_run"] = times.to_json()["next_at"][0] if times.enabled else None
-    shown["keys"] = [*node.doctor.keys()]
-    outlook = node.status().outlook
-    return Reply(shown | {"exposure": None if outlook is None else outlook.to_json()})
+    """Return the backup status.
+
+    It includes the copies of each snapshot, compliance with the 3-2-1 rule, the last retention
+    result and the lag of continuous backup.
+    """
+    body, schedule = node.stored.overview(actor=actor).to_json(), node.planned.timetable()
+    body["next_run"] = schedule.to_json()["next_at"][0] if schedule.enabled else None
+    body["keys"] = [*node.doctor.keys()]
+    lag = node.status().outlook
+    return Reply(body | {"exposure": None if lag is None else lag.to_json()})
 
 
 def flush(node: Node, actor: Actor, call: Call) -> Reply:
-    """Store pending changes at every destination now, and return how far each one is."""
+    """Upload pending changes to every destination now, and return the position of each."""
     documents.refuse_fields(call)
     return Reply(node.continuous_backup.flush(actor=actor).to_json())
 
@@ -84,78 +89,87 @@ _POSITION: Final = schemas.answer(
 
 
 def archives(node: Node, actor: Actor, call: Call) -> Reply:
-    """The cluster's archives at one destination or at all, the newest first."""
+    """List the cluster's archives at one or all destinations, newest first."""
     return Reply(node.stored.list(call.query.get("dest"), actor=actor).to_json())
 
 
 def reconcile(node: Node, actor: Actor, _: Call) -> Reply:
-    """Notes what is at the destinations now, as after another key for archives that exist."""
+    """Update the backup records from what the destinations currently hold.
+
+    Use this, for example, after providing another key for existing archives.
+    """
     return Reply({"warnings": [*node.stored.reconcile(actor=actor)]})
 
 
 def plans(node: Node, actor: Actor, call: Call) -> Reply:
-    """What retention would delete now, and why the rest stays; with `versions` of former ones."""
+    """Return what retention would delete now and why the rest is kept.
+
+    With `versions`, the plan covers noncurrent object versions.
+    """
     versions = call.flag("versions")
-    found = node.stored.plans(call.query.get("dest"), versions=versions, actor=actor)
-    return Reply({name: plan.to_json() for name, plan in found.items()})
+    by_destination = node.stored.plans(call.query.get("dest"), versions=versions, actor=actor)
+    return Reply({name: plan.to_json() for name, plan in by_destination.items()})
 
 
 def prune(node: Node, actor: Actor, call: Call) -> Reply:
-    """Deletes exactly the archives in `delete`, when the plan still names each of them. `changes`
-    is the base of a plan: then it is the pieces that are in that archive, or with `versions` the
-    former ones, as many as some seconds allow."""
+    """Delete exactly the archives in `delete`, provided that the plan still lists them all.
+
+    If `changes` is set to the base archive of a plan, delete the change segments that this archive
+    covers instead, or with `versions` their noncurrent versions. One request deletes as many
+    segments as it can within a few seconds.
+    """
     body = documents.fields(call, "prune", "delete changes versions")
     names, base = documents.required(body, "prune", "delete"), body.get("changes")
     if base is None:
-        done = node.stored.prune(call.names["dest"], names, actor=actor)
+        result = node.stored.prune(call.names["dest"], names, actor=actor)
     else:
         versions = bool(body.get("versions"))
-        done = node.stored.prune_pieces(call.names["dest"], base, versions=versions, actor=actor)
-    return Reply(done.to_json())
+        result = node.stored.prune_pieces(call.names["dest"], base, versions=versions, actor=actor)
+    return Reply(result.to_json())
 
 
 def delete_archive(node: Node, actor: Actor, call: Call) -> Reply:
-    """Deletes one archive, at one destination or wherever this node can."""
+    """Delete an archive from one destination, or from all that this node can reach."""
     name, newest = call.names["name"], call.flag("newest")
-    done = node.stored.delete(name, call.query.get("dest"), newest=newest, actor=actor)
-    return Reply({place: deleted.to_json() for place, deleted in done.items()})
+    result = node.stored.delete(name, call.query.get("dest"), newest=newest, actor=actor)
+    return Reply({destination: deleted.to_json() for destination, deleted in result.items()})
 
 
 _DELETED: Final = schemas.answer(deleted=schemas.listed(schemas.TEXT), skipped=schemas.TEXTS)
 
 
 def list_tests(node: Node, actor: Actor, _: Call) -> Reply:
-    """The restore tests that the cluster remembers, the newest first."""
+    """List the recorded restore tests, newest first."""
     cluster = node.status().cluster
-    found = [shown_test(test, cluster) for test in node.restore_tests.list(actor=actor)]
-    return Reply({"kind": "restore test", "items": found})
+    items = [shown_test(test, cluster) for test in node.restore_tests.list(actor=actor)]
+    return Reply({"kind": "restore test", "items": items})
 
 
 def ask_test(node: Node, actor: Actor, _: Call) -> Reply:
-    """Begins a restore test on this node; it is listed under that name when it has ended."""
+    """Start a restore test on this node and return the name under which it will be listed."""
     return Reply({"name": node.restore_tests.ask(actor=actor)})
 
 
 def shown_test(test: RestoreTest, cluster: str) -> dict[str, Any]:
-    """A restore test as the API and the command line show it."""
-    told: dict[str, Any] = {"name": test.name, **to_json(test)}
+    """Return a restore test in the JSON form that the API and the CLI use."""
+    document: dict[str, Any] = {"name": test.name, **to_json(test)}
     for key in ("started", "ended", "scheduled"):
-        time_ms = told.pop(f"{key}_ms")
-        told[f"{key}_at"] = None if time_ms is None else rfc3339(time_ms)
+        time_ms = document.pop(f"{key}_ms")
+        document[f"{key}_at"] = None if time_ms is None else rfc3339(time_ms)
     recovery_s = round(sum(test.seconds.values()), 3) or None
-    return {**told, "recovery_s": recovery_s, "evidence": of_test(test, cluster).to_json()}
+    return {**document, "recovery_s": recovery_s, "evidence": of_test(test, cluster).to_json()}
 
 
 _TEST: Final = schemas.answer(name=schemas.TEXT, verdict=schemas.TEXT, started_at=schemas.TIME)
 
 
 def examine(node: Node, actor: Actor, _: Call) -> Reply:
-    """What is well and what is not with all that backups need; uses each destination once."""
+    """Check everything that backups depend on, including one access to each destination."""
     return Reply({"items": [finding.to_json() for finding in node.doctor.examine(actor=actor)]})
 
 
 def confirm(node: Node, actor: Actor, call: Call) -> Reply:
-    """Notes that somebody has a copy of the key that new backups need."""
+    """Record that the caller has a copy of the key that new backups are encrypted with."""
     body = documents.fields(call, "key copy", "key_id")
     key_id = documents.required(body, "key copy", "key_id")
     node.doctor.confirm(key_id, actor=actor)

@@ -1,7 +1,7 @@
-"""What the routes for those who run the cluster do: members, generations, alerts and the audit log.
+"""Route handlers for cluster administration: members, generations, alerts and the audit log.
 
-Rights are checked by what `node` gives; which cluster an empty node joins, and what becomes of a
-generation, is for the operator of its own machine.
+The node's services check the permissions. Only the operator on the node's own machine may make it
+join a cluster or change its generation.
 """
 
 from __future__ import annotations
@@ -23,44 +23,46 @@ from .wire import Call, Reply
 
 
 def members(node: Node, actor: Actor, call: Call) -> Reply:
-    """All members, as the leader sees them or, when stale, as this node does; and what this node
-    warns of, as who is not reached."""
-    found = shown(node.members.list(consistency=call.consistency), actor)
-    told = {
+    """List all members as the leader sees them, or as this node does in a stale read.
+
+    The response includes this node's warnings, for example about unreachable members.
+    """
+    items = shown(node.members.list(consistency=call.consistency), actor)
+    body = {
         "kind": "member",
-        "items": found,
+        "items": items,
         "warnings": member_warnings(node.status().raft, actor),
     }
-    return Reply(told, stale=call.is_stale)
+    return Reply(body, stale=call.is_stale)
 
 
 def remove(node: Node, actor: Actor, call: Call) -> Reply:
-    """Removes one member, by name or id, and revokes its certificates when that is asked for."""
+    """Remove a member by name or id, and optionally revoke its certificates."""
     member, revoke = call.names["name"], call.flag("revoke")
     if revoke and node.status().tls is None:
         raise UsageError(
-            f"the nodes talk without TLS: {member} has no certificate to revoke",
-            hint="leave revoke out; only this machine reaches them",
+            f"the cluster does not use TLS, so {member} has no certificate to revoke",
+            hint="omit the revoke option; the nodes are reachable only from this machine",
         )
     node.members.remove(member, revoke=revoke, actor=actor)
     return Reply({"removed": member})
 
 
 def transfer_leader(node: Node, actor: Actor, call: Call) -> Reply:
-    """Lets another voter lead: the one in `to`, or the most caught-up one."""
+    """Transfer leadership to the voter in `to`, or to the most up-to-date voter."""
     to = documents.fields(call, "transfer-leader", "to").get("to")
     [leader] = shown([node.members.transfer_leader(to or "", actor=actor)], actor)
     return Reply(leader)
 
 
 def sync_time(node: Node, actor: Actor, call: Call) -> Reply:
-    """Move the state's time forward to the clocks. This cannot be undone."""
+    """Advance the cluster's time to match the members' clocks. This cannot be undone."""
     documents.refuse_fields(call)
     return Reply({"moved_s": node.members.sync_time(actor=actor)})
 
 
 def join(node: Node, actor: Actor, call: Call) -> Reply:
-    """Names a member of the cluster that this node, with an empty folder, shall join."""
+    """Join the cluster of the member at `address`. This node's data directory must be empty."""
     actor.check_operator("a node joins a cluster")
     body = documents.fields(call, "join", "address")
     address = documents.required(body, "join", "address")
@@ -68,46 +70,47 @@ def join(node: Node, actor: Actor, call: Call) -> Reply:
     return Reply({"joining": address})
 
 
-_NUMBER_MAX: Final = 2**53  # every JSON reader keeps it exactly
+_NUMBER_MAX: Final = 2**53  # Every JSON parser represents numbers up to this one exactly.
 
 
 def audit_records(node: Node, actor: Actor, call: Call) -> Reply:
-    """The newest records, or those behind the number `after`; oldest first."""
-    found = node.audit.list(
-        limit=call.number("limit", most=limits.AUDIT_ROWS) or NEWEST,
-        after=call.number("after", most=_NUMBER_MAX),
+    """List the latest audit records, or those after record number `after`, oldest first."""
+    records = node.audit.list(
+        limit=call.number("limit", maximum=limits.AUDIT_ROWS) or NEWEST,
+        after=call.number("after", maximum=_NUMBER_MAX),
         rights=call.flag("rights"),
         contains=call.query.get("contains", ""),
         consistency=call.consistency,
         actor=actor,
     )
     return Reply(
-        {"kind": "audit", "items": [record.to_json() for record in found]}, stale=call.is_stale
+        {"kind": "audit", "items": [record.to_json() for record in records]}, stale=call.is_stale
     )
 
 
 def audit_chain(node: Node, actor: Actor, call: Call) -> Reply:
-    """Everything as it is kept, in base64, so that whoever asks can verify it."""
+    """Return the stored audit chain in base64, so that the caller can verify it."""
     data = node.audit.chain(consistency=call.consistency, actor=actor)
     return Reply({"chain": base64.b64encode(data).decode()}, stale=call.is_stale)
 
 
 def try_channels(node: Node, actor: Actor, _: Call) -> Reply:
-    """Sends a test message over every channel of this node, and tells which of them took it."""
-    tried = node.alerts.test(actor=actor)
-    return Reply({"channels": [{"name": n, "problem": problem} for n, problem in tried.items()]})
+    """Send a test message to each of this node's alert channels and return the results."""
+    problems = node.alerts.test(actor=actor)
+    return Reply(
+        {"channels": [{"name": name, "problem": problem} for name, problem in problems.items()]}
+    )
 
 
 def acknowledge(node: Node, actor: Actor, call: Call) -> Reply:
-    """Notes that the caller is on an alert, which `name` and `subject` say: for every node, until
-    the alert is over."""
+    """Acknowledge the alert with this `name` and `subject` on all nodes until it resolves."""
     body = documents.fields(call, "acknowledgement", "name subject")
     name, subject = documents.required(body, "acknowledgement", "name"), body.get("subject") or ""
     return Reply(told_of(node.alerts.acknowledge(name, subject, actor=actor)))
 
 
 def resume(node: Node, actor: Actor, call: Call) -> Reply:
-    """Ends a contest or a pause, or declares the other nodes destroyed."""
+    """End a split-brain conflict or a pause, or declare the other nodes destroyed."""
     actor.check_operator("a running node changes its generation")
     body = documents.fields(call, "resume", "others_destroyed")
     node.lifecycle.resume(others_destroyed=bool(body.get("others_destroyed")), actor=actor)
@@ -115,7 +118,7 @@ def resume(node: Node, actor: Actor, call: Call) -> Reply:
 
 
 def yield_to(node: Node, actor: Actor, call: Call) -> Reply:
-    """Gives the generation of this node up."""
+    """Abandon this node's generation in favor of another node's."""
     actor.check_operator("a running node changes its generation")
     body = documents.fields(call, "yield", "to confirm_cluster")
     to, cluster = (documents.required(body, "yield", f) for f in ("to", "confirm_cluster"))

@@ -1,6 +1,7 @@
-"""Documents – the bodies of writes and of answers – to the arguments of the catalogue and back.
+"""Conversion between the API's JSON documents and the catalogue's arguments and values.
 
-Pure. A document that was read may be written again as it is: its `meta` is not looked at.
+This module does no I/O. A document that was read can be written back unchanged, because its `meta`
+field is ignored.
 """
 
 from __future__ import annotations
@@ -18,93 +19,107 @@ from ..base.text import from_base64
 from ..errors import CommandRejected
 from .wire import Call, encode, encode_if_valid
 
-# What the cluster knows of a resource: values, and times that end with _ms.
-_META: Final = ("version", "revision", "status", "state", "ttl_s", "problem")
+# The fields that the cluster maintains for a resource: plain values, then `_ms` timestamps.
+_META_FIELDS: Final = ("version", "revision", "status", "state", "ttl_s", "problem")
 _META_TIMES: Final = tuple(
     (f"{what}_ms", f"{what}_at") for what in ("created", "modified", "status", "state", "seen")
 )
 
 
 class Shown(Protocol):
-    """A value of the catalogue."""
+    """A catalogue value that can be converted to JSON."""
 
-    def to_json(self) -> dict[str, Any]: ...
+    def to_json(self) -> dict[str, Any]:
+        """Return the value as a JSON object."""
 
 
 def invalid(message: str) -> CommandRejected:
-    """The error for a document that has to be changed."""
+    """Return the error for an invalid request document."""
     return CommandRejected("invalid", message)
 
 
 def document(resource: Shown) -> dict[str, Any]:
-    """A resource as a document: what a user wrote on top, what the cluster knows in `meta`."""
-    shown = resource.to_json()
+    """Return a resource as a document, with the fields that the cluster maintains in `meta`."""
+    content = resource.to_json()
     meta: dict[str, Any] = {
-        key: value for key in _META if (value := shown.pop(key, None)) is not None
+        key: value for key in _META_FIELDS if (value := content.pop(key, None)) is not None
     }
-    for key, told in _META_TIMES:
-        if (time_ms := shown.pop(key, None)) is not None:
-            meta[told] = rfc3339_ms(time_ms)
-    return {**shown, "meta": meta} if meta else shown
+    for key, json_key in _META_TIMES:
+        if (time_ms := content.pop(key, None)) is not None:
+            meta[json_key] = rfc3339_ms(time_ms)
+    return {**content, "meta": meta} if meta else content
 
 
-def encode_document(shown: dict[str, Any]) -> bytes:
+def encode_document(content: dict[str, Any]) -> bytes:
     """Return a document as JSON, even if a stored value in it is not valid in JSON."""
-    return encode_if_valid(shown) or encode(make_encodable(shown))
+    return encode_if_valid(content) or encode(make_encodable(content))
 
 
-def make_encodable(shown: dict[str, Any]) -> dict[str, Any]:
+def make_encodable(content: dict[str, Any]) -> dict[str, Any]:
     """Return the document with text in place of non-JSON values, noting that in `meta.problem`."""
-    if encode_if_valid(shown) is not None:
-        return shown
-    result: dict[str, Any] = replace_non_json(shown)
+    if encode_if_valid(content) is not None:
+        return content
+    result: dict[str, Any] = replace_non_json(content)
     problem = "it contains values that JSON cannot represent, which are shown as text"
     result.setdefault("meta", {})["problem"] = problem
     return result
 
 
-_time_of: Final = lru_cache(maxsize=4096)(time_as_given)  # a thousand series have the same times
+_format_time: Final = lru_cache(maxsize=4096)(
+    time_as_given
+)  # Many series share the same timestamps.
 
 
-def series(shown: Shown, *, with_samples: bool) -> dict[str, Any]:
-    """A metric series as a document; times with milliseconds, so that it can be put again."""
-    told = shown.to_json()
+def series(metric_series: Shown, *, with_samples: bool) -> dict[str, Any]:
+    """Return a metric series as a document, with millisecond times so it can be written back."""
+    content = metric_series.to_json()
     result: dict[str, Any] = {
         "kind": "metrics",
-        "series": told["series"],
-        "labels": told["labels"],
+        "series": content["series"],
+        "labels": content["labels"],
         "meta": {
-            "first": time_as_given(told["first_ms"]),
-            "last": time_as_given(told["last_ms"]),
-            "value": told["last"],
+            "first": time_as_given(content["first_ms"]),
+            "last": time_as_given(content["last_ms"]),
+            "value": content["last"],
         },
     }
     if with_samples:
-        result["meta"] |= {"min": told["least"], "max": told["most"]}
-        result["samples"] = [[_time_of(time_ms), value] for time_ms, value in told["samples"]]
+        result["meta"] |= {"min": content["least"], "max": content["most"]}
+        result["samples"] = [
+            [_format_time(time_ms), value] for time_ms, value in content["samples"]
+        ]
     return result
 
 
 def fields(call: Call, kind: str, allowed: str, *, key: str = "name") -> dict[str, Any]:
-    """The body's fields. CommandRejected invalid for a body of another kind or name, or with a
-    field that is none of the words in `allowed`."""
+    """Return the request body after checking its kind, its name and its field names.
+
+    Raises:
+        CommandRejected: The body has the wrong kind or name, or a field that is not in the
+            space-separated list `allowed`.
+    """
     body = call.body
     if not isinstance(body, dict):
         raise invalid(f"the body is {type_of(body)}, not a {kind} document")
     if body.get("kind", kind) != kind:
-        raise invalid(f"the body is of kind {_quote(body['kind'], kind)}; allowed here: {kind}")
+        raise invalid(
+            f"the body is of kind {_quote_unless_secret(body['kind'], kind)}; allowed here: {kind}"
+        )
     name = call.names.get("name")
     if name is not None and body.get(key, name) != name:
-        raise invalid(f"the body has the {key} {_quote(body[key], kind)}, the path {name!r}")
+        raise invalid(
+            f"the body has the {key} {_quote_unless_secret(body[key], kind)}, "
+            f"but the path has {name!r}"
+        )
     known = {"kind", "meta", key, *allowed.split()}
     unknown = sorted(set(body) - known)
     if unknown:
-        meant = did_you_mean(unknown[0], sorted(known - set(body)))
+        suggestion = did_you_mean(unknown[0], sorted(known - set(body)))
         allowed = ", ".join(sorted(known))
         # A missing space or quote turns part of a secret into a key, usually without a value.
         is_field = is_plain_word(unknown[0]) and body[unknown[0]] is not None
         field = unknown[0] if kind != "secret" or is_field else HIDDEN
-        raise invalid(f"{kind}: unknown field {field}{meant}; allowed: {allowed}")
+        raise invalid(f"{kind}: unknown field {field}{suggestion}; allowed: {allowed}")
     return body
 
 
@@ -114,7 +129,7 @@ def refuse_fields(call: Call) -> None:
         raise invalid("this request takes no fields in its body; send {}")
 
 
-def _quote(value: object, kind: str) -> str:
+def _quote_unless_secret(value: object, kind: str) -> str:
     """Quote the kind or name of a document, unless a typo may have put a secret into it."""
     if isinstance(value, dict | list):
         return f"({type_of(value)})"
@@ -123,7 +138,7 @@ def _quote(value: object, kind: str) -> str:
 
 
 def node_spec(call: Call) -> dict[str, Any]:
-    """The fields of a node document."""
+    """Return the address, labels and resources from a node document."""
     body = fields(call, "node", "address labels resources")
     return {
         "address": required(body, "node", "address"),
@@ -133,17 +148,17 @@ def node_spec(call: Call) -> dict[str, Any]:
 
 
 def required(body: Mapping[str, Any], kind: str, field: str) -> Any:
-    """A field that must be there."""
+    """Return a field of the body, or raise CommandRejected if it is missing or null."""
     if body.get(field) is None:
         raise invalid(f"{kind}: {field} is missing")
     return body[field]
 
 
 def secret_value(name: str, body: Mapping[str, Any]) -> bytes:
-    """The plain value of the document of secret `name`. No message quotes it."""
+    """Return the plaintext value from a secret's document. Errors never quote the value."""
     text, encoded = body.get("value"), body.get("value_base64")
     if (text is None) == (encoded is None):
-        raise invalid(f"secret {name}: one of value and value_base64 is needed")
+        raise invalid(f"secret {name}: specify exactly one of value and value_base64")
     if text is not None:
         return str(text).encode()
     try:
@@ -152,53 +167,56 @@ def secret_value(name: str, body: Mapping[str, Any]) -> bytes:
         raise invalid(f"secret {name}: value_base64 is not base64") from error
 
 
-def time_ms(place: str, text: object) -> int:
-    """Milliseconds since 1970 of an RFC 3339 time, or of a number of seconds or milliseconds."""
+def time_ms(field_label: str, text: object) -> int:
+    """Convert an RFC 3339 time, or Unix time in seconds or milliseconds, to milliseconds."""
     if isinstance(text, int) and not isinstance(text, bool):
         return unix_ms(text)
     try:
         moment = datetime.fromisoformat(text)  # type: ignore[arg-type]
     except (TypeError, ValueError) as error:
         raise invalid(
-            f"{place} is {text!r}; allowed: a time, as in 2027-01-01T00:00:00Z"
+            f"{field_label} is {text!r}; allowed: a time such as 2027-01-01T00:00:00Z"
         ) from error
     if moment.tzinfo is None:
-        raise invalid(f"{place} is {text!r} without a time zone; add Z for UTC")
-    # Not timestamp(): a float of seconds may be one millisecond off.
+        raise invalid(f"{field_label} is {text!r} without a time zone; add Z for UTC")
+    # timestamp() returns float seconds, which can be off by one millisecond.
     delta = moment - datetime(1970, 1, 1, tzinfo=UTC)
     return (delta.days * 86_400 + delta.seconds) * 1000 + delta.microseconds // 1000
 
 
 def expiry_ms(expires: object, now_ms: int) -> int:
-    """When a token ends: at a time, or after a span from now, as in 24h."""
-    span = span_s(expires) if isinstance(expires, str) else None
+    """Return a token's expiry time, given as a timestamp or as a duration such as `24h`."""
+    duration_s = span_s(expires) if isinstance(expires, str) else None
     try:
-        end_ms = time_ms("token: expires", expires) if span is None else now_ms + span * 1000
+        end_ms = (
+            time_ms("token: expires", expires) if duration_s is None else now_ms + duration_s * 1000
+        )
     except CommandRejected as error:
-        error.hint = "or how long from now, as in 24h, 30d"
+        error.hint = "a duration from now, such as 24h or 30d, is also allowed"
         raise
     if end_ms <= now_ms:
-        raise invalid(f"token: expires is {expires}, which is past: it would open nothing")
+        raise invalid(f"token: expires is {expires}, which is in the past")
     return end_ms
 
 
 def samples(body: Mapping[str, Any]) -> list[tuple[int, Any]]:
-    """The samples of a metrics document: `samples`, or `start`, `step_s` and `values`."""
-    given = body.get("samples")
-    if given is not None:
-        return list(_pairs(given))
+    """Return the samples of a metrics document, from `samples` or `start`, `step_s`, `values`."""
+    pairs = body.get("samples")
+    if pairs is not None:
+        return list(_parse_sample_pairs(pairs))
     start_ms = time_ms("metrics: start", required(body, "metrics", "start"))
     step_s = required(body, "metrics", "step_s")
     values = required(body, "metrics", "values")
     if not step_s > 0:
         raise invalid(f"metrics: step_s is {step_s!r:.40}; allowed: a number above 0")
-    if not (len(values) - 1) * step_s * 1000 < 2**63:  # also true for NaN, which 0 * infinity is
+    # This also rejects NaN, which results from 0 * infinity.
+    if not (len(values) - 1) * step_s * 1000 < 2**63:
         raise invalid("metrics: step_s is too large: the last sample would have no valid time")
     return [(start_ms + round(i * step_s * 1000), value) for i, value in enumerate(values)]
 
 
-def _pairs(given: list[list[Any]]) -> Iterator[tuple[int, Any]]:
-    for number, pair in enumerate(given, 1):
+def _parse_sample_pairs(pairs: list[list[Any]]) -> Iterator[tuple[int, Any]]:
+    for number, pair in enumerate(pairs, 1):
         if len(pair) != 2:
             raise invalid(f"metrics: sample {number} must be [time, value]")
         if isinstance(pair[1], str):

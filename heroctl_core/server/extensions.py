@@ -1,5 +1,7 @@
-"""The routes of the tables that an embedding service brings. Their bytes are base64 in JSON; rights
-are checked by catalogue/extensions.py."""
+"""Routes for the extension tables that an embedding service registers.
+
+Binary values are base64-encoded in JSON. catalogue/extensions.py checks the permissions.
+"""
 
 from __future__ import annotations
 
@@ -17,41 +19,45 @@ from .wire import Call, Reply
 
 
 def rows(node: Node, actor: Actor, call: Call) -> Reply:
-    """One page of a table's rows, by key; with `key` that row alone, or none."""
-    table, asked = _table(node, actor, call, "list", "read"), call.query
-    if "key" in asked:
-        if asked.keys() & {"prefix", "limit", "after"}:
-            raise UsageError("key names one row: nothing else narrows it")
-        row = table.get(asked["key"], consistency=call.consistency, actor=actor)
-        found = [] if row is None else [ExtensionRow(table.table, asked["key"], row)]
-        return Reply(resources.page(table.table, found, 2), stale=call.is_stale)
-    limit = call.number("limit", most=resources.PAGE_ITEMS) or resources.PAGE_ITEMS
-    found = table.list(
-        asked.get("prefix", ""),
+    """List one page of an extension table's rows by key, or only the row with `key`."""
+    table, query = _get_permitted_table(node, actor, call, "list", "read"), call.query
+    if "key" in query:
+        if query.keys() & {"prefix", "limit", "after"}:
+            raise UsageError(
+                "key selects a single row and cannot be combined with prefix, limit or after"
+            )
+        row = table.get(query["key"], consistency=call.consistency, actor=actor)
+        items = [] if row is None else [ExtensionRow(table.table, query["key"], row)]
+        return Reply(resources.page(table.table, items, 2), stale=call.is_stale)
+    limit = call.number("limit", maximum=resources.PAGE_ITEMS) or resources.PAGE_ITEMS
+    items = table.list(
+        query.get("prefix", ""),
         limit=limit,
-        after=asked.get("after"),
+        after=query.get("after"),
         consistency=call.consistency,
         actor=actor,
     )
-    return Reply(resources.page(table.table, found, limit), stale=call.is_stale)
+    return Reply(resources.page(table.table, items, limit), stale=call.is_stale)
 
 
 def call_extension(node: Node, actor: Actor, call: Call) -> Reply:
-    """Has the extension apply a payload, on every node alike."""
+    """Replicate a payload and have the extension apply it on every node."""
     body = documents.fields(call, "call", "payload")
     try:
         payload = from_base64(documents.required(body, "call", "payload"))
     except (AttributeError, ValueError) as error:
         raise documents.invalid("call: payload is not base64") from error
-    written = _table(node, actor, call, "write").call(
+    written = _get_permitted_table(node, actor, call, "write").call(
         payload, request_id=call.request_id, actor=actor
     )
     return Reply(written.to_json(), revision=written.revision)
 
 
-def _table(node: Node, actor: Actor, call: Call, *actions: str) -> ExtensionTable:
-    """The table in the path, for who may do one of these with it: nobody else learns what there
-    is."""
+def _get_permitted_table(node: Node, actor: Actor, call: Call, *actions: str) -> ExtensionTable:
+    """Return the table named in the path if the actor may perform one of `actions` on it.
+
+    Permissions are checked first, so that other callers cannot learn which tables exist.
+    """
     name = call.names["name"]
     if not any(actor.may(action, "extension", name) for action in actions):
         raise actor.denied(f"{actions[0]} extension {name}")
@@ -59,7 +65,7 @@ def _table(node: Node, actor: Actor, call: Call, *actions: str) -> ExtensionTabl
         raise CommandRejected(
             "not_found",
             f"this node has no extension {name}",
-            hint="the service that carries the node brings it; ask a node of that service",
+            hint="send the request to a node embedded in the service that registers the extension",
         )
     return node.extensions[name]
 

@@ -1,5 +1,7 @@
-"""The routes of locks: for people, and for holders that are no node. Rights are checked by
-catalogue/locks.py."""
+"""Routes for distributed locks, used by operators and by lock holders that are not nodes.
+
+catalogue/locks.py checks the permissions.
+"""
 
 from __future__ import annotations
 
@@ -20,39 +22,43 @@ from .node_interface import Node
 from .route import Route
 from .wire import Call, Reply
 
-_ID: Final = re.compile(r"[0-9a-f]{32}")
+_ID_PATTERN: Final = re.compile(r"[0-9a-f]{32}")
 _GRACE_S: Final = 1.0
-_WAITED_MS_MAX: Final = 10**12  # thirty years
+_WAITED_MS_MAX: Final = 10**12  # About thirty years.
 
 
 def take(node: Node, _: Actor, call: Call) -> Command:
-    """Takes a lock, whose fence is the revision. The holder has to renew it."""
+    """Acquire a lock, which the holder must then renew. The revision is its fencing token."""
     body = documents.fields(call, "lock", "lease holder ttl_s note")
-    lease = _id("lease", documents.required(body, "lock", "lease"))
+    lease = _parse_hex_id("lease", documents.required(body, "lock", "lease"))
     holder, ttl_s = (documents.required(body, "lock", field) for field in ("holder", "ttl_s"))
     note = body.get("note") or ""
     return node.leases.take_command(call.names["name"], lease, holder, ttl_s, note)
 
 
 def renew(node: Node, actor: Actor, call: Call) -> Reply:
-    """Says which leases live and who waits for a lock; tells which of them go on for their ttl,
-    counted from when this was sent, and whose turn it is to take."""
+    """Renew leases and register the clients that are waiting for locks.
+
+    The response lists the leases that remain valid for their TTL, counted from when the request was
+    sent, and the waiters that may now try to acquire their lock.
+    """
     body = documents.fields(call, "renewal", "leases waiting")
     leases = body.get("leases") or {}
-    held = {_id("leases", lease): name for lease, name in leases.items()}
-    asked = node.leases.renew(held, list(_waiters(body.get("waiting") or [])), actor=actor)
+    held = {_parse_hex_id("leases", lease): name for lease, name in leases.items()}
+    future = node.leases.renew(held, list(_parse_waiters(body.get("waiting") or [])), actor=actor)
     try:
-        renewal = asked.result(READ_TIMEOUT_S + _GRACE_S)
+        renewal = future.result(READ_TIMEOUT_S + _GRACE_S)
     except TimeoutError as error:
         raise NoLeader("no leader answered the renewal") from error
-    told = {"alive": renewal.alive, "may_try": renewal.may_try}
-    return Reply({field: sorted(map(bytes.hex, found)) for field, found in told.items()})
+    ids_by_field = {"alive": renewal.alive, "may_try": renewal.may_try}
+    return Reply({field: sorted(map(bytes.hex, ids)) for field, ids in ids_by_field.items()})
 
 
-def _waiters(given: list[Any]) -> Iterator[Waiter]:
-    for each in given:
-        match each:
-            # The engine sends this to the leader as it is: what cannot be sent would end it.
+def _parse_waiters(entries: list[Any]) -> Iterator[Waiter]:
+    for entry in entries:
+        match entry:
+            # The Raft engine forwards these values to the leader unchanged, and a value that cannot
+            # be encoded would stop it.
             case {
                 "waiter": waiter,
                 "lock": str(lock),
@@ -60,24 +66,28 @@ def _waiters(given: list[Any]) -> Iterator[Waiter]:
                 "waited_ms": int(ms),
             } if 0 <= ms <= _WAITED_MS_MAX:
                 if has_hidden(holder) or len(holder.encode()) > limits.NAME_BYTES:
-                    raise documents.invalid("renewal: holder is too long, or has hidden characters")
-                yield Waiter(_id("waiter", waiter), check_name("lock", lock), holder, ms)
+                    raise documents.invalid(
+                        "renewal: holder is too long or contains invisible characters"
+                    )
+                yield Waiter(_parse_hex_id("waiter", waiter), check_name("lock", lock), holder, ms)
             case _:
-                raise documents.invalid("renewal: who waits has waiter, lock, holder and waited_ms")
+                raise documents.invalid(
+                    "renewal: each waiting entry needs a valid waiter, lock, holder and waited_ms"
+                )
 
 
 def release(node: Node, _: Actor, call: Call) -> Command:
-    """Gives a lock back that is held by that lease."""
-    return DropLocks([[call.names["name"], _id("lease", call.query.get("lease"))]])
+    """Release a lock that is held by the given lease."""
+    return DropLocks([[call.names["name"], _parse_hex_id("lease", call.query.get("lease"))]])
 
 
 def drop(node: Node, _: Actor, call: Call) -> Command:
-    """Takes a lock from its holder: it is free after its ttl, or with now=1 at once."""
+    """Break a lock. It becomes free after its TTL, or immediately with `now=1`."""
     return node.locks.drop_command(call.names["name"], now=call.flag("now"))
 
 
-def _id(field: str, text: Any) -> bytes:
-    if not isinstance(text, str) or not _ID.fullmatch(text):
+def _parse_hex_id(field: str, text: Any) -> bytes:
+    if not isinstance(text, str) or not _ID_PATTERN.fullmatch(text):
         raise documents.invalid(f"{field}: {str(text)[:40]!r} is not 32 hex digits")
     return bytes.fromhex(text)
 
@@ -94,16 +104,16 @@ _LOCK: Final = schemas.titled(
         meta=schemas.META,
     ),
 )
-_HEX: Final = {"type": "string", "pattern": _ID.pattern}
-_HEXES: Final = schemas.listed(_HEX)
+_HEX_ID: Final = {"type": "string", "pattern": _ID_PATTERN.pattern}
+_HEX_IDS: Final = schemas.listed(_HEX_ID)
 _WAITER: Final = schemas.body(
     "waiter lock holder waited_ms",
-    waiter=_HEX,
+    waiter=_HEX_ID,
     lock=schemas.NAME,
     holder=schemas.TEXT,
     waited_ms=schemas.COUNT,
 )
-_NAMED: Final = "/v1/locks/{name:.+}"
+_LOCK_PATH: Final = "/v1/locks/{name:.+}"
 
 ROUTES: Final = (
     Route(
@@ -115,27 +125,29 @@ ROUTES: Final = (
     ),
     Route(
         "GET",
-        _NAMED,
+        _LOCK_PATH,
         resources.gets(lambda node: node.locks),
         query="consistency",
         answer=_LOCK,
     ),
     Route(
         "PUT",
-        _NAMED,
+        _LOCK_PATH,
         take,
         is_quick=True,
         is_once=True,
         body=schemas.body(
             "lease holder ttl_s",
-            lease=_HEX,
+            lease=_HEX_ID,
             holder=schemas.TEXT,
             ttl_s={"type": "number"},
             note=schemas.optional(schemas.TEXT),
         ),
         answer=schemas.WRITTEN,
     ),
-    Route("DELETE", _NAMED, drop, is_quick=True, is_once=True, query="now", answer=schemas.WRITTEN),
+    Route(
+        "DELETE", _LOCK_PATH, drop, is_quick=True, is_once=True, query="now", answer=schemas.WRITTEN
+    ),
     Route(
         "POST",
         "/v1/lock-renewals",
@@ -144,7 +156,7 @@ ROUTES: Final = (
             leases=schemas.optional({"type": "object", "additionalProperties": schemas.NAME}),
             waiting=schemas.optional(schemas.listed(_WAITER)),
         ),
-        answer=schemas.answer(alive=_HEXES, may_try=_HEXES),
+        answer=schemas.answer(alive=_HEX_IDS, may_try=_HEX_IDS),
     ),
     Route(
         "DELETE",

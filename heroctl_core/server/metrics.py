@@ -1,6 +1,7 @@
-"""A node's own metrics in Prometheus' text format. Pure, but for what Linux says of the process.
+"""A node's own metrics in the Prometheus text format.
 
-The format is a few lines, so they are written here; names are those of docs/monitoring.md.
+The format is simple enough to write without a library. The metric names are documented in
+docs/monitoring.md. The only I/O is reading process statistics from Linux.
 """
 
 from __future__ import annotations
@@ -30,25 +31,28 @@ Samples = Mapping[tuple[str, ...], float]
 def backup_samples(
     archives: Iterable[Archive], destinations: Sequence[str], now_ms: int
 ) -> Mapping[str, Samples]:
-    """By name of the metric; labels as metrics.FAMILIES has them. `archives` as within_reach() of
-    catalogue/backup_records.py gives them. A destination that never had a copy has the time 0:
-    without one no rule could see it."""
+    """Return the backup metrics by name, with the labels that `FAMILIES` declares.
+
+    `archives` must be limited to the copies that are within reach (see
+    catalogue/backup_records.py). A destination that never had a copy reports the time 0, because
+    alerting rules cannot match a missing sample.
+    """
     copies = [
         (name, archive, copy) for archive in archives for name, copy in archive.copies.items()
     ]
-    whole = [(name, archive) for name, archive, copy in copies if copy.state is CopyState.OK]
+    verified = [(name, archive) for name, archive, copy in copies if copy.state is CopyState.OK]
     sizes: Counter[str] = Counter()
-    for name, archive in whole:
+    for name, archive in verified:
         sizes[name] += archive.size_bytes
     return {
-        "heroctl_backup_last_success_timestamp_seconds": _newest(
+        "heroctl_backup_last_success_timestamp_seconds": _find_latest_times(
             (
                 *(((name,), 0) for name in destinations),
-                *(((name,), archive.created_ms) for name, archive in whole),
+                *(((name,), archive.created_ms) for name, archive in verified),
             ),
             now_ms,
         ),
-        "heroctl_backup_last_attempt_timestamp_seconds": _newest(
+        "heroctl_backup_last_attempt_timestamp_seconds": _find_latest_times(
             (((name,), copy.tried_ms) for name, _, copy in copies), now_ms
         ),
         "heroctl_backup_size_bytes": {(name,): size for name, size in sizes.items()},
@@ -57,13 +61,13 @@ def backup_samples(
 
 
 def restore_test_samples(tests: Sequence[RestoreTest], now_ms: int) -> Mapping[str, Samples]:
-    """Of the newest test, which is the first; nothing before there was one."""
+    """Return the restore test metrics by name, if any test exists. `tests` is newest first."""
     if not tests:
         return {}
     last = tests[0]
     passed = (((), test.ended_ms) for test in tests if test.verdict is Verdict.PASSED)
     return {
-        "heroctl_restore_test_last_success_timestamp_seconds": _newest(passed, now_ms),
+        "heroctl_restore_test_last_success_timestamp_seconds": _find_latest_times(passed, now_ms),
         "heroctl_restore_test_last_verdict": {
             (str(verdict),): int(verdict is last.verdict) for verdict in Verdict
         },
@@ -72,7 +76,7 @@ def restore_test_samples(tests: Sequence[RestoreTest], now_ms: int) -> Mapping[s
 
 
 def task_samples(tasks: Iterable[Task]) -> Mapping[str, Samples]:
-    """By name of the metric."""
+    """Return the metrics of scheduled tasks by name."""
     return {
         "heroctl_task_last_success_timestamp_seconds": {
             (task.name,): task.done_ms / 1000 for task in tasks
@@ -83,13 +87,17 @@ def task_samples(tasks: Iterable[Task]) -> Mapping[str, Samples]:
     }
 
 
-def _newest(times: Iterable[tuple[tuple[str, ...], int]], now_ms: int) -> Samples:
-    """By labels. What a wrong clock dated ahead would silence who waits for a success."""
-    found: dict[tuple[str, ...], float] = {}
+def _find_latest_times(times: Iterable[tuple[tuple[str, ...], int]], now_ms: int) -> Samples:
+    """Return the latest time for each set of labels, in seconds.
+
+    Times that a wrong clock put in the future are ignored, because they would silence alerts about
+    overdue successes.
+    """
+    latest: dict[tuple[str, ...], float] = {}
     for labels, time_ms in times:
         if not is_misdated(time_ms, now_ms):
-            found[labels] = max(found.get(labels, 0.0), time_ms / 1000)
-    return found
+            latest[labels] = max(latest.get(labels, 0.0), time_ms / 1000)
+    return latest
 
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -99,7 +107,7 @@ Value = float | Samples | CommitTimes
 
 @dataclass(frozen=True, slots=True)
 class Family:
-    """What a metric is, and the names of its labels."""
+    """The type, help text and label names of a metric."""
 
     kind: str
     help: str
@@ -108,71 +116,85 @@ class Family:
 
 FAMILIES: Final[dict[str, Family]] = {
     "heroctl_raft_has_quorum": Family(
-        "gauge", "1 while this node hears a majority of voters that can elect a leader."
+        "gauge", "1 while this node is in contact with a majority that can elect a leader."
     ),
-    "heroctl_raft_is_leader": Family("gauge", "1 while this node leads."),
-    "heroctl_raft_tick_age_seconds": Family("gauge", "Seconds since the engine's last turn."),
-    "heroctl_raft_log_entries": Family("gauge", "Entries in the log, not yet compacted."),
+    "heroctl_raft_is_leader": Family("gauge", "1 while this node is the leader."),
+    "heroctl_raft_tick_age_seconds": Family(
+        "gauge", "Seconds since the last iteration of the Raft event loop."
+    ),
+    "heroctl_raft_log_entries": Family("gauge", "Number of Raft log entries not yet compacted."),
     "heroctl_raft_commit_seconds": Family(
-        "histogram", "From the moment a write came to this node until its outcome was known."
+        "histogram", "Time from this node receiving a write until its outcome is known."
     ),
     "heroctl_raft_leader_changes_total": Family(
-        "counter", "How often this node saw another leader."
+        "counter", "Number of leader changes that this node has seen."
     ),
     "heroctl_raft_failed_installs_total": Family(
-        "counter", "Snapshots of a leader that could not be loaded."
+        "counter", "Number of Raft snapshots from a leader that could not be installed."
     ),
     "heroctl_raft_peers_cut_off_total": Family(
-        "counter", "Connections ended because the peer sent rubbish."
+        "counter", "Number of connections closed because the peer sent invalid data."
     ),
     "heroctl_clock_ahead_seconds": Family(
-        "gauge", "This node's clock, of what most members' clocks show."
+        "gauge", "Seconds by which this node's clock is ahead of most members' clocks."
     ),
     "heroctl_state_ahead_seconds": Family(
-        "gauge", "The time by which the state stamps and expires, of the real one."
+        "gauge", "Seconds by which the time used for timestamps and expiry is ahead of real time."
     ),
-    "heroctl_read_only_seconds_total": Family("counter", "Time without a quorum, since the start."),
-    "heroctl_generation": Family("gauge", "Rises with each offline restore or forced bootstrap."),
-    "heroctl_revision": Family("gauge", "Revision of the state."),
-    "heroctl_state_rows": Family("gauge", "Rows of each kind.", ("kind",)),
+    "heroctl_read_only_seconds_total": Family(
+        "counter", "Time spent without a quorum since this node started."
+    ),
+    "heroctl_generation": Family(
+        "gauge", "Cluster generation, which increases with an offline restore or forced bootstrap."
+    ),
+    "heroctl_revision": Family("gauge", "Current revision of the replicated state."),
+    "heroctl_state_rows": Family("gauge", "Number of rows in the state, by kind.", ("kind",)),
     "heroctl_tls_certificate_expiry_timestamp_seconds": Family(
-        "gauge", "Until when the certificates are valid; absent without TLS.", ("kind",)
+        "gauge", "Expiry time of the node and CA certificates; absent without TLS.", ("kind",)
     ),
     "heroctl_backup_last_success_timestamp_seconds": Family(
-        "gauge", "When the newest snapshot with a verified copy there was made.", ("dest",)
+        "gauge", "Creation time of the newest verified snapshot at the destination.", ("dest",)
     ),
     "heroctl_backup_last_attempt_timestamp_seconds": Family(
-        "gauge", "When a copy was last stored there, or tried to.", ("dest",)
+        "gauge", "Time of the last attempt to store a copy at the destination.", ("dest",)
     ),
     "heroctl_backup_duration_seconds": Family(
-        "gauge", "Of the newest backup that this node made, by phase.", ("phase",)
+        "gauge", "Duration of the latest backup made by this node, by phase.", ("phase",)
     ),
-    "heroctl_backup_size_bytes": Family("gauge", "Of all verified copies there.", ("dest",)),
+    "heroctl_backup_size_bytes": Family(
+        "gauge", "Total size of the verified copies at the destination.", ("dest",)
+    ),
     "heroctl_backup_failures_total": Family(
-        "counter", "What this node could not save or store, since its start.", ("dest", "reason")
+        "counter", "Number of failures to save or upload a backup on this node.", ("dest", "reason")
     ),
-    "heroctl_backup_copies": Family("gauge", "Copies that are known.", ("dest", "state")),
+    "heroctl_backup_copies": Family(
+        "gauge", "Number of known backup copies, by destination and state.", ("dest", "state")
+    ),
     "heroctl_backup_exposure_seconds": Family(
-        "gauge", "Age of the oldest change that is not there; absent without it.", ("dest",)
+        "gauge",
+        "Age of the oldest change not yet at the destination; absent without continuous backup.",
+        ("dest",),
     ),
     "heroctl_restore_test_last_success_timestamp_seconds": Family(
-        "gauge", "When a restore test last passed."
+        "gauge", "Time at which a restore test last passed."
     ),
     "heroctl_restore_test_last_verdict": Family(
-        "gauge", "1 for what the newest restore test said.", ("verdict",)
+        "gauge", "1 for the verdict of the latest restore test, 0 for the others.", ("verdict",)
     ),
-    "heroctl_restore_test_duration_seconds": Family("gauge", "Of the newest restore test."),
+    "heroctl_restore_test_duration_seconds": Family(
+        "gauge", "Duration of the latest restore test."
+    ),
     "heroctl_task_last_success_timestamp_seconds": Family(
-        "gauge", "When a run of a scheduled task was last done.", ("task",)
+        "gauge", "Time of the last successful run of a scheduled task.", ("task",)
     ),
     "heroctl_task_next_run_timestamp_seconds": Family(
-        "gauge", "When a scheduled task is due; past while a run waits.", ("task",)
+        "gauge", "Time at which a scheduled task is due; in the past while a run waits.", ("task",)
     ),
     "heroctl_alerts": Family(
-        "gauge", "Alerts that hold, seen from this node.", ("name", "severity")
+        "gauge", "Number of active alerts, as seen by this node.", ("name", "severity")
     ),
     "heroctl_alert_failures_total": Family(
-        "counter", "Messages that a channel did not take, since the start.", ("channel",)
+        "counter", "Number of notifications that could not be delivered to a channel.", ("channel",)
     ),
     "heroctl_log_dropped_lines_total": Family(
         "counter", "Log lines dropped because the log output was blocked or failed."
@@ -180,11 +202,11 @@ FAMILIES: Final[dict[str, Family]] = {
     "heroctl_metrics_collector_failed": Family(
         "gauge", "1 if the metrics of this collector are missing from this scrape.", ("collector",)
     ),
-    "process_start_time_seconds": Family("gauge", "When this process was started."),
-    "process_cpu_seconds_total": Family("counter", "CPU time of this process."),
-    "process_resident_memory_bytes": Family("gauge", "Memory that this process has."),
-    "process_open_fds": Family("gauge", "Open files and connections."),
-    "process_max_fds": Family("gauge", "How many may be open."),
+    "process_start_time_seconds": Family("gauge", "Start time of the process."),
+    "process_cpu_seconds_total": Family("counter", "CPU time used by the process."),
+    "process_resident_memory_bytes": Family("gauge", "Resident memory size of the process."),
+    "process_open_fds": Family("gauge", "Number of open file descriptors."),
+    "process_max_fds": Family("gauge", "Maximum number of open file descriptors."),
 }
 
 
@@ -199,8 +221,8 @@ def collect(collectors: Mapping[str, Callable[[], Mapping[str, Value]]]) -> dict
     return {**values, "heroctl_metrics_collector_failed": failed}
 
 
-def exposition(status: Status, others: Mapping[str, Value], actor: Actor = OPERATOR) -> str:
-    """All metrics of one look at a node; `others` has those that are no matter of its status."""
+def exposition(status: Status, extra_metrics: Mapping[str, Value], actor: Actor = OPERATOR) -> str:
+    """Render a node's status and the `extra_metrics` in the Prometheus text format."""
     raft = status.raft
     values: dict[str, Value] = {
         "heroctl_raft_has_quorum": int(status.has_quorum),
@@ -211,14 +233,14 @@ def exposition(status: Status, others: Mapping[str, Value], actor: Actor = OPERA
         "heroctl_raft_leader_changes_total": raft.leader_changes,
         "heroctl_raft_failed_installs_total": raft.failed_installs,
         "heroctl_raft_peers_cut_off_total": raft.peers_cut_off,
-        "heroctl_clock_ahead_seconds": _own_clock_ahead_s(raft),
+        "heroctl_clock_ahead_seconds": _get_own_clock_offset_s(raft),
         "heroctl_state_ahead_seconds": round(raft.state_ahead_s, 3),
         "heroctl_read_only_seconds_total": round(raft.read_only_s, 3),
         "heroctl_log_dropped_lines_total": status.dropped_log_lines,
         "heroctl_generation": status.generation,
         "heroctl_revision": status.revision,
         "heroctl_state_rows": {(kind,): count for kind, count in status.rows.items()},
-        "heroctl_tls_certificate_expiry_timestamp_seconds": _expiry(status),
+        "heroctl_tls_certificate_expiry_timestamp_seconds": _collect_certificate_expiry(status),
         "heroctl_backup_failures_total": status.backup_failures,
         "heroctl_backup_duration_seconds": {
             (phase,): round(seconds, 3) for phase, seconds in status.backup_seconds.items()
@@ -231,22 +253,31 @@ def exposition(status: Status, others: Mapping[str, Value], actor: Actor = OPERA
         "heroctl_alert_failures_total": {
             (name,): delivery.failures for name, delivery in status.channels.items()
         },
-        **others,
+        **extra_metrics,
     }
     if not actor.operator:
-        values = {name: _visible(FAMILIES[name], value, actor) for name, value in values.items()}
-    return "".join(line + "\n" for name in FAMILIES for line in _family(name, values.get(name, {})))
+        values = {
+            name: _filter_visible_samples(FAMILIES[name], value, actor)
+            for name, value in values.items()
+        }
+    return "".join(
+        line + "\n" for name in FAMILIES for line in _render_family(name, values.get(name, {}))
+    )
 
 
-def _visible(family: Family, value: Value, actor: Actor) -> Value:
+def _filter_visible_samples(family: Family, value: Value, actor: Actor) -> Value:
     """Drop the samples whose first label names something that `actor` may not see."""
     if not family.labels or not isinstance(value, Mapping):
         return value
     label = family.labels[0]
-    return {labels: each for labels, each in value.items() if _may_see(actor, label, labels[0])}
+    return {
+        labels: sample
+        for labels, sample in value.items()
+        if _may_see_label(actor, label, labels[0])
+    }
 
 
-def _may_see(actor: Actor, label: str, name: str) -> bool:
+def _may_see_label(actor: Actor, label: str, name: str) -> bool:
     match label:
         case "task":
             return actor.may_see("task", name)
@@ -259,12 +290,12 @@ def _may_see(actor: Actor, label: str, name: str) -> bool:
     return True
 
 
-def _own_clock_ahead_s(raft: RaftStatus) -> float:
+def _get_own_clock_offset_s(raft: RaftStatus) -> float:
     own = (member for member in raft.members if member.member_id == raft.member_id)
     return round(sum(member.clock_ahead_s or 0.0 for member in own), 3)
 
 
-def _expiry(status: Status) -> Samples:
+def _collect_certificate_expiry(status: Status) -> Samples:
     if status.tls is None:
         return {}
     return {
@@ -273,7 +304,7 @@ def _expiry(status: Status) -> Samples:
     }
 
 
-def _family(name: str, value: Value) -> Iterator[str]:
+def _render_family(name: str, value: Value) -> Iterator[str]:
     if value == {}:
         return
     family = FAMILIES[name]
@@ -287,30 +318,32 @@ def _family(name: str, value: Value) -> Iterator[str]:
         yield f"{name}_count {totals[-1]}"
     elif isinstance(value, Mapping):
         for labels, number in sorted(value.items()):
-            named = zip(family.labels, labels, strict=True)
-            told = ",".join(f'{label}="{_escaped(text)}"' for label, text in named)
-            yield f"{name}{{{told}}} {number}" if told else f"{name} {number}"
+            label_pairs = zip(family.labels, labels, strict=True)
+            label_text = ",".join(
+                f'{label}="{_escape_label_value(text)}"' for label, text in label_pairs
+            )
+            yield f"{name}{{{label_text}}} {number}" if label_text else f"{name} {number}"
     else:
         yield f"{name} {value}"
 
 
-def _escaped(text: str) -> str:
+def _escape_label_value(text: str) -> str:
     return text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
 
 
-_PROCESS = Path("/proc/self")
+_PROC_SELF = Path("/proc/self")
 
 
 def process_facts() -> Mapping[str, float]:
-    """Values of now; takes about 50 µs."""
+    """Read the current metrics of this process from /proc, which takes about 50 µs."""
     ticks = os.sysconf("SC_CLK_TCK")
-    # The name of the program stands in brackets and may have blanks; see proc(5).
-    fields = (_PROCESS / "stat").read_text().rpartition(")")[2].split()
+    # The program name is in parentheses and may contain spaces; see proc(5).
+    fields = (_PROC_SELF / "stat").read_text().rpartition(")")[2].split()
     age_s = time.clock_gettime(time.CLOCK_BOOTTIME) - int(fields[19]) / ticks
     return {
         "process_start_time_seconds": round(time.time() - age_s, 2),
         "process_cpu_seconds_total": (int(fields[11]) + int(fields[12])) / ticks,
         "process_resident_memory_bytes": int(fields[21]) * os.sysconf("SC_PAGE_SIZE"),
-        "process_open_fds": sum(1 for _ in (_PROCESS / "fd").iterdir()),
+        "process_open_fds": sum(1 for _ in (_PROC_SELF / "fd").iterdir()),
         "process_max_fds": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
     }

@@ -1,4 +1,7 @@
-"""What the server needs of a node: control_plane.ControlPlane has it, tests build it smaller."""
+"""The interfaces that the API server needs from a node.
+
+`ControlPlane` implements them, and tests use a smaller implementation.
+"""
 
 from __future__ import annotations
 
@@ -34,82 +37,119 @@ from .status import Status
 if TYPE_CHECKING:
     from ..backup.continuous.flush import ContinuousBackup
     from ..backup.destination_doctor import Finding
-    from ..backup.planned import Planned  # loads croniter
+    from ..backup.planned import Planned  # This loads croniter.
     from ..backup.save import Snapshot
-    from ..backup.stored_archives import StoredBackups  # loads the formats of archives
+    from ..backup.stored_archives import StoredBackups  # This loads the archive formats.
     from ..crypto.keys import BackupKey
     from ..recovery.facts import RestoreOptions
     from ..recovery.repository import BackupRepository
-    from ..recovery.restore_tests import RestoreTests  # loads croniter
+    from ..recovery.restore_tests import RestoreTests  # This loads croniter.
     from ..recovery.target import DrillResult
 
 
 class Doctor(Protocol):
-    """Examines what backups need. Both calls raise CommandRejected denied."""
+    """Diagnoses the backup setup.
+
+    `examine` and `confirm` raise CommandRejected with the reason `denied` if the actor lacks
+    permission.
+    """
 
     def examine(self, *, actor: Actor) -> Sequence[Finding]:
-        """What is well and what is not; takes as long as the slowest destination."""
+        """Check the backup setup and return the findings, waiting for every destination."""
 
     def keys(self) -> Sequence[Mapping[str, Any]]:
-        """The keys that open new backups, and who last showed a copy of each; at once."""
+        """Return the keys that decrypt new backups and who last confirmed a copy of each.
+
+        This method does not block.
+        """
 
     def confirm(self, key_id: str, *, actor: Actor) -> None:
-        """Notes that somebody has a copy of the backup key. WrongKey for another one."""
+        """Record that the actor has a copy of the backup key; raise WrongKey for any other key."""
 
 
 class Snapshots(Protocol):
-    """Saves the state of a node."""
+    """Saves snapshots of a node's state."""
 
     def save(self, path: Path, *, encrypted: bool = True, actor: Actor = ...) -> Snapshot:
-        """A verified archive at `path`, of this node's copy when there is no quorum. Raises
-        CommandRejected denied, NoKey, FileFault."""
+        """Write a verified archive to `path`, using this node's local state if there is no quorum.
+
+        Raises:
+            CommandRejected: The actor lacks permission.
+            NoKey: No backup key is available.
+            FileFault: The file cannot be written.
+        """
 
 
 class Report(Protocol):
-    """What a restore did, or would do."""
+    """The result of a restore or of its dry run."""
 
-    def to_json(self) -> dict[str, Any]: ...
+    def to_json(self) -> dict[str, Any]:
+        """Return the report as a JSON object."""
 
 
 class Lifecycle(Protocol):
-    """Changes of generation while the node runs."""
+    """Operations that change the generation of a running node."""
 
     def join(self, address: str) -> None:
-        """Lets this node, whose folder is empty, join the cluster of the member at `address`.
-        Raises RecoveryError for a node that belongs to a cluster, UsageError."""
+        """Join the cluster of the member at `address`. The data directory must be empty.
+
+        Raises:
+            RecoveryError: This node already belongs to a cluster.
+            UsageError: The address is invalid.
+        """
 
     def force_bootstrap(self, archive: Path, options: RestoreOptions) -> Report:
-        """Makes this node the one voter of the next generation, with the archive's state. Raises
-        RecoveryError while there is a quorum, ArchiveError, and CommandRejected conflict when
-        `options.plan`, which a dry run here has shown, does not hold any more."""
+        """Make this node the only voter of a new generation that has the archive's state.
+
+        Raises:
+            RecoveryError: The cluster still has a quorum.
+            ArchiveError: The archive cannot be read.
+            CommandRejected: `options.plan`, from a dry run on this node, is no longer valid (reason
+                `conflict`).
+        """
 
     def restore_online(self, archive: Path, options: RestoreOptions, actor: Actor) -> Report:
-        """Puts the archive's rows in place of the cluster's, on all nodes at once. Raises
-        CommandRejected denied, or conflict while another one is under way or as above;
-        RecoveryError, ArchiveError, NotApplied."""
+        """Replace the cluster's state with the archive's, on all nodes at once.
+
+        Raises:
+            CommandRejected: The actor lacks permission (`denied`), or another restore is in
+                progress or `options.plan` is no longer valid (`conflict`).
+            RecoveryError: The restore was refused.
+            ArchiveError: The archive cannot be read.
+            NotApplied: The cluster did not apply the restore.
+        """
 
     def resume(self, *, others_destroyed: bool, actor: Actor = ...) -> None:
-        """Ends a contest that is over, or else the pause after a restore; with `others_destroyed`
-        the generation counts as confirmed. Raises RecoveryError while a rival runs, and where
-        nothing is to resume."""
+        """End a resolved split-brain conflict, or else the pause after a restore.
+
+        With `others_destroyed`, the generation counts as confirmed.
+
+        Raises:
+            RecoveryError: A rival generation is still running, or there is nothing to resume.
+        """
 
     def yield_to(self, name: str, *, confirm_cluster: str) -> str:
-        """Gives this node's generation up for that of another node, by its name, address or restore
-        id; what was done. Raises RecoveryError for a confirmed generation that serves."""
+        """Abandon this node's generation for another node's, and describe what was done.
+
+        `name` is the other node's name, address or restore id.
+
+        Raises:
+            RecoveryError: This node's generation is confirmed and serving requests.
+        """
 
 
 class DrillHost(Protocol):
-    """Restore tests of other clusters, here."""
+    """Runs restore tests on this node on behalf of other clusters."""
 
     def admit(self, authorization: str) -> None:
-        """Nothing for who may test here, by that header; CommandRejected denied."""
+        """Raise CommandRejected unless the Authorization header permits a restore test here."""
 
     def test(self, archive: Path, key: BackupKey) -> DrillResult:
-        """What a restore of the archive showed. `key` opens nothing else."""
+        """Restore the archive and return the test result. `key` decrypts only this archive."""
 
 
 class Node(Protocol):
-    """One running node. Everything may be called from any thread."""
+    """A running node as the API server sees it. All members are thread-safe."""
 
     @property
     def jobs(self) -> Jobs: ...
@@ -168,19 +208,24 @@ class Node(Protocol):
 
     @property
     def revision(self) -> int:
-        """Of the state as it is here now."""
+        """The current revision of this node's state."""
 
     @property
     def api_tls(self) -> ssl.SSLContext | None:
-        """With what a listener shows who it is at this moment; None without TLS."""
+        """The current TLS context for the API listener, or None without TLS."""
 
     def view(self, *, consistency: Consistency = ...) -> View:
-        """All rows at one revision."""
+        """Return a consistent view of all rows at one revision."""
 
     def submit(
         self, command: Command, actor: Actor = OPERATOR, request_id: bytes | str | None = None
     ) -> Future[Outcome]:
-        """The future of a write; CommandRejected at once when the actor may not."""
+        """Propose a write and return a future for its outcome.
+
+        Raises:
+            CommandRejected: The actor lacks permission. This is raised directly, not through the
+                future.
+        """
 
     def status(self) -> Status:
-        """The newest look; does not wait for the engine."""
+        """Return the latest status without waiting for the Raft thread."""

@@ -1,4 +1,4 @@
-"""The API's description, OpenAPI 3.1, made from the table of routes. Pure."""
+"""Generation of the OpenAPI 3.1 document from the route table."""
 
 from __future__ import annotations
 
@@ -13,24 +13,28 @@ from .metrics import CONTENT_TYPE as PROMETHEUS
 from .operation_ids import operation_id
 from .route import Route, Stream
 
-_PLACE: Final = re.compile(r"\{(\w+)\}")
+_PATH_PARAMETER: Final = re.compile(r"\{(\w+)\}")
 _BYTES: Final = {"type": "string", "format": "binary"}
-_CONTENT: Final[dict[object, str]] = {
+_CONTENT_TYPES: Final[dict[object, str]] = {
     Stream.WATCH: wire.EVENTS_TYPE,
     Stream.SNAPSHOT: wire.SNAPSHOT_TYPE,
     Stream.EXPORT: wire.SNAPSHOT_TYPE,
     "/metrics": PROMETHEUS,
 }
-_ABOUT: Final = (
-    "Every answer says in headers where the state of the node stands: X-Heroctl-Revision, "
-    "-Generation, -Leader, and -Age in seconds when it may be stale."
+_API_DESCRIPTION: Final = (
+    "Every response describes the node's state in the headers X-Heroctl-Revision, "
+    "X-Heroctl-Generation and X-Heroctl-Leader. A response that may be stale also has "
+    "X-Heroctl-Age, in seconds."
 )
 _HEADERS: Final[dict[str, tuple[str, schemas.Schema]]] = {
     "If-Match": (
-        "the revision that the row must have",
+        "write only if the resource has this revision",
         {"type": "string", "pattern": '^"[0-9]{1,18}"$'},
     ),
-    "If-None-Match": ("the row must not exist", {"type": "string", "pattern": r"^\*$"}),
+    "If-None-Match": (
+        "write only if the resource does not exist",
+        {"type": "string", "pattern": r"^\*$"},
+    ),
     "Idempotency-Key": (
         "a write that is repeated with the same key takes effect once; use a UUID",
         {"type": "string", "pattern": KEY_PATTERN},
@@ -39,17 +43,20 @@ _HEADERS: Final[dict[str, tuple[str, schemas.Schema]]] = {
 
 
 def document(routes: Iterable[Route]) -> dict[str, Any]:
-    """The whole description. What has a title is told once, under that name: so it is one type for
-    who makes a client of this."""
+    """Build the OpenAPI document for `routes`.
+
+    Each schema with a title is defined once under that name, so that a generated client has a
+    single type for it.
+    """
     schemas: dict[str, Any] = {}
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
-        operation = _shared(_operation(route), schemas)
+        operation = _extract_titled_schemas(_build_operation(route), schemas)
         paths.setdefault(route.template, {})[route.method.lower()] = operation
-    problem = _shared(_problem(), schemas)
+    problem = _extract_titled_schemas(_build_problem_response(), schemas)
     return {
         "openapi": "3.1.0",
-        "info": {"title": "HeroCtl", "version": __version__, "description": _ABOUT},
+        "info": {"title": "HeroCtl", "version": __version__, "description": _API_DESCRIPTION},
         "paths": paths,
         "components": {
             "schemas": schemas,
@@ -60,68 +67,74 @@ def document(routes: Iterable[Route]) -> dict[str, Any]:
     }
 
 
-def _shared(part: Any, schemas: dict[str, Any]) -> Any:
-    """The same, with a reference in place of each schema that has a title; those go to `schemas`.
-    ValueError when two have the same."""
+def _extract_titled_schemas(part: Any, schemas: dict[str, Any]) -> Any:
+    """Return `part` with each titled schema moved to `schemas` and replaced by a reference.
+
+    Raises:
+        ValueError: Two different schemas have the same title.
+    """
     if isinstance(part, list):
-        return [_shared(each, schemas) for each in part]
+        return [_extract_titled_schemas(item, schemas) for item in part]
     if not isinstance(part, Mapping):
         return part
-    told = {key: _shared(value, schemas) for key, value in part.items()}
-    if not isinstance(name := part.get("title"), str):  # else it may be the schema of a field
-        return told
-    if schemas.setdefault(name, told) != told:
+    resolved = {key: _extract_titled_schemas(value, schemas) for key, value in part.items()}
+    # A title that is not a string may be the schema of a field called "title".
+    if not isinstance(name := part.get("title"), str):
+        return resolved
+    if schemas.setdefault(name, resolved) != resolved:
         raise ValueError(f"two schemas have the title {name}")
     return {"$ref": f"#/components/schemas/{name}"}
 
 
-def _named(schema: schemas.Schema, name: str) -> schemas.Schema:
-    """An object that has no title gets this one."""
+def _add_default_title(schema: schemas.Schema, name: str) -> schemas.Schema:
+    """Give an object schema the title `name` unless it already has one."""
     return {"title": name, **schema} if schema.get("type") == "object" else schema
 
 
-def _operation(route: Route) -> dict[str, Any]:
+def _build_operation(route: Route) -> dict[str, Any]:
     name = operation_id(
         route.method, route.template, is_list="items" in route.answer.get("properties", ())
     )
     title = name.title().replace("_", "")
-    content = _CONTENT.get(route.function) or _CONTENT.get(route.path) or "application/json"
-    answer = _named(route.answer, f"{title}Answer") or (
+    content = (
+        _CONTENT_TYPES.get(route.function) or _CONTENT_TYPES.get(route.path) or "application/json"
+    )
+    response = _add_default_title(route.answer, f"{title}Answer") or (
         schemas.ANY if content == "application/json" else schemas.TEXT
     )
-    told: dict[str, Any] = {
+    operation: dict[str, Any] = {
         "operationId": name,
         "summary": route.summary,
-        "parameters": list(_parameters(route)),
+        "parameters": list(_build_parameters(route)),
         "responses": {
-            "200": {"description": "Done", "content": {content: {"schema": answer}}},
+            "200": {"description": "Success", "content": {content: {"schema": response}}},
             "default": {"$ref": "#/components/responses/Problem"},
         },
     }
     if route.function in (Stream.DRILL, Stream.RESTORE, Stream.RESTORE_ONLINE):
-        told["requestBody"] = {"content": {"application/octet-stream": {"schema": _BYTES}}}
+        operation["requestBody"] = {"content": {"application/octet-stream": {"schema": _BYTES}}}
     elif route.takes_body:
-        schema = {"application/json": {"schema": _named(route.body, f"{title}Body")}}
-        told["requestBody"] = {"required": True, "content": schema}
+        schema = {"application/json": {"schema": _add_default_title(route.body, f"{title}Body")}}
+        operation["requestBody"] = {"required": True, "content": schema}
     if route.is_open:
-        told["security"] = []
-    return told
+        operation["security"] = []
+    return operation
 
 
-def _parameters(route: Route) -> Iterable[dict[str, Any]]:
-    for name in _PLACE.findall(route.template):
+def _build_parameters(route: Route) -> Iterable[dict[str, Any]]:
+    for name in _PATH_PARAMETER.findall(route.template):
         yield {"name": name, "in": "path", "required": True, "schema": schemas.NAME}
-    for place, names, known in (
+    for location, names, definitions in (
         ("query", route.query.split(), schemas.QUERY),
         ("header", route.headers, _HEADERS),
     ):
         for name in names:
-            about, schema = known[name]
-            yield {"name": name, "in": place, "description": about, "schema": schema}
+            description, schema = definitions[name]
+            yield {"name": name, "in": location, "description": description, "schema": schema}
 
 
-def _problem() -> dict[str, Any]:
+def _build_problem_response() -> dict[str, Any]:
     return {
-        "description": "Why it was not done, and what to do",
+        "description": "The reason why the request failed, and a suggested next step",
         "content": {wire.PROBLEM_TYPE: {"schema": schemas.PROBLEM}},
     }

@@ -1,6 +1,6 @@
-"""What generated clients call each request: `list_jobs`, `get_job`, `put_job`. Pure.
+"""OpenAPI operation ids, such as `list_jobs`, which become method names in generated clients.
 
-They are promised: programs have them in their code.
+The ids are public API and must not change.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ _SINGULAR: Final = {
     "tasks": "task",
     "tokens": "token",
 }
-# Where the path does not say it well.
-_SPECIAL: Final = {
+# The ids of routes whose path does not yield a good name.
+_EXPLICIT_IDS: Final = {
     "PUT /v1/node-heartbeat/{name}": "send_heartbeat",
     "PUT /v1/task-pause/{name}": "pause_task",
     "PUT /v1/locks/{name}": "take_lock",
@@ -57,15 +57,15 @@ _SPECIAL: Final = {
 
 
 def operation_id(method: str, template: str, *, is_list: bool) -> str:
-    """The name of a request; `is_list` when its answer has items."""
-    if special := _SPECIAL.get(f"{method} {template}"):
+    """Return the operation id of a route. `is_list` means that its response has `items`."""
+    if special := _EXPLICIT_IDS.get(f"{method} {template}"):
         return special
     parts = template.removeprefix("/v1").removeprefix("/acl").strip("/").split("/")
     has_name = parts[-1].startswith("{")
     words = "-".join(parts[:-1] if has_name else parts).split("-")
     if has_name:
         words[-1] = _SINGULAR.get(words[-1], words[-1])
-    if method == "POST":  # the verb is the last one, as in job-revert
+    if method == "POST":  # The verb comes last in the path, as in job-revert.
         return "_".join([words[-1], *words[:-1]])
     verb = "list" if is_list and not has_name else method.lower()
     return "_".join([verb, *words])

@@ -1,9 +1,10 @@
-"""Lists of operations – documents with what to do with them. `POST /v1/transaction` makes one write
-of them; `POST /v1/check` tells what the cluster would refuse, without a write; `POST /v1/read`
-gives the rows that they name.
+"""Routes that take a list of operations, each of which is a document with an action.
 
-A check does the operations one after the other with a copy of the rows that they are about, by the
-same functions as for real, so no rule is written down twice.
+`POST /v1/transaction` applies the operations as one write. `POST /v1/check` reports which of them
+the cluster would reject, without writing. `POST /v1/read` returns the rows that they name.
+
+A check applies the operations in order to a copy of the affected rows. It uses the same functions
+as a real write, so that no rule is implemented twice.
 """
 
 from __future__ import annotations
@@ -46,54 +47,64 @@ _VALIDATORS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One of them; `call` is what the route of its kind would get."""
+    """One operation of a batch. `call` is the request that its kind's own route would receive."""
 
-    number: int  # from 1
+    number: int  # The position in the batch, starting at 1.
     action: str
     kind: str
     call: Call
 
     @property
     def name(self) -> str:
-        """Of the row that it is about."""
+        """The name of the row that the operation refers to."""
         return self.call.names["name"]
 
     def check_types(self) -> None:
-        """Raise CommandRejected if a field has another type than the schema of its kind says."""
+        """Raise CommandRejected if a field's type does not match the schema of its kind."""
         _VALIDATORS[self.kind].check({**self.call.body, "expect": self.call.expect}, self.name)
 
 
-def read(call: Call, what: str, *, actions: str, kinds: str, limit: int) -> Iterator[Operation]:
+def read(
+    call: Call, request_kind: str, *, actions: str, kinds: str, limit: int
+) -> Iterator[Operation]:
     """Yield the operations of a body: at most `limit`, each with one of these actions and kinds."""
-    body = documents.fields(call, what, "operations")
-    given = documents.required(body, what, "operations")
-    if len(given) > limit:
+    body = documents.fields(call, request_kind, "operations")
+    entries = documents.required(body, request_kind, "operations")
+    if len(entries) > limit:
         raise CommandRejected(
-            "too_large", f"the {what} has {len(given)} operations, the limit is {limit}"
+            "too_large", f"the {request_kind} has {len(entries)} operations, the limit is {limit}"
         )
-    for number, each in enumerate(given, 1):
-        place = f"operation {number}"
-        action, kind = _word(each, place, "action", actions), _word(each, place, "kind", kinds)
+    for number, entry in enumerate(entries, 1):
+        label = f"operation {number}"
+        action, kind = (
+            _require_choice(entry, label, "action", actions),
+            _require_choice(entry, label, "kind", kinds),
+        )
         key = "series" if kind == "metrics" else "name"
-        names = {"name": documents.required(each, place, key)}
-        body = {key: value for key, value in each.items() if key not in ("action", "expect")}
-        yield Operation(number, action, kind, Call(names, {}, body, None, each.get("expect")))
+        names = {"name": documents.required(entry, label, key)}
+        body = {key: value for key, value in entry.items() if key not in ("action", "expect")}
+        yield Operation(number, action, kind, Call(names, {}, body, None, entry.get("expect")))
 
 
-def _word(operation: dict[str, Any], place: str, field: str, allowed: str) -> str:
-    word = documents.required(operation, place, field)
+def _require_choice(operation: dict[str, Any], label: str, field: str, allowed: str) -> str:
+    word = documents.required(operation, label, field)
     if not isinstance(word, str) or word not in allowed.split():
-        told = ", ".join(allowed.split())
-        shown = repr(word) if isinstance(word, str) and is_plain_word(word) else type_of(word)
-        raise documents.invalid(f"{place}: {field} is {shown}; allowed: {told}")
+        choices = ", ".join(allowed.split())
+        quoted = repr(word) if isinstance(word, str) and is_plain_word(word) else type_of(word)
+        raise documents.invalid(f"{label}: {field} is {quoted}; allowed: {choices}")
     return word
 
 
-_RIGHTS: Final = ("policy", "role", "token")
-# Tables whose rows need no others to be judged.
-_ALONE: Final = (("jobs", "job"), ("secrets", "secret"), (SETTINGS, "setting"), ("nodes", "node"))
-_TRANSACTED: Final = ("job", "secret", "setting", "ingress", "node", "lock")
-# Where the rows of a kind are, and the function of the route that puts one.
+_ACL_KINDS: Final = ("policy", "role", "token")
+# Tables whose rows can be validated without reading other rows.
+_INDEPENDENT_TABLES: Final = (
+    ("jobs", "job"),
+    ("secrets", "secret"),
+    (SETTINGS, "setting"),
+    ("nodes", "node"),
+)
+_TRANSACTION_KINDS: Final = ("job", "secret", "setting", "ingress", "node", "lock")
+# For each kind, a function that returns its service, and the handler that writes one row.
 _KINDS: Final[dict[str, tuple[Callable[[Node], Resource[Any]], Function]]] = {
     "job": (lambda node: node.jobs, resources.put_job),
     "secret": (lambda node: node.secrets, resources.put_secret),
@@ -107,154 +118,177 @@ _KINDS: Final[dict[str, tuple[Callable[[Node], Resource[Any]], Function]]] = {
 
 
 def transact(node: Node, actor: Actor, call: Call) -> Command:
-    """Writes all operations of the body, with one revision, or none of them."""
-    kinds, limit = " ".join(_TRANSACTED), limits.TRANSACTION_OPERATIONS
-    given = read(call, "transaction", actions="put delete expect", kinds=kinds, limit=limit)
-    return Transaction([operation(_numbered(node, actor, each)) for each in given])
+    """Apply all operations atomically, with a single revision."""
+    kinds, limit = " ".join(_TRANSACTION_KINDS), limits.TRANSACTION_OPERATIONS
+    operations = read(call, "transaction", actions="put delete expect", kinds=kinds, limit=limit)
+    return Transaction([operation(_build_numbered_part(node, actor, item)) for item in operations])
 
 
-def _numbered(node: Node, actor: Actor, given: Operation) -> Command | Expectation:
-    """The part; an error says which of up to 500 is meant, as those of the state do."""
+def _build_numbered_part(node: Node, actor: Actor, item: Operation) -> Command | Expectation:
+    """Build one part of a transaction, prefixing any error with the operation's number."""
     try:
-        return _part(node, actor, given)
+        return _build_transaction_part(node, actor, item)
     except CommandRejected as error:
-        told = f"operation {given.number}: {error.message}"
-        raise CommandRejected(error.reason, told, hint=error.hint) from error
+        message = f"operation {item.number}: {error.message}"
+        raise CommandRejected(error.reason, message, hint=error.hint) from error
 
 
-def _part(node: Node, actor: Actor, given: Operation) -> Command | Expectation:
-    given.check_types()
-    call = given.call
-    place = node.locks if given.kind == "lock" else _KINDS[given.kind][0](node)
-    if given.action != "expect" and not isinstance(place, Resource):
-        raise documents.invalid(f"a {given.kind} can be expected here, nothing else")
-    if given.action == "put":
-        return cast("Command", _KINDS[given.kind][1](node, actor, call))
+def _build_transaction_part(node: Node, actor: Actor, item: Operation) -> Command | Expectation:
+    item.check_types()
+    call = item.call
+    service = node.locks if item.kind == "lock" else _KINDS[item.kind][0](node)
+    if item.action != "expect" and not isinstance(service, Resource):
+        raise documents.invalid(f"a {item.kind} supports only the action expect")
+    if item.action == "put":
+        return cast("Command", _KINDS[item.kind][1](node, actor, call))
     part: Command | Expectation
-    if isinstance(place, Resource) and given.action == "delete":
-        part = place.delete_command(given.name, expect=call.expect)
+    if isinstance(service, Resource) and item.action == "delete":
+        part = service.delete_command(item.name, expect=call.expect)
     elif call.expect is None:
         raise documents.invalid("expect is missing")
     else:
-        part = place.expectation(given.name, call.expect)
-    documents.fields(call, given.kind, "")
+        part = service.expectation(item.name, call.expect)
+    documents.fields(call, item.kind, "")
     return part
 
 
 def get(node: Node, actor: Actor, call: Call) -> Reply:
-    """All documents that the operations name and that are there. `next` is the first operation
-    that had no room in this answer."""
-    shown: list[bytes] = []
+    """Return the documents that the operations name, omitting those that do not exist.
+
+    `next` is the number of the first operation that did not fit into this response.
+    """
+    encoded: list[bytes] = []
     refused: list[dict[str, Any]] = []
-    consistency, room, following = call.consistency, resources.PAGE_BYTES, None
-    for each in read(
+    consistency, remaining_bytes, next_number = call.consistency, resources.PAGE_BYTES, None
+    for item in read(
         call, "read", actions="get", kinds=" ".join(_KINDS), limit=limits.API_OPERATIONS
     ):
-        documents.fields(each.call, each.kind, "")
-        if room <= 0:
-            following = each.number
+        documents.fields(item.call, item.kind, "")
+        if remaining_bytes <= 0:
+            next_number = item.number
             break
         try:
-            place = _KINDS[each.kind][0](node)
-            found = place.get(each.name, consistency=consistency, actor=actor)
-        except (CommandRejected, ArchiveError) as error:  # the latter: a secret does not open
+            service = _KINDS[item.kind][0](node)
+            resource = service.get(item.name, consistency=consistency, actor=actor)
+        # ArchiveError means that a secret cannot be decrypted.
+        except (CommandRejected, ArchiveError) as error:
             if error.reason != "not_found":
-                refused.append({"operation": each.number, **_refusal(error, call)})
+                refused.append({"operation": item.number, **_describe_rejection(error, call)})
                 continue
         else:
-            shown.append(documents.encode_document(documents.document(found)))
-            room -= len(shown[-1])
-        consistency = "stale"  # one quorum has confirmed what this node shows
-    told = b",".join(shown), wire.encode(refused), wire.encode(following)
-    return Reply(b'{"items":[%b],"refused":%b,"next":%b}' % told, stale=call.is_stale)
+            encoded.append(documents.encode_document(documents.document(resource)))
+            remaining_bytes -= len(encoded[-1])
+        consistency = "stale"  # The first read has already confirmed that this node is up to date.
+    parts = b",".join(encoded), wire.encode(refused), wire.encode(next_number)
+    return Reply(b'{"items":[%b],"refused":%b,"next":%b}' % parts, stale=call.is_stale)
 
 
-def _refusal(error: HeroctlError, call: Call) -> dict[str, Any]:
-    """The problem of one operation. Raised when the cluster may allow what is denied here."""
+def _describe_rejection(error: HeroctlError, call: Call) -> dict[str, Any]:
+    """Return the problem document for a failed operation.
+
+    A denial is raised instead if this node's permissions may be out of date, so that the request is
+    retried.
+    """
     if error.reason == "denied" and call.may_be_behind and not call.is_stale:
         raise error
     return wire.problem(error)
 
 
 def check(node: Node, actor: Actor, call: Call) -> Reply:
-    """Tells what would be refused of these operations, and writes nothing. Each may need what those
-    before it put."""
+    """Report which of the operations would be rejected, without writing anything.
+
+    An operation may depend on what the preceding ones write.
+    """
     kinds, limit = " ".join([*_KINDS, "metrics"]), limits.API_OPERATIONS
-    given = list(read(call, "check", actions="put delete", kinds=kinds, limit=limit))
+    operations = list(read(call, "check", actions="put delete", kinds=kinds, limit=limit))
     view = node.view()
-    allowed = [each for each in given if _may(actor, each)]  # the others need no rows to be refused
-    copy = trial(view, _rows(view, allowed), node.acl.time_ms())
+    # Denied operations are rejected without reading any rows.
+    allowed = [item for item in operations if _is_permitted(actor, item)]
+    dry_run = trial(view, _select_affected_rows(view, allowed), node.acl.time_ms())
     refused = {}
-    # Routes that go come first: another one may take their place in the same transaction.
-    for each in sorted(given, key=lambda each: (each.action, each.kind) != ("delete", "ingress")):
+    # Ingress deletions come first, because another route may replace them in the same transaction.
+    for item in sorted(
+        operations, key=lambda each: (each.action, each.kind) != ("delete", "ingress")
+    ):
         try:
-            _do(copy, actor, each)
+            _apply_to_dry_run(dry_run, actor, item)
         except HeroctlError as error:
-            refused[each.number] = _refusal(error, call)
-    return Reply({"items": [{"operation": n, **refused[n]} for n in sorted(refused)]})
+            refused[item.number] = _describe_rejection(error, call)
+    return Reply(
+        {"items": [{"operation": number, **refused[number]} for number in sorted(refused)]}
+    )
 
 
-def _may(actor: Actor, given: Operation) -> bool:
-    action = "write" if given.action == "put" else "delete"
-    return actor.may(action, "acl" if given.kind in _RIGHTS else given.kind, str(given.name))
+def _is_permitted(actor: Actor, item: Operation) -> bool:
+    action = "write" if item.action == "put" else "delete"
+    return actor.may(action, "acl" if item.kind in _ACL_KINDS else item.kind, str(item.name))
 
 
-def _do(copy: Catalogue, actor: Actor, given: Operation) -> None:
-    given.check_types()
+def _apply_to_dry_run(dry_run: Catalogue, actor: Actor, item: Operation) -> None:
+    item.check_types()
     put: Function = resources.append_samples
     delete: Function = resources.delete_series
-    if given.kind != "metrics":
-        of, put = _KINDS[given.kind]
-        delete = resources.deletes(of)
-    # Of a node these functions use the catalogue only.
-    node = cast("Node", CatalogueParts(copy))
-    done = (put if given.action == "put" else delete)(node, actor, given.call)
-    if not isinstance(done, Reply):
-        written(copy.submit(done, actor).result())
+    if item.kind != "metrics":
+        get_service, put = _KINDS[item.kind]
+        delete = resources.deletes(get_service)
+    # These handlers use only the catalogue of the node.
+    node = cast("Node", CatalogueParts(dry_run))
+    result = (put if item.action == "put" else delete)(node, actor, item.call)
+    if not isinstance(result, Reply):
+        written(dry_run.submit(result, actor).result())
 
 
-def _rows(view: View, given: Sequence[Operation]) -> Iterator[Row]:
-    """What the writes may look at. Not the routes that are put: two may change places."""
-    named: dict[str, set[str]] = {kind: set() for kind in (*_KINDS, "metrics")}
-    for each in given:
-        named[each.kind].add(str(each.name))
-        if each.kind == "ingress":
-            named["job"].add(str(each.call.body.get("job")))
-    for table, kind in _ALONE:
-        for name in named[kind]:
+def _select_affected_rows(view: View, operations: Sequence[Operation]) -> Iterator[Row]:
+    """Yield the rows that are needed to validate the operations.
+
+    Ingress routes that the operations overwrite are left out, because two routes may swap places.
+    """
+    names_by_kind: dict[str, set[str]] = {kind: set() for kind in (*_KINDS, "metrics")}
+    for item in operations:
+        names_by_kind[item.kind].add(str(item.name))
+        if item.kind == "ingress":
+            names_by_kind["job"].add(str(item.call.body.get("job")))
+    for table, kind in _INDEPENDENT_TABLES:
+        for name in names_by_kind[kind]:
             if (row := view.get(table, name)) is not None:
                 yield table, name, row
     if any(
-        each.kind == "ingress" or (each.action, each.kind) == ("delete", "job") for each in given
+        item.kind == "ingress" or (item.action, item.kind) == ("delete", "job")
+        for item in operations
     ):
-        moved = {str(each.name) for each in given if (each.action, each.kind) == ("put", "ingress")}
+        moved = {
+            str(item.name) for item in operations if (item.action, item.kind) == ("put", "ingress")
+        }
         for key, row in view.items("ingress"):
             if key not in moved:
                 yield "ingress", key, row
-    for table, kinds in (("acl", _RIGHTS), ("metrics", ("metrics",))):
-        if any(named[kind] for kind in kinds):
+    for table, kinds in (("acl", _ACL_KINDS), ("metrics", ("metrics",))):
+        if any(names_by_kind[kind] for kind in kinds):
             for key, row in view.items(table):
                 yield table, key, row
 
 
 def trial(view: View, rows: Iterable[Row], time_ms: int) -> Catalogue:
-    """A catalogue of these rows of the view, at that time. Its secrets are sealed by a key of its
-    own, so they need not be told the cluster's, and those of the cluster do not open."""
+    """Return a temporary catalogue that contains only `rows` and has the time `time_ms`.
+
+    It encrypts secrets with a key of its own, so it does not need the cluster's key and cannot
+    decrypt the cluster's secrets.
+    """
     machine = StateMachine()
     machine.load(rows, revision=view.revision, epoch=view.epoch, time_ms=view.time_ms)
     keyring = Keyring.create()
-    return Catalogue(_Alone(machine, time_ms), lambda: keyring)
+    return Catalogue(_DryRunReplicator(machine, time_ms), lambda: keyring)
 
 
-class _Alone:
-    """The replicator of one machine that nobody else has: what is proposed is applied at once."""
+class _DryRunReplicator:
+    """A replicator for a private state machine, which applies each proposal immediately."""
 
     def __init__(self, machine: StateMachine, time_ms: int) -> None:
         self.machine = machine
         self._time_ms = time_ms
 
     def propose(self, command: bytes, request_id: bytes) -> Future[Outcome]:
-        return _done(self.write(command, request_id, 0))
+        return _make_completed_future(self.write(command, request_id, 0))
 
     def write(self, command: bytes, _request_id: bytes, _timeout_s: float) -> Outcome:
         return self.machine.apply(command, Stamp(0, self._time_ms))
@@ -266,37 +300,37 @@ class _Alone:
         return self._time_ms
 
     def read_barrier(self) -> Future[int]:
-        return _done(0)
+        return _make_completed_future(0)
 
     def call(self, function: Callable[[], T]) -> Future[T]:
-        return _done(function())
+        return _make_completed_future(function())
 
     def heartbeat(self, _node: str = "") -> Future[Heard]:
-        return _done(Heard({}, 0.0))
+        return _make_completed_future(Heard({}, 0.0))
 
     def renew(
         self, leases: Collection[bytes] = (), waiting: Collection[Waiter] = ()
     ) -> Future[Renewal]:
-        raise _no_member()
+        raise _make_not_a_member_error()
 
     def on_change(self, _listener: Callable[[], None]) -> None:
-        """Nobody watches a copy."""
+        """Ignore the listener, because a dry-run catalogue is never watched."""
 
     def ask_leader(self, _order: Order, _member: str = "") -> Future[tuple[Member, ...]]:
-        raise _no_member()
+        raise _make_not_a_member_error()
 
     def status(self) -> RaftStatus:
-        raise _no_member()
+        raise _make_not_a_member_error()
 
     def close(self) -> None:
-        """It holds nothing open."""
+        """Do nothing, because there are no resources to release."""
 
 
-def _done(value: T) -> Future[T]:
+def _make_completed_future(value: T) -> Future[T]:
     future: Future[T] = Future()
     future.set_result(value)
     return future
 
 
-def _no_member() -> NodeFault:
-    return NodeFault("a copy of some rows is no member of a cluster")
+def _make_not_a_member_error() -> NodeFault:
+    return NodeFault("a dry-run catalogue is not a member of a cluster")

@@ -1,7 +1,7 @@
-"""What the routes of resources do: documents to calls of the catalogue, and answers back.
+"""Route handlers for resources, which translate between documents and catalogue calls.
 
-Each function takes the node, the actor and the call, and returns a Reply or the Command of a write,
-or raises one of our errors. Rights are checked by the catalogue.
+Each handler takes the node, the actor and the call. It returns a Reply or the Command for a write,
+or raises a HeroctlError. The catalogue checks the permissions.
 """
 
 from __future__ import annotations
@@ -24,146 +24,168 @@ from .route import Function
 from .wire import Call, Reply, encode
 
 PAGE_ITEMS: Final = 1000
-PAGE_BYTES: Final = 4 * limits.MIB  # a page waits in memory for slow readers
+PAGE_BYTES: Final = 4 * limits.MIB  # A page stays in memory until a slow client has read it.
 _VERSION_MAX: Final = 10**12
-_SAMPLES_PER_WRITE: Final = 4000  # they fit well into an entry of the log
-_STEP_S: Final = 7 * 24 * 3600
+_SAMPLES_PER_WRITE: Final = 4000  # This many samples fit comfortably into one log entry.
+_STEP_MAX_S: Final = 7 * 24 * 3600
 
 
-class _Written(documents.Shown, Protocol):
+class _WriteResult(documents.Shown, Protocol):
     @property
     def revision(self) -> int: ...
 
 
-def _written(written: _Written) -> Reply:
+def _build_write_reply(written: _WriteResult) -> Reply:
     return Reply(written.to_json(), revision=written.revision)
 
 
-def lists(kind: str, of: Callable[[Node], Listed[Any]]) -> Function:
-    def run(node: Node, actor: Actor, call: Call) -> Reply:
-        """One page, by name, of what the caller may see. `total`: how many there are in all, absent
-        where that would take a look at each."""
-        limit, place = call.number("limit", most=PAGE_ITEMS) or PAGE_ITEMS, of(node)
+def lists(kind: str, get_service: Callable[[Node], Listed[Any]]) -> Function:
+    """Return a handler that lists resources of this kind."""
+
+    def list_resources(node: Node, actor: Actor, call: Call) -> Reply:
+        """List one page of the resources that the caller may see, ordered by name.
+
+        `total` is the overall count. It is absent if counting would require reading every row.
+        """
+        limit, service = call.number("limit", maximum=PAGE_ITEMS) or PAGE_ITEMS, get_service(node)
         prefix = call.query.get("prefix", "")
-        before, fits = call.query.get("before"), _fits(call)
-        asked: dict[str, Any] = {
+        before, predicate = call.query.get("before"), _build_row_filter(call)
+        options: dict[str, Any] = {
             "labels": call.selector,
             "limit": limit,
             "after": call.query.get("after"),
             "consistency": call.consistency,
             "actor": actor,
         }
-        if before is None and fits is None:
-            items = place.list(prefix, **asked)
+        if before is None and predicate is None:
+            items = service.list(prefix, **options)
         else:
-            items = place.page(prefix, **asked, before=before, fits=fits)
+            items = service.page(prefix, **options, before=before, fits=predicate)
         total = None
         if (
             not call.selector
-            and fits is None
-            and place.keyed_by_name
-            and actor.sees_all(place.right)
+            and predicate is None
+            and service.keyed_by_name
+            and actor.sees_all(service.right)
         ):
-            total = node.view(consistency="stale").count(place.table, place.prefix + prefix)
-        most = limit if before is None else len(items) or 1  # behind these there are others
-        return Reply(page(kind, items, most, total), stale=call.is_stale)
+            total = node.view(consistency="stale").count(service.table, service.prefix + prefix)
+        # With `before`, more rows always follow this page.
+        page_size = limit if before is None else len(items) or 1
+        return Reply(page(kind, items, page_size, total), stale=call.is_stale)
 
-    return run
+    return list_resources
 
 
-def _fits(call: Call) -> Callable[[Fields], bool] | None:
-    """What else a row must be than its name and its labels."""
-    wanted: list[Callable[[Fields], bool]] = []
+def _build_row_filter(call: Call) -> Callable[[Fields], bool] | None:
+    """Return a predicate for the query's filters other than name and labels, or None."""
+    predicates: list[Callable[[Fields], bool]] = []
     if call.flag("lacks_copies"):
-        wanted.append(lacks_copies)
+        predicates.append(lacks_copies)
     if (since := call.query.get("changed_since")) is not None:
         since_ms = documents.time_ms("changed_since", since)
-        wanted.append(lambda fields: fields["modified_ms"] >= since_ms)
-    return (lambda fields: all(fits(fields) for fits in wanted)) if wanted else None
+        predicates.append(lambda fields: fields["modified_ms"] >= since_ms)
+    return (lambda fields: all(matches(fields) for matches in predicates)) if predicates else None
 
 
 def page(kind: str, items: Sequence[Any], limit: int, total: int | None = None) -> bytes:
-    """As many of the items as an answer may have, and behind which name the next page begins."""
-    shown: list[bytes] = []
+    """Encode as many items as fit into one response, with the cursor of the next page."""
+    encoded: list[bytes] = []
     size = 0
     for item in items:
-        shown.append(documents.encode_document(documents.document(item)))
-        size += len(shown[-1])
+        encoded.append(documents.encode_document(documents.document(item)))
+        size += len(encoded[-1])
         if size >= PAGE_BYTES:
             break
-    is_last = len(shown) == len(items) < limit
-    following = None if is_last else items[len(shown) - 1].name
-    in_all = b"" if total is None else b',"total":%b' % encode(total)
-    told = encode(kind), b",".join(shown), encode(following), in_all
-    return b'{"kind":%b,"items":[%b],"next":%b%b}' % told
+    is_last = len(encoded) == len(items) < limit
+    next_name = None if is_last else items[len(encoded) - 1].name
+    total_field = b"" if total is None else b',"total":%b' % encode(total)
+    parts = encode(kind), b",".join(encoded), encode(next_name), total_field
+    return b'{"kind":%b,"items":[%b],"next":%b%b}' % parts
 
 
-def gets(of: Callable[[Node], Listed[Any]]) -> Function:
-    def run(node: Node, actor: Actor, call: Call) -> Reply:
-        """The document of that name."""
-        found = of(node).get(call.names["name"], consistency=call.consistency, actor=actor)
-        return _shown(found, call)
+def gets(get_service: Callable[[Node], Listed[Any]]) -> Function:
+    """Return a handler that reads one resource."""
 
-    return run
+    def get_resource(node: Node, actor: Actor, call: Call) -> Reply:
+        """Return the resource with this name."""
+        resource = get_service(node).get(
+            call.names["name"], consistency=call.consistency, actor=actor
+        )
+        return _build_document_reply(resource, call)
+
+    return get_resource
 
 
-def gets_version(of: Callable[[Node], Versioned[Any]]) -> Function:
-    def run(node: Node, actor: Actor, call: Call) -> Reply:
-        """The document of that name, as it is or as it was in a former version."""
-        found = of(node).get(
+def gets_version(get_service: Callable[[Node], Versioned[Any]]) -> Function:
+    """Return a handler that reads one resource, optionally at an earlier version."""
+
+    def get_resource_version(node: Node, actor: Actor, call: Call) -> Reply:
+        """Return the current or an earlier version of the resource with this name."""
+        resource = get_service(node).get(
             call.names["name"],
-            version=call.number("version", most=_VERSION_MAX),
+            version=call.number("version", maximum=_VERSION_MAX),
             consistency=call.consistency,
             actor=actor,
         )
-        return _shown(found, call)
+        return _build_document_reply(resource, call)
 
-    return run
-
-
-def _shown(found: documents.Shown, call: Call) -> Reply:
-    """The document, with its revision as tag – but not with the status of a job or the state of a
-    node, which change without it: who has the tag would hear that nothing is new."""
-    shown = documents.document(found)
-    meta, body = shown["meta"], documents.encode_document(shown)
-    is_whole = meta.keys().isdisjoint(("state", "status"))
-    return Reply(body, stale=call.is_stale, revision=meta["revision"] if is_whole else None)
+    return get_resource_version
 
 
-def reverts(of: Callable[[Node], Versioned[Any]]) -> Function:
-    def run(node: Node, actor: Actor, call: Call) -> Reply:
-        """Writes a former version again, as a new one."""
+def _build_document_reply(resource: documents.Shown, call: Call) -> Reply:
+    """Return a reply with the resource's document and its revision as the ETag.
+
+    There is no ETag if the document includes a job's status or a node's state. These change without
+    a new revision, so a conditional request would wrongly report no change.
+    """
+    document = documents.document(resource)
+    meta, body = document["meta"], documents.encode_document(document)
+    has_etag = meta.keys().isdisjoint(("state", "status"))
+    return Reply(body, stale=call.is_stale, revision=meta["revision"] if has_etag else None)
+
+
+def reverts(get_service: Callable[[Node], Versioned[Any]]) -> Function:
+    """Return a handler that reverts a resource to an earlier version."""
+
+    def revert_resource(node: Node, actor: Actor, call: Call) -> Reply:
+        """Revert the resource by writing an earlier version as a new version."""
         to = documents.fields(call, "revert", "version").get("version")
-        return _written(of(node).revert(call.names["name"], to=to, **_stamp(actor, call)))
+        return _build_write_reply(
+            get_service(node).revert(call.names["name"], to=to, **_build_write_options(actor, call))
+        )
 
-    return run
-
-
-def deletes(of: Callable[[Node], Resource[Any]]) -> Function:
-    def run(node: Node, actor: Actor, call: Call) -> Reply:
-        """Deletes the one of that name."""
-        return _written(of(node).delete(call.names["name"], **_stamp(actor, call)))
-
-    return run
+    return revert_resource
 
 
-def drops(of: Callable[[Node], Resource[Any]]) -> Function:
-    """As `deletes`, for kinds whose deletion needs nothing but its command."""
+def deletes(get_service: Callable[[Node], Resource[Any]]) -> Function:
+    """Return a blocking handler that deletes a resource through its service."""
 
-    def run(node: Node, _: Actor, call: Call) -> Command:
-        """Deletes the one of that name."""
-        return of(node).delete_command(call.names["name"], expect=call.expect)
+    def delete_resource(node: Node, actor: Actor, call: Call) -> Reply:
+        """Delete the resource with this name."""
+        return _build_write_reply(
+            get_service(node).delete(call.names["name"], **_build_write_options(actor, call))
+        )
 
-    return run
+    return delete_resource
 
 
-def _stamp(actor: Actor, call: Call) -> dict[str, Any]:
-    """What every write of one row takes."""
+def drops(get_service: Callable[[Node], Resource[Any]]) -> Function:
+    """Return a non-blocking handler for kinds that can be deleted with a single command."""
+
+    def build_delete_command(node: Node, _: Actor, call: Call) -> Command:
+        """Delete the resource with this name."""
+        return get_service(node).delete_command(call.names["name"], expect=call.expect)
+
+    return build_delete_command
+
+
+def _build_write_options(actor: Actor, call: Call) -> dict[str, Any]:
+    """Return the keyword arguments that every single-row write takes."""
     return {"expect": call.expect, "request_id": call.request_id, "actor": actor}
 
 
 def put_job(node: Node, _: Actor, call: Call) -> Command:
-    """Writes a job."""
+    """Create or update a job."""
     body = documents.fields(call, "job", "labels spec")
     spec = documents.required(body, "job", "spec")
     name, labels = call.names["name"], body.get("labels")
@@ -171,14 +193,14 @@ def put_job(node: Node, _: Actor, call: Call) -> Command:
 
 
 def put_job_status(node: Node, _: Actor, call: Call) -> Command:
-    """Writes what was observed of a job."""
+    """Record the observed status of a job."""
     body = documents.fields(call, "job status", "status")
     status = documents.required(body, "job status", "status")
     return node.jobs.status_command(call.names["name"], status)
 
 
 def put_secret(node: Node, actor: Actor, call: Call) -> Command:
-    """Seals and writes a secret."""
+    """Encrypt and store a secret."""
     body = documents.fields(call, "secret", "value value_base64 metadata")
     name = call.names["name"]
     value, metadata = documents.secret_value(name, body), body.get("metadata")
@@ -186,70 +208,76 @@ def put_secret(node: Node, actor: Actor, call: Call) -> Command:
 
 
 def put_setting(node: Node, _: Actor, call: Call) -> Command:
-    """Writes a setting."""
+    """Create or update a setting."""
     body = documents.fields(call, "setting", "value")
-    if "value" not in body:  # null is one, too
+    if "value" not in body:  # null is a valid value, so only a missing key is an error.
         documents.required(body, "setting", "value")
     return node.settings.put_command(call.names["name"], body["value"], expect=call.expect)
 
 
 def put_policy(node: Node, actor: Actor, call: Call) -> Reply:
-    """Writes a policy."""
+    """Create or update a policy."""
     body = documents.fields(call, "policy", "rules")
     rules = documents.required(body, "policy", "rules")
-    written = node.acl.put_policy(call.names["name"], rules, **_stamp(actor, call)).to_json()
+    written = node.acl.put_policy(
+        call.names["name"], rules, **_build_write_options(actor, call)
+    ).to_json()
     if call.names["name"] == ANONYMOUS:
         written["warnings"] = list(node.acl.warnings())
     return Reply(written)
 
 
 def put_role(node: Node, actor: Actor, call: Call) -> Reply:
-    """Writes a role."""
+    """Create or update a role."""
     body = documents.fields(call, "role", "policies")
     policies = documents.required(body, "role", "policies")
-    return _written(node.acl.roles.put(call.names["name"], policies, **_stamp(actor, call)))
+    return _build_write_reply(
+        node.acl.roles.put(call.names["name"], policies, **_build_write_options(actor, call))
+    )
 
 
 def put_token(node: Node, actor: Actor, call: Call) -> Reply:
-    """Makes a token, whose text is in this answer only, or changes the one of that name."""
+    """Create or update a token. The secret of a new token appears only in this response."""
     body = documents.fields(call, "token", "policies roles expires accessor")
-    held = {field: body[field] for field in ("policies", "roles") if body.get(field) is not None}
-    if not held:
+    grants = {field: body[field] for field in ("policies", "roles") if body.get(field) is not None}
+    if not grants:
         documents.required(body, "token", "policies")
     expires = body.get("expires")
     expires_ms = None if expires is None else documents.expiry_ms(expires, node.acl.time_ms())
-    return _written(
-        node.acl.put_token(call.names["name"], **held, expires_ms=expires_ms, **_stamp(actor, call))
+    return _build_write_reply(
+        node.acl.put_token(
+            call.names["name"], **grants, expires_ms=expires_ms, **_build_write_options(actor, call)
+        )
     )
 
 
 def bootstrap(node: Node, actor: Actor, _: Call) -> Reply:
-    """Makes the first token."""
-    return _written(node.acl.bootstrap(actor=actor))
+    """Create the first token."""
+    return _build_write_reply(node.acl.bootstrap(actor=actor))
 
 
 def reset(node: Node, actor: Actor, _: Call) -> Reply:
-    """Revokes all tokens and makes a new first one."""
-    return _written(node.acl.reset(actor=actor))
+    """Revoke all tokens and create a new first token."""
+    return _build_write_reply(node.acl.reset(actor=actor))
 
 
 def can(node: Node, actor: Actor, call: Call) -> Reply:
-    """What is decided when a token asks for something, and why."""
-    asked = {field: call.query.get(field, "") for field in ("token", "action", "resource", "name")}
-    decision = node.acl.can(**asked, consistency=call.consistency, actor=actor)
+    """Check whether a token may perform an action, and return the decision with its reason."""
+    query = {field: call.query.get(field, "") for field in ("token", "action", "resource", "name")}
+    decision = node.acl.can(**query, consistency=call.consistency, actor=actor)
     return Reply(decision.to_json(), stale=call.is_stale)
 
 
 def who(node: Node, actor: Actor, call: Call) -> Reply:
-    """The tokens that may do something, by name, and why."""
-    asked = {field: call.query.get(field, "") for field in ("action", "resource", "name")}
-    found = node.acl.who(**asked, consistency=call.consistency, actor=actor)
-    items = [{"token": token, **decision.to_json()} for token, decision in found.items()]
+    """List the tokens that may perform an action, by name, each with the reason."""
+    query = {field: call.query.get(field, "") for field in ("action", "resource", "name")}
+    decisions = node.acl.who(**query, consistency=call.consistency, actor=actor)
+    items = [{"token": token, **decision.to_json()} for token, decision in decisions.items()]
     return Reply({"kind": "decision", "items": items}, stale=call.is_stale)
 
 
 def put_ingress(node: Node, _: Actor, call: Call) -> Command:
-    """Writes an ingress route."""
+    """Create or update an ingress route."""
     body = documents.fields(call, "ingress", "host path job port tls")
     for field in ("host", "job", "port"):
         documents.required(body, "ingress", field)
@@ -258,33 +286,36 @@ def put_ingress(node: Node, _: Actor, call: Call) -> Command:
 
 
 def put_node(node: Node, _: Actor, call: Call) -> Command:
-    """Writes a catalogued node."""
+    """Create or update a node in the catalogue."""
     spec = documents.node_spec(call)
     return node.nodes.put_command(call.names["name"], **spec, expect=call.expect)
 
 
 def heartbeat(node: Node, actor: Actor, call: Call) -> Reply:
-    """Says that a catalogued node lives."""
+    """Report that a node in the catalogue is alive."""
     ttl_s = documents.fields(call, "heartbeat", "ttl_s").get("ttl_s")
     node.nodes.heartbeat(call.names["name"], ttl_s=ttl_s, actor=actor)
     return Reply({"state": "ready"})
 
 
 def list_series(node: Node, actor: Actor, call: Call) -> Reply:
-    """All series with their newest values; there are few enough for one answer."""
-    found = node.metrics.list(
+    """List all metric series with their latest values, in a single response."""
+    all_series = node.metrics.list(
         call.query.get("prefix", ""), consistency=call.consistency, actor=actor
     )
-    shown = [documents.series(each, with_samples=False) for each in found]
-    return Reply({"kind": "metrics", "items": shown, "next": None}, stale=call.is_stale)
+    items = [documents.series(series, with_samples=False) for series in all_series]
+    return Reply({"kind": "metrics", "items": items, "next": None}, stale=call.is_stale)
 
 
 def get_samples(node: Node, actor: Actor, call: Call) -> Reply:
-    """The samples of a series, by labels. `label.KEY=VALUE`, `selector`, `since` and `until`
-    narrow them; `step_s` and `aggregate` make few of many."""
+    """Return the samples of a metric series, grouped by labels.
+
+    `label.KEY=VALUE`, `selector`, `since` and `until` filter the samples. `step_s` and `aggregate`
+    downsample them.
+    """
     since, until = call.query.get("since"), call.query.get("until")
-    step_s = call.number("step_s", most=_STEP_S)
-    found = node.metrics.get(
+    step_s = call.number("step_s", maximum=_STEP_MAX_S)
+    all_series = node.metrics.get(
         call.names["name"],
         labels=call.selector,
         start_ms=0 if since is None else documents.time_ms("since", since),
@@ -294,19 +325,21 @@ def get_samples(node: Node, actor: Actor, call: Call) -> Reply:
         consistency=call.consistency,
         actor=actor,
     )
-    shown = [documents.series(each, with_samples=True) for each in found]
-    return Reply({"kind": "metrics", "items": shown, "next": None}, stale=call.is_stale)
+    items = [documents.series(series, with_samples=True) for series in all_series]
+    return Reply({"kind": "metrics", "items": items, "next": None}, stale=call.is_stale)
 
 
 def append_samples(node: Node, actor: Actor, call: Call) -> Reply:
-    """Adds the samples of one document, or of a list of them in one write. May be repeated: a
-    sample of the same time takes the new value."""
+    """Append the samples of one metrics document, or of a list of documents in one write.
+
+    The request is safe to repeat, because a sample replaces any earlier one with the same time.
+    """
     if isinstance(call.body, list):
-        batch = [_batch(call._replace(body=each)) for each in call.body]
+        batch = [_parse_metrics_document(call._replace(body=document)) for document in call.body]
         count = sum(len(samples) for _, _, samples in batch)
         written = node.metrics.append_all(batch, request_id=call.request_id, actor=actor)
         return Reply({**written.to_json(), "samples": count})
-    name, labels, samples = _batch(call)
+    name, labels, samples = _parse_metrics_document(call)
     revision = None
     for first in range(0, max(len(samples), 1), _SAMPLES_PER_WRITE):
         part = samples[first : first + _SAMPLES_PER_WRITE]
@@ -315,7 +348,7 @@ def append_samples(node: Node, actor: Actor, call: Call) -> Reply:
 
 
 def delete_series(node: Node, actor: Actor, call: Call) -> Reply:
-    """Drops the series of that name; `label.KEY=VALUE` narrows them."""
+    """Delete the metric series with this name, optionally filtered by `label.KEY=VALUE`."""
     written = node.metrics.delete(
         call.names["name"],
         labels=call.labels,
@@ -325,8 +358,8 @@ def delete_series(node: Node, actor: Actor, call: Call) -> Reply:
     return Reply(written.to_json())
 
 
-def _batch(call: Call) -> tuple[str, Any, list[Sample]]:
-    """Series, labels and samples of a document."""
+def _parse_metrics_document(call: Call) -> tuple[str, Any, list[Sample]]:
+    """Return the series name, labels and samples of a metrics document."""
     body = documents.fields(call, "metrics", "labels start step_s values samples", key="series")
     name = documents.required(body, "metrics", "series")
     return name, body.get("labels"), documents.samples(body)

@@ -1,4 +1,4 @@
-"""Restores over the API: the words of a request, and a backup that the node fetches itself."""
+"""Restore and export of stored backups over the API, and parsing of restore options."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from .wire import Call, Reply
 
 _EPOCH_MAX: Final = 2**53
 _REVISION_MAX: Final = 10**18 - 1
-_TIME_MAX_MS: Final = 253_402_300_799_999  # the end of the year 9999
+_TIME_MAX_MS: Final = 253_402_300_799_999  # The end of the year 9999.
 _CLUSTER_ID: Final = re.compile(r"[0-9a-f]{8,}")
-_WARNINGS_MAX, _WARNING_LENGTH = 8, 400  # the summary travels in a header
+_WARNINGS_MAX, _WARNING_LENGTH = 8, 400  # The summary has to fit into a response header.
 
 
 def options_of(actor: Actor, call: Call, file_key: bytes | None = None) -> RestoreOptions:
-    """What the query of a restore asks for."""
+    """Build the restore options from the request's query parameters."""
     return RestoreOptions(
         confirm_cluster=call.query.get("confirm_cluster"),
         expect_sha256=call.query.get("expect_sha256"),
@@ -34,20 +34,22 @@ def options_of(actor: Actor, call: Call, file_key: bytes | None = None) -> Resto
         dry_run=call.flag("dry_run"),
         by=actor.name,
         plan=call.query.get("plan"),
-        present_epoch=call.number("present_epoch", most=_EPOCH_MAX),
+        present_epoch=call.number("present_epoch", maximum=_EPOCH_MAX),
         without=tuple(filter(None, call.query.get("without", "").split(","))),
         file_key=file_key,
     )
 
 
 def restore_stored(node: Node, actor: Actor, call: Call) -> Reply:
-    """Puts a stored backup in place of the running cluster's state, or with dry_run tells what
-    that would do. The node fetches it, from its own folder where it can."""
+    """Replace the running cluster's state with a stored backup, or preview it with `dry_run`.
+
+    The node fetches the backup itself, and prefers a copy on its own disk.
+    """
     actor.check("restore", "snapshot", "*")
     options = options_of(actor, call)
     with faults(node.spool_dir):
-        folder = TemporaryDirectory(prefix="api-", dir=node.spool_dir)
-    with folder as path:
+        directory = TemporaryDirectory(prefix="api-", dir=node.spool_dir)
+    with directory as path:
         archive = node.repository.fetch(call.names["name"], Path(path))
         return Reply(node.lifecycle.restore_online(archive, options, actor).to_json())
 
@@ -58,17 +60,17 @@ def export_state(node: Node, call: Call, file: Path) -> tuple[str, dict[str, obj
     The caller has checked the `restore` permission. With `with_key`, the summary has the key that
     opens this one archive, so the backup key never leaves the node.
     """
-    from ..recovery.downloads import Reporter  # these load the archive format
+    from ..recovery.downloads import Reporter  # Imported late because they load the archive format.
     from ..recovery.repository import RecoveryRequest
     from ..snapshot.archive import outline
 
     repository, reporter = node.repository, Reporter()
     confirmed = call.query.get("confirm_cluster", "")
-    # A mistyped name is for the restore to refuse. Only an id narrows the selection.
+    # Only a cluster id narrows the selection. A mistyped name is rejected later, by the restore.
     is_id = confirmed != repository.cluster and _CLUSTER_ID.fullmatch(confirmed)
     request = RecoveryRequest(
-        call.number("at_ms", most=_TIME_MAX_MS),
-        call.number("before_revision", most=_REVISION_MAX),
+        call.number("at_ms", maximum=_TIME_MAX_MS),
+        call.number("before_revision", maximum=_REVISION_MAX),
         call.query.get("timeline"),
         confirmed if is_id else "",
         call.query.get("dest"),

@@ -1,5 +1,4 @@
-"""One line of the API: where it is, what it does, and what goes in and out; and how a request finds
-its line."""
+"""The definition of an API route, and the router that matches requests to routes."""
 
 from __future__ import annotations
 
@@ -21,24 +20,32 @@ Function = Callable[[Node, Actor, Call], Reply | Command]
 
 
 class Stream(Enum):
-    """What is no function from a call to a reply, but a conversation (http/)."""
+    """The streaming routes, which are implemented in http/. Each value is an OpenAPI summary."""
 
-    WATCH = "Changes as server-sent events, from a cursor or from now on."
-    SNAPSHOT = "A verified snapshot, with its digest."
+    WATCH = "Stream changes as server-sent events, from a cursor or from now on."
+    SNAPSHOT = "Download a verified snapshot, with its digest."
     EXPORT = "Download the latest stored state, or that of a time or revision, as an archive."
-    RESTORE_ONLINE = "Replaces the state of the whole cluster by the archive in the body."
-    DRILL = "A restore test of the archive in the body, in a cluster that may be wiped."
-    RESTORE = "Makes this node a cluster of its own, from the archive in the body."
+    RESTORE_ONLINE = "Replace the state of the whole cluster with the archive in the body."
+    DRILL = "Run a restore test of the archive in the body, on a cluster that may be wiped."
+    RESTORE = "Bootstrap a new single-node cluster on this node from the archive in the body."
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """`function` gives the reply, or a command that is then proposed for the actor.
+    """One method and path of the API, with its handler and schemas.
 
-    `is_open`: anybody may call it, also without a token. `is_quick`: it never waits, so it needs no
-    thread. `is_conditional`: it looks at the revision that the caller expects. `is_once`: a write
-    that is repeated with its Idempotency-Key is done once. `query` has words of shapes.QUERY,
-    `body` and `answer` are JSON schemas.
+    Attributes:
+        method: The HTTP method.
+        path: The path, which may end with a `{name}` or `{name:.+}` parameter.
+        handler: Returns the reply, or a command that is then proposed for the actor.
+        is_public: The route can be called without a token.
+        is_nonblocking: The handler never blocks, so it can run on the event loop.
+        is_scrape: The handler runs on a dedicated thread, so that it delays no other request.
+        is_conditional: The route supports If-Match and If-None-Match.
+        is_idempotent: A write that is repeated with the same Idempotency-Key is applied once.
+        query: The allowed query parameters, as space-separated keys of `schemas.QUERY`.
+        body: The JSON schema of the request body.
+        response: The JSON schema of the response body.
     """
 
     method: str
@@ -46,7 +53,7 @@ class Route:
     function: Function | Stream
     is_open: bool = False
     is_quick: bool = False
-    is_scrape: bool = False  # runs on a thread of its own, so that it delays no other request
+    is_scrape: bool = False
     is_conditional: bool = False
     is_once: bool = False
     query: str = ""
@@ -59,100 +66,112 @@ class Route:
 
     @property
     def template(self) -> str:
-        """Its path as people write it."""
+        """The path as it appears in documentation, without parameter patterns."""
         return self.path.replace(":.+}", "}")
 
     @property
     def takes_body(self) -> bool:
-        """True for writes with a JSON document."""
+        """Whether requests to this route have a JSON body."""
         return self.method in ("PUT", "POST")
 
     @property
     def headers(self) -> tuple[str, ...]:
-        """What it looks at beside the token."""
+        """The names of the request headers that the route supports, besides Authorization."""
         conditions = ("If-Match", "If-None-Match") if self.is_conditional else ()
         return (*conditions, "Idempotency-Key") if self.is_once else conditions
 
     def check_body(self, body: object, name: str | None) -> None:
-        """Raise CommandRejected if a value in the body has another type than its schema says."""
+        """Raise CommandRejected if the type of a value in the body does not match its schema."""
         if self._validator is not None:
             self._validator.check(body, name)
 
-    def check_query(self, given: Iterable[str]) -> None:
-        """UsageError for a parameter that this call does not know: a mistyped one must not be
-        dropped. `label.KEY` is any label."""
+    def check_query(self, names: Iterable[str]) -> None:
+        """Raise UsageError for an unknown query parameter, so that a typo is not ignored.
+
+        `label.KEY` in the allowed parameters stands for any label.
+        """
         allowed = self.query.split()
-        for name in given:
+        for name in names:
             if ("label.KEY" if name.startswith("label.") else name) not in allowed:
-                told = ", ".join(allowed) or "none"
-                raise UsageError(f"unknown query parameter {name[:40]!r}; allowed: {told}")
+                choices = ", ".join(allowed) or "none"
+                raise UsageError(f"unknown query parameter {name[:40]!r}; allowed: {choices}")
 
     @property
     def summary(self) -> str:
-        """What it does, in one sentence."""
+        """The description of the route for OpenAPI, taken from the handler's docstring."""
         if isinstance(self.function, Stream):
             return self.function.value
-        first, _, _ = (self.function.__doc__ or "").partition("\n\n")
-        return " ".join(first.split())  # Python 3.13 takes the indentation away, 3.11 does not
+        return " ".join((self.function.__doc__ or "").split())
 
 
 @dataclass(frozen=True, slots=True)
-class _Place:
-    """What can be done at one path, by method. A name at its end may have slashes when `is_deep`:
-    `{NAME:.+}`, and none otherwise: `{NAME}`."""
+class _PathRoutes:
+    """The routes of one path, by method.
+
+    `name` is the path's trailing parameter, if any. Its value may contain slashes only if
+    `allows_slashes` is set, which corresponds to `{NAME:.+}` instead of `{NAME}`.
+    """
 
     name: str = ""
-    is_deep: bool = False
+    allows_slashes: bool = False
     routes: dict[str, Route] = field(default_factory=dict)
 
 
 class Router:
-    """Finds routes of a table. A path is compared as it was sent, and its name decoded afterwards:
-    names may have a slash in them. A wrong method is told from a wrong path."""
+    """Finds the route for a request, and distinguishes a wrong method from a wrong path.
+
+    Paths are matched before percent-decoding, because a name may contain a slash.
+    """
 
     def __init__(self, routes: Iterable[Route]) -> None:
-        self._paths: dict[str, _Place] = {}  # by the path, or by what stands before its name
+        self._paths: dict[
+            str, _PathRoutes
+        ] = {}  # Keyed by the part of the path before any parameter.
         for route in routes:
-            start, _, place = route.path.partition("{")
-            name, _, pattern = place.removesuffix("}").partition(":")
-            path = self._paths.setdefault(start, _Place(name, bool(pattern)))
+            start, _, parameter = route.path.partition("{")
+            name, _, pattern = parameter.removesuffix("}").partition(":")
+            path = self._paths.setdefault(start, _PathRoutes(name, bool(pattern)))
             path.routes[route.method] = route
             if route.method == "GET" and not isinstance(route.function, Stream):
-                path.routes["HEAD"] = route  # whose body is not sent
+                path.routes["HEAD"] = route  # The response is sent without its body.
 
-    def find(self, method: str, sent: str) -> tuple[Route, dict[str, str]]:
-        """The route of a path as it was sent, and the name in it. CommandRejected not_found, with
-        the status 405 where there is something, but not for this method."""
-        path, names = self._at(sent)
+    def find(self, method: str, raw_path: str) -> tuple[Route, dict[str, str]]:
+        """Return the route for a method and an undecoded path, and the path's parameters.
+
+        Raises:
+            CommandRejected: No route matches (reason `not_found`). The status is 405 if the path
+                exists for another method.
+        """
+        path, names = self._match_path(raw_path)
         route = path.routes.get(method)
         if route is not None:
             return route, names
-        error = CommandRejected("not_found", f"no route {method} {_decoded(sent)}")
+        error = CommandRejected("not_found", f"no route {method} {_decode_path(raw_path)}")
         if path.routes:
-            error.hint = f"allowed: {self.allowed(sent)}"
+            error.hint = f"allowed: {self.allowed(raw_path)}"
             error.http_status = 405
         raise error
 
-    def allowed(self, sent: str) -> str:
-        """The methods of a path, for the header Allow."""
-        return ", ".join(sorted(self._at(sent)[0].routes))
+    def allowed(self, raw_path: str) -> str:
+        """Return the methods that a path supports, formatted for the Allow header."""
+        return ", ".join(sorted(self._match_path(raw_path)[0].routes))
 
-    def _at(self, sent: str) -> tuple[_Place, dict[str, str]]:
-        """The path, without any route when there is none, and the name in it."""
-        path = self._paths.get(sent)
+    def _match_path(self, raw_path: str) -> tuple[_PathRoutes, dict[str, str]]:
+        """Return the routes of a path and its parameters. An unknown path has no routes."""
+        path = self._paths.get(raw_path)
         if path is not None and not path.name:
             return path, {}
-        end = sent.find("/", 1) + 1
+        end = raw_path.find("/", 1) + 1
         while end:
-            path, name = self._paths.get(sent[:end]), sent[end:]
-            if path is not None and path.name and name and (path.is_deep or "/" not in name):
-                return path, {path.name: _decoded(name)}
-            end = sent.find("/", end) + 1
-        return _Place(), {}
+            path, name = self._paths.get(raw_path[:end]), raw_path[end:]
+            if path is not None and path.name and name and (path.allows_slashes or "/" not in name):
+                return path, {path.name: _decode_path(name)}
+            end = raw_path.find("/", end) + 1
+        return _PathRoutes(), {}
 
 
-def _decoded(sent: str) -> str:
+def _decode_path(raw_path: str) -> str:
     try:
-        return unquote(sent, errors="strict")
+        return unquote(raw_path, errors="strict")
     except UnicodeDecodeError as error:
-        raise UsageError("the path is not UTF-8") from error
+        raise UsageError("the path is not valid UTF-8") from error

@@ -1,7 +1,7 @@
-"""The table of routes: what each does with the services. Knows no HTTP library.
+"""The API's route table, which is independent of any HTTP library.
 
-Each route's function takes the node, the actor and the call, and returns a Reply, or a Command that
-is then proposed for the actor, or raises one of our errors. Rights are checked by the services.
+Each handler takes the node, the actor and the call. It returns a Reply or a Command that is then
+proposed for the actor, or raises a HeroctlError. The node's services check the permissions.
 """
 
 from __future__ import annotations
@@ -45,36 +45,36 @@ if TYPE_CHECKING:
 
 
 def status(node: Node, actor: Actor, _: Call) -> Reply:
-    """How the cluster is, seen from this node."""
+    """Return the status of the cluster as this node sees it."""
     return Reply(node.status().to_json(actor))
 
 
 def livez(node: Node, _: Actor, __: Call) -> Reply:
-    """Whether the engine's loop turns."""
+    """Check that this node's Raft thread is running (liveness probe)."""
     age_s = node.status().raft.tick_age_s
     if age_s > STALLED_AFTER_S:
-        raise NodeFault(f"the engine's loop is still since {age_s:.1f} s")
+        raise NodeFault(f"the Raft thread has been blocked for {age_s:.1f} s")
     return Reply({"status": "ok"})
 
 
 def readyz(node: Node, _: Actor, __: Call) -> Reply:
-    """Whether this node takes writes."""
-    look = node.status()
-    if look.mode is Mode.STARTING:
-        raise NotApplied("this node takes no part yet, or has not applied its log yet")
-    if not look.has_quorum:
-        raise ReadOnly(f"mode is {look.mode}")
-    if not look.is_ready:
-        raise NotApplied(look.stall or "no leader is known")
-    return Reply({"status": "ok", "mode": str(look.mode)})
+    """Check that this node accepts writes (readiness probe)."""
+    node_status = node.status()
+    if node_status.mode is Mode.STARTING:
+        raise NotApplied("this node is not part of the cluster yet, or has not applied its log yet")
+    if not node_status.has_quorum:
+        raise ReadOnly(f"mode is {node_status.mode}")
+    if not node_status.is_ready:
+        raise NotApplied(node_status.stall or "no leader is known")
+    return Reply({"status": "ok", "mode": str(node_status.mode)})
 
 
 def prometheus(node: Node, _: Actor, __: Call) -> Reply:
-    """Metrics of the node itself, in Prometheus' text format."""
+    """Return the node's own metrics in the Prometheus text format."""
     return _render_metrics(node, OPERATOR)
 
 
-def _prometheus_with_token(node: Node, actor: Actor, _: Call) -> Reply:
+def _get_node_metrics_with_token(node: Node, actor: Actor, _: Call) -> Reply:
     if actor.name == ANONYMOUS:
         error = CommandRejected(
             "denied", "no token was given, and api.metrics_require_token is set"
@@ -88,37 +88,42 @@ def require_token_for_metrics(route: Route) -> Route:
     """Return the route as it is served with `api.metrics_require_token`."""
     if route.function is not prometheus:
         return route
-    return replace(route, function=_prometheus_with_token, is_open=False)
+    return replace(route, function=_get_node_metrics_with_token, is_open=False)
 
 
 def _render_metrics(node: Node, actor: Actor) -> Reply:
-    look, now_ms = node.status(), SystemClock().time_ms()
-    places = places_in_use(look.destinations, (member.name for member in look.raft.members))
-    others = metrics.collect(
+    node_status, now_ms = node.status(), SystemClock().time_ms()
+    locations = places_in_use(
+        node_status.destinations, (member.name for member in node_status.raft.members)
+    )
+    extra_metrics = metrics.collect(
         {
             "process": process_facts,
             "backups": lambda: backup_samples(
-                within_reach(node.backups.archives(), places), look.destinations, now_ms
+                within_reach(node.backups.archives(), locations), node_status.destinations, now_ms
             ),
             "restore_tests": lambda: restore_test_samples(node.backups.restore_tests(), now_ms),
             "tasks": lambda: task_samples(node.tasks.here()),
         }
     )
-    text = metrics.exposition(look, others, actor)
+    text = metrics.exposition(node_status, extra_metrics, actor)
     return Reply(text.encode(), content_type=metrics.CONTENT_TYPE)
 
 
 def save_snapshot(
-    node: Node, actor: Actor, call: Call, folder: Path
+    node: Node, actor: Actor, call: Call, directory: Path
 ) -> tuple[Path, Snapshot, dict[str, Any]]:
-    """A verified archive in `folder`, and what to say about it. With `upload` it is a backup, too,
-    whose run is named; None: there is no quorum to know of it."""
-    path, encrypted = folder / "snapshot", not call.flag("unencrypted")
+    """Save a verified archive in `directory` and return its path, details and summary.
+
+    With the `upload` flag, the archive also becomes a backup. The summary's `run` is then the name
+    of the backup run, or None if there is no quorum to record it.
+    """
+    path, encrypted = directory / "snapshot", not call.flag("unencrypted")
     if not call.flag("upload"):
         saved = node.snapshot.save(path, encrypted=encrypted, actor=actor)
         return path, saved, summary(saved)
     if not encrypted:
-        raise UsageError("a backup at destinations is always encrypted")
+        raise UsageError("an unencrypted snapshot cannot be uploaded to backup destinations")
     node.planned.check(actor)
     saved = node.snapshot.save(path, actor=actor)
     try:
@@ -131,7 +136,7 @@ def save_snapshot(
 def restore(
     node: Node, actor: Actor, call: Call, archive: Path, *, file_key: bytes | None = None
 ) -> Reply:
-    """What a forced bootstrap from `archive` did, or with dry_run would do."""
+    """Force a bootstrap from `archive`, or preview it with `dry_run`, and return the report."""
     options = options_of(actor, call, file_key)
     return Reply(node.lifecycle.force_bootstrap(archive, options).to_json())
 
@@ -139,63 +144,83 @@ def restore(
 def restore_online(
     node: Node, actor: Actor, call: Call, archive: Path, *, file_key: bytes | None = None
 ) -> Reply:
-    """What a restore into the running cluster did, or with dry_run would do."""
+    """Restore `archive` into the running cluster, or preview it, and return the report."""
     options = options_of(actor, call, file_key)
     return Reply(node.lifecycle.restore_online(archive, options, actor).to_json())
 
 
 def description(_: Node, __: Actor, ___: Call) -> Reply:
-    """This description of the API."""
-    return Reply(_description())
+    """Return this OpenAPI document."""
+    return Reply(_encode_openapi_document())
 
 
 @cache
-def _description() -> bytes:
+def _encode_openapi_document() -> bytes:
     return encode(openapi.document(ROUTES))
 
 
-def _resource(
-    kind: str, path: str, of: Callable[[Node], Resource[Any]], put: Function
+def _build_resource_routes(
+    kind: str, path: str, get_service: Callable[[Node], Resource[Any]], put: Function
 ) -> tuple[Route, ...]:
-    """The four routes that every kind has."""
-    named, shown = f"{path}/{{name:.+}}", schemas.shown(kind)
+    """Return the list, get, put and delete routes for a kind of resource."""
+    item_path, document_schema = f"{path}/{{name:.+}}", schemas.shown(kind)
     written = schemas.PUT_TOKEN if kind == "token" else schemas.WRITTEN
-    is_quick = kind in _QUICK
-    delete = resources.drops(of) if is_quick else resources.deletes(of)
-    write = partial(Route, is_conditional=True, is_once=True, is_quick=is_quick)
-    paged = "prefix limit after consistency" + (" label.KEY selector" if kind in _LABELLED else "")
-    if kind != "token":  # they are not kept by name
-        paged += " before changed_since" + (" lacks_copies" if kind == "job" else "")
+    is_nonblocking = kind in _NONBLOCKING_KINDS
+    delete = resources.drops(get_service) if is_nonblocking else resources.deletes(get_service)
+    write_route = partial(Route, is_conditional=True, is_once=True, is_quick=is_nonblocking)
+    list_query = "prefix limit after consistency" + (
+        " label.KEY selector" if kind in _LABELLED_KINDS else ""
+    )
+    if kind != "token":  # Tokens are not stored by name.
+        list_query += " before changed_since" + (" lacks_copies" if kind == "job" else "")
     return (
-        Route("GET", path, resources.lists(kind, of), query=paged, answer=schemas.page(shown)),
-        Route("GET", named, resources.gets(of), query="consistency", answer=shown),
-        write("PUT", named, put, body=schemas.DOCUMENTS[kind], answer=written),
-        write("DELETE", named, delete, answer=schemas.WRITTEN),
+        Route(
+            "GET",
+            path,
+            resources.lists(kind, get_service),
+            query=list_query,
+            answer=schemas.page(document_schema),
+        ),
+        Route(
+            "GET",
+            item_path,
+            resources.gets(get_service),
+            query="consistency",
+            answer=document_schema,
+        ),
+        write_route("PUT", item_path, put, body=schemas.DOCUMENTS[kind], answer=written),
+        write_route("DELETE", item_path, delete, answer=schemas.WRITTEN),
     )
 
 
-def _versioned(
-    kind: str, path: str, of: Callable[[Node], Versioned[Any]], put: Function
+def _build_versioned_routes(
+    kind: str, path: str, get_service: Callable[[Node], Versioned[Any]], put: Function
 ) -> tuple[Route, ...]:
-    """Those and what former versions need."""
-    lists, _, *writes = _resource(kind, path, of, put)
-    named, shown = "{name:.+}", schemas.shown(kind)
-    get, list_versions = resources.gets_version(of), history.history(kind, of)
+    """Return the standard routes of a resource plus its history and revert routes."""
+    list_route, _, *writes = _build_resource_routes(kind, path, get_service, put)
+    name_parameter, document_schema = "{name:.+}", schemas.shown(kind)
+    get, list_versions = resources.gets_version(get_service), history.history(kind, get_service)
     return (
-        lists,
-        Route("GET", f"{path}/{named}", get, query="version consistency", answer=shown),
+        list_route,
+        Route(
+            "GET",
+            f"{path}/{name_parameter}",
+            get,
+            query="version consistency",
+            answer=document_schema,
+        ),
         *writes,
         Route(
             "GET",
-            f"/v1/{kind}-history/{named}",
+            f"/v1/{kind}-history/{name_parameter}",
             list_versions,
             query="consistency",
-            answer=schemas.page(shown),
+            answer=schemas.page(document_schema),
         ),
         Route(
             "POST",
-            f"/v1/{kind}-revert/{named}",
-            resources.reverts(of),
+            f"/v1/{kind}-revert/{name_parameter}",
+            resources.reverts(get_service),
             is_conditional=True,
             is_once=True,
             body=schemas.REVERT,
@@ -205,29 +230,29 @@ def _versioned(
 
 
 def rotation(node: Node, actor: Actor, _: Call) -> Reply:
-    """How far the change of the key is that seals secrets."""
+    """Return the progress of rotating the key that encrypts secrets."""
     return Reply(node.rotation.progress(actor=actor).to_json())
 
 
 def rotate(node: Node, actor: Actor, call: Call) -> Reply:
-    """Begins such a change, or finds the one under way."""
+    """Start rotating the key that encrypts secrets, or return the rotation in progress."""
     return Reply(node.rotation.begin(request_id=call.request_id, actor=actor).to_json())
 
 
-# A secret may wait for the keyring, rights for new rows.
-_QUICK: Final = ("job", "setting", "ingress", "node")
-_LABELLED: Final = ("job", "node")
-_SERIES: Final = "/v1/metrics/{name:.+}"
+# Writes of other kinds can block: secrets wait for the keyring, and ACL writes for current rows.
+_NONBLOCKING_KINDS: Final = ("job", "setting", "ingress", "node")
+_LABELLED_KINDS: Final = ("job", "node")
+_SERIES_PATH: Final = "/v1/metrics/{name:.+}"
 _HEALTH: Final = schemas.answer(status=schemas.TEXT)
 _ALL_SERIES: Final = schemas.page(schemas.SERIES)
-_RESTORE: Final = (
+_RESTORE_QUERY: Final = (
     "confirm_cluster expect_sha256 unencrypted revoke_tokens paused archive_name without "
     "dry_run plan"
 )
-_RESTORE_ONLINE: Final = f"{_RESTORE} present_epoch"
+_ONLINE_RESTORE_QUERY: Final = f"{_RESTORE_QUERY} present_epoch"
 
 ROUTES: Final[tuple[Route, ...]] = (
-    *_versioned("job", "/v1/jobs", lambda node: node.jobs, resources.put_job),
+    *_build_versioned_routes("job", "/v1/jobs", lambda node: node.jobs, resources.put_job),
     Route(
         "PUT",
         "/v1/job-status/{name:.+}",
@@ -237,13 +262,25 @@ ROUTES: Final[tuple[Route, ...]] = (
         body=schemas.JOB_STATUS,
         answer=schemas.WRITTEN,
     ),
-    *_versioned("secret", "/v1/secrets", lambda node: node.secrets, resources.put_secret),
-    *_versioned("setting", "/v1/settings", lambda node: node.settings, resources.put_setting),
-    *_resource("policy", "/v1/acl/policies", lambda node: node.acl.policies, resources.put_policy),
-    *_resource("role", "/v1/acl/roles", lambda node: node.acl.roles, resources.put_role),
-    *_resource("token", "/v1/acl/tokens", lambda node: node.acl.tokens, resources.put_token),
-    *_resource("ingress", "/v1/ingress", lambda node: node.ingress, resources.put_ingress),
-    *_resource("node", "/v1/nodes", lambda node: node.nodes, resources.put_node),
+    *_build_versioned_routes(
+        "secret", "/v1/secrets", lambda node: node.secrets, resources.put_secret
+    ),
+    *_build_versioned_routes(
+        "setting", "/v1/settings", lambda node: node.settings, resources.put_setting
+    ),
+    *_build_resource_routes(
+        "policy", "/v1/acl/policies", lambda node: node.acl.policies, resources.put_policy
+    ),
+    *_build_resource_routes(
+        "role", "/v1/acl/roles", lambda node: node.acl.roles, resources.put_role
+    ),
+    *_build_resource_routes(
+        "token", "/v1/acl/tokens", lambda node: node.acl.tokens, resources.put_token
+    ),
+    *_build_resource_routes(
+        "ingress", "/v1/ingress", lambda node: node.ingress, resources.put_ingress
+    ),
+    *_build_resource_routes("node", "/v1/nodes", lambda node: node.nodes, resources.put_node),
     Route(
         "PUT",
         "/v1/node-heartbeat/{name:.+}",
@@ -276,7 +313,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     ),
     Route(
         "GET",
-        _SERIES,
+        _SERIES_PATH,
         resources.get_samples,
         query="label.KEY selector since until step_s aggregate consistency",
         answer=_ALL_SERIES,
@@ -291,7 +328,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     ),
     Route(
         "DELETE",
-        _SERIES,
+        _SERIES_PATH,
         resources.delete_series,
         is_once=True,
         query="label.KEY",
@@ -326,14 +363,20 @@ ROUTES: Final[tuple[Route, ...]] = (
     ),
     Route("GET", "/v1/watch", Stream.WATCH, query="prefix since rows", answer=schemas.EVENTS),
     Route("GET", "/v1/snapshot", Stream.SNAPSHOT, query="unencrypted upload"),
-    Route("POST", "/v1/snapshot", Stream.RESTORE_ONLINE, query=_RESTORE_ONLINE, answer=schemas.MAP),
+    Route(
+        "POST",
+        "/v1/snapshot",
+        Stream.RESTORE_ONLINE,
+        query=_ONLINE_RESTORE_QUERY,
+        answer=schemas.MAP,
+    ),
     Route("POST", "/v1/drill", Stream.DRILL, is_open=True, answer=schemas.MAP),
-    Route("POST", "/v1/restore", Stream.RESTORE, query=_RESTORE, answer=schemas.MAP),
+    Route("POST", "/v1/restore", Stream.RESTORE, query=_RESTORE_QUERY, answer=schemas.MAP),
     Route(
         "POST",
         "/v1/backup/restore/{name}",
         restore_stored,
-        query=_RESTORE_ONLINE.replace(" archive_name", ""),
+        query=_ONLINE_RESTORE_QUERY.replace(" archive_name", ""),
         answer=schemas.MAP,
     ),
     Route("GET", "/v1/status", status, answer=cluster.STATUS),

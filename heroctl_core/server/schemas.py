@@ -1,7 +1,7 @@
-"""What goes in and out of the API, as JSON schemas: for the document that describes it. Pure.
+"""JSON schemas of the API's requests and responses, as published in the OpenAPI document.
 
-validation.py enforces the types of request bodies. The state and the catalogue check the values,
-with better messages than a schema can give; a test compares the fields.
+validation.py enforces the types of request bodies. The state machine and the catalogue check the
+values, with better messages than a schema can give. A test compares the fields.
 """
 
 from __future__ import annotations
@@ -26,32 +26,35 @@ TEXTS: Final[Schema] = {"type": "object", "additionalProperties": TEXT}
 
 
 def titled(title: str, schema: Schema) -> Schema:
-    """The same under a name, which is that of a type for who makes a client of the description."""
+    """Return `schema` with a title, which becomes a type name in generated clients."""
     return {**schema, "title": title}
 
 
 def optional(schema: Schema) -> Schema:
-    """The same, or null."""
+    """Return a schema that allows either `schema` or null."""
     return {"anyOf": [schema, {"type": "null"}]}
 
 
 def listed(schema: Schema) -> Schema:
-    """A list of them."""
+    """Return the schema of an array whose items match `schema`."""
     return {"type": "array", "items": schema}
 
 
 def items(schema: Schema) -> Schema:
-    """All there are, in one answer."""
+    """Return the schema of a response that lists all items without pagination."""
     return answer(kind=TEXT, items=listed(schema))
 
 
 def one_of(*words: str) -> Schema:
-    """One of these words."""
+    """Return the schema of a string that must be one of `words`."""
     return {**TEXT, "const": words[0]} if len(words) == 1 else {**TEXT, "enum": [*map(str, words)]}
 
 
 def body(required: str = "", **fields: Schema) -> Schema:
-    """What a write takes: these fields and no others. None of them in `required` may be null."""
+    """Return the schema of a request body that allows only `fields`.
+
+    `required` is a space-separated list of the fields that must be present and not null.
+    """
     return {
         "type": "object",
         "properties": fields,
@@ -61,12 +64,12 @@ def body(required: str = "", **fields: Schema) -> Schema:
 
 
 def answer(**fields: Schema) -> Schema:
-    """What comes back: all of these fields, and later releases may have more."""
+    """Return the schema of a response that has all `fields`. Later releases may add more."""
     return {"type": "object", "properties": fields, "required": list(fields)}
 
 
-def _document(kind: str, required: str = "", **fields: Schema) -> Schema:
-    """A document as it is written. One that was read may be written again, so `meta` is allowed."""
+def _make_write_schema(kind: str, required: str = "", **fields: Schema) -> Schema:
+    """Return the schema for writing a document. It allows `meta`, so reads can be written back."""
     written = body(required, kind=one_of(kind), name=NAME, meta=ANY, **fields)
     return titled(f"{kind.title()}Document", written)
 
@@ -82,23 +85,23 @@ _RULE: Final = titled(
     ),
 )
 
-# What is written, by kind.
+# The schema for writing each kind of document.
 DOCUMENTS: Final[Mapping[str, Schema]] = {
-    "job": _document("job", "spec", spec=MAP, labels=optional(TEXTS)),
-    "secret": _document(
+    "job": _make_write_schema("job", "spec", spec=MAP, labels=optional(TEXTS)),
+    "secret": _make_write_schema(
         "secret", value=optional(TEXT), value_base64=optional(TEXT), metadata=optional(TEXTS)
     ),
-    "setting": _document("setting", "value", value=ANY),
-    "policy": _document("policy", "rules", rules=listed(_RULE)),
-    "role": _document("role", "policies", policies=listed(TEXT)),
-    "token": _document(
+    "setting": _make_write_schema("setting", "value", value=ANY),
+    "policy": _make_write_schema("policy", "rules", rules=listed(_RULE)),
+    "role": _make_write_schema("role", "policies", policies=listed(TEXT)),
+    "token": _make_write_schema(
         "token",
         policies=optional(listed(TEXT)),
         roles=optional(listed(TEXT)),
         expires=optional({"anyOf": [TIME, SPAN, {"type": "integer"}]}),
         accessor=ANY,
     ),
-    "ingress": _document(
+    "ingress": _make_write_schema(
         "ingress",
         "host job port",
         host=TEXT,
@@ -107,7 +110,7 @@ DOCUMENTS: Final[Mapping[str, Schema]] = {
         port={"type": "integer", "minimum": 1, "maximum": 65535},
         tls=FLAG,
     ),
-    "node": _document(
+    "node": _make_write_schema(
         "node", "address", address=TEXT, labels=optional(TEXTS), resources=optional(MAP)
     ),
 }
@@ -117,7 +120,8 @@ REVERT: Final = titled(
 )
 HEARTBEAT: Final = body(kind=one_of("heartbeat"), name=NAME, meta=ANY, ttl_s=optional(COUNT))
 _SAMPLES: Final = listed(
-    {**listed({"type": ["string", "number"]}), "minItems": 2, "maxItems": 2}  # time and value
+    # Each sample is [time, value].
+    {**listed({"type": ["string", "number"]}), "minItems": 2, "maxItems": 2}
 )
 METRICS: Final = titled(
     "MetricsDocument",
@@ -136,52 +140,59 @@ METRICS: Final = titled(
 BATCH: Final[Schema] = {"anyOf": [METRICS, listed(METRICS)]}
 
 
-def _operation(name: str, actions: str, *kinds: str, **more: Schema) -> Schema:
-    """A document of one of these kinds, with what to do with it; each is called `name`, too."""
+def _make_operation_schema(name: str, actions: str, *kinds: str, **extra_fields: Schema) -> Schema:
+    """Return the schema of a batch operation: a document of one of `kinds` with an action.
 
-    def of(document: Schema) -> Schema:
+    `name` replaces "Document" in the title of each alternative.
+    """
+
+    def build_alternative(document: Schema) -> Schema:
         key = "series" if "series" in document["properties"] else "name"
-        fields = {"action": one_of(*actions.split()), **document["properties"], **more}
-        told = {"type": "object", "properties": fields, "required": ["action", "kind", key]}
-        return titled(document["title"].replace("Document", name), told)
+        fields = {"action": one_of(*actions.split()), **document["properties"], **extra_fields}
+        schema = {"type": "object", "properties": fields, "required": ["action", "kind", key]}
+        return titled(document["title"].replace("Document", name), schema)
 
-    return {"anyOf": [of(DOCUMENTS.get(kind, METRICS)) for kind in kinds]}
+    return {"anyOf": [build_alternative(DOCUMENTS.get(kind, METRICS)) for kind in kinds]}
 
 
-_HELD: Final = titled(
+_LOCK_OPERATION: Final = titled(
     "LockOperation",
     body(
         "action kind name expect",
         action=one_of("expect"),
         kind=one_of("lock"),
         name=NAME,
-        expect={**COUNT, "description": "the fence of the lock"},
+        expect={**COUNT, "description": "the fencing token of the lock"},
     ),
 )
-_WRITE: Final = _operation(
+_WRITE_OPERATION: Final = _make_operation_schema(
     "Operation",
     "put delete expect",
     *("job", "secret", "setting", "ingress", "node"),
     expect=optional(COUNT),
 )
-OPERATION: Final = {"anyOf": [*_WRITE["anyOf"], _HELD]}
-CHECKED: Final = _operation("Check", "put delete", *DOCUMENTS, "metrics", expect=optional(COUNT))
+OPERATION: Final = {"anyOf": [*_WRITE_OPERATION["anyOf"], _LOCK_OPERATION]}
+CHECKED: Final = _make_operation_schema(
+    "Check", "put delete", *DOCUMENTS, "metrics", expect=optional(COUNT)
+)
 NAMED: Final = titled(
     "Named",
     body("action kind name", action=one_of("get"), kind=one_of(*DOCUMENTS), name=NAME),
 )
 
 
-def _with(schema: Schema, **more: Schema) -> Schema:
-    """The same answer, with fields that may be absent."""
-    return {**schema, "properties": {**schema["properties"], **more}}
+def _add_optional_fields(schema: Schema, **extra_fields: Schema) -> Schema:
+    """Return a response schema extended with optional fields."""
+    return {**schema, "properties": {**schema["properties"], **extra_fields}}
 
 
-# What comes back.
+# Response schemas.
 WRITTEN: Final = titled("Written", answer(revision=COUNT))
 MADE: Final = titled("FirstToken", answer(revision=COUNT, accessor=TEXT, token=TEXT))
-PUT_TOKEN: Final = titled("TokenWritten", _with(answer(revision=COUNT, accessor=TEXT), token=TEXT))
-META: Final = _with(
+PUT_TOKEN: Final = titled(
+    "TokenWritten", _add_optional_fields(answer(revision=COUNT, accessor=TEXT), token=TEXT)
+)
+META: Final = _add_optional_fields(
     titled("Meta", answer(revision=COUNT)),
     version=COUNT,
     status=MAP,
@@ -194,105 +205,117 @@ META: Final = _with(
 )
 EVENTS: Final = {
     **TEXT,
-    "description": "Server-sent events with JSON. `put` and `delete`: `cursor`, `revision`, "
-    "`action`, `kind`, `name`, and as `value` the document. `bookmark`: everything up to its "
-    "`cursor` was told, by a node that may be `age_s` seconds behind. `rows`: each row "
-    "follows as a `put`, then a `bookmark`. `end`: a problem. `prefix` is a collection and the "
-    "begin of a name, as in jobs/web.",
+    "description": "Server-sent events with JSON data. `put` and `delete` events have `cursor`, "
+    "`revision`, `action`, `kind`, `name`, and the document as `value`. A `bookmark` event "
+    "confirms that all changes up to its `cursor` have been sent, by a node that may be `age_s` "
+    "seconds behind. A `rows` event is followed by a `put` for each row and then a `bookmark`. "
+    "An `end` event carries a problem document. `prefix` is a collection followed by a name "
+    "prefix, such as jobs/web.",
 }
 ROTATION: Final = titled("KeyRotation", answer(secrets=COUNT, left=COUNT, done=FLAG))
-SERIES: Final = _with(
+SERIES: Final = _add_optional_fields(
     titled("Series", answer(kind=one_of("metrics"), series=NAME, labels=TEXTS, meta=MAP)),
     samples=_SAMPLES,
 )
 PROBLEM: Final = {
     "title": "Problem",
-    **_with(
+    **_add_optional_fields(
         answer(type=TEXT, title=TEXT, status=COUNT, detail=TEXT, reason=TEXT, exit_code=COUNT),
         hint=TEXT,
     ),
-    "description": "RFC 9457. `reason` and `exit_code` are for programs, `hint` says what to do.",
+    "description": "RFC 9457. `reason` and `exit_code` are for programs; `hint` suggests a fix.",
 }
 REFUSAL: Final = titled(
     "Refusal",
-    {**answer(operation=COUNT, reason=TEXT, detail=TEXT), "description": "A problem"},
+    {
+        **answer(operation=COUNT, reason=TEXT, detail=TEXT),
+        "description": "The error of one operation",
+    },
 )
 
 
 def shown(kind: str) -> Schema:
-    """A document as it is read: what was written, and what the cluster knows."""
+    """Return the schema of a document as it is read, including its `meta` field."""
     fields, required = (DOCUMENTS[kind][part] for part in ("properties", "required"))
     always = ["kind", "name", "meta", *required]
-    told = {"type": "object", "properties": {**fields, "meta": META}, "required": always}
-    return titled(kind.title(), told)
+    schema = {"type": "object", "properties": {**fields, "meta": META}, "required": always}
+    return titled(kind.title(), schema)
 
 
 def page(item: Schema) -> Schema:
-    """One page of a list; `next` is the `after` of the following one."""
-    told = _with(answer(kind=TEXT, items=listed(item), next=optional(TEXT)), total=COUNT)
-    return titled(f"{item['title']}Page", told) if "title" in item else told
+    """Return the schema of one page of a list. `next` is the `after` value for the next page."""
+    schema = _add_optional_fields(
+        answer(kind=TEXT, items=listed(item), next=optional(TEXT)), total=COUNT
+    )
+    return titled(f"{item['title']}Page", schema) if "title" in item else schema
 
 
 _SWITCH: Final = titled("Switch", one_of("0", "1"))
 
-# Parameters of queries: what they are, and their schema.
+# The description and schema of each query parameter.
 QUERY: Final[Mapping[str, tuple[str, Schema]]] = {
-    "action": ("what is asked for, as in write", TEXT),
-    "after": ("the `next` of the page before", TEXT),
-    "aggregate": ("what one step shows of its samples: mean, min, max, last ...", TEXT),
-    "archive_name": ("what the operator calls the file", TEXT),
-    "before": ("the last ones in front of this name, instead of the first ones", TEXT),
+    "action": ("the action to check, such as write", TEXT),
+    "after": ("continue after this position, which is `next` of the previous page", TEXT),
+    "aggregate": (
+        "the function that combines the samples of a step: mean, min, max, last ...",
+        TEXT,
+    ),
+    "archive_name": ("the file name to show for the uploaded archive", TEXT),
+    "before": ("return the last items before this name instead of the first items", TEXT),
     "at_ms": (
         "the state at this audit log time, in milliseconds since 1970",
         {"type": "integer", "minimum": 1},
     ),
     "before_revision": ("the state just before this revision", {"type": "integer", "minimum": 1}),
-    "changed_since": ("only what was written at this time or later", TEXT),
-    "confirm_cluster": ("the cluster that is replaced", TEXT),
+    "changed_since": ("only resources modified at or after this time", TEXT),
+    "confirm_cluster": ("the cluster whose state is replaced, as a confirmation", TEXT),
     "consistency": (
-        "stale: this node's copy, also without a quorum",
+        "stale: read this node's local state, which also works without a quorum",
         titled("Consistency", one_of("linearizable", "stale")),
     ),
-    "contains": ("only records with this text in who it was, what was done or the result", TEXT),
-    "dest": ("the name of a destination; without it all", TEXT),
-    "dry_run": ("1: tell, change nothing", _SWITCH),
-    "expect_sha256": ("the digest that the archive must have", TEXT),
+    "contains": ("only records whose actor, action or result contains this text", TEXT),
+    "dest": ("the name of a backup destination; the default is all destinations", TEXT),
+    "dry_run": ("1: report what would happen without changing anything", _SWITCH),
+    "expect_sha256": ("the SHA-256 digest that the archive must have", TEXT),
     "ignore_running": ("1: do not flush, and do not prefer this cluster's timeline", _SWITCH),
-    "key": ("of one row", TEXT),
-    "label.KEY": (  # as OpenAPI has it: each property of an object is a parameter of its own
-        "only what has that label; a parameter for each, as in label.team=shop",
+    "key": ("the key of a single row to return", TEXT),
+    "label.KEY": (  # In OpenAPI, each property of an object is a separate parameter.
+        "only resources with this label; use one parameter per label, such as label.team=shop",
         {**TEXTS, "propertyNames": {"pattern": r"^label\.."}},
     ),
-    "lease": ("the one by which it is held", TEXT),
+    "lease": ("the id of the lease that holds the lock", TEXT),
     "lacks_copies": ("1: only jobs whose status has fewer `running` than `replicas`", _SWITCH),
-    "limit": ("items of one page", {"type": "integer", "minimum": 1}),
-    "name": ("of the row that is asked about", TEXT),
-    "newest": ("1: also the newest verified one", _SWITCH),
-    "versions": ("1: of former versions that a bucket keeps", _SWITCH),
-    "now": ("1: at once, while the holder may still believe in it", _SWITCH),
-    "paused": ("1: no backups, expiry and the like until resumed", _SWITCH),
-    "plan": ("the restore_id that a dry run showed here: only that plan is executed", TEXT),
-    "prefix": ("only names that begin so", TEXT),
+    "limit": ("the maximum number of items per page", {"type": "integer", "minimum": 1}),
+    "name": ("the name of the resource to check", TEXT),
+    "newest": ("1: allow deleting the newest verified archive", _SWITCH),
+    "versions": ("1: plan for the noncurrent object versions that a bucket keeps", _SWITCH),
+    "now": ("1: free the lock immediately, although its holder may still be using it", _SWITCH),
+    "paused": ("1: pause backups, expiry and other background work until resumed", _SWITCH),
+    "plan": ("the restore_id from a dry run on this node; only that plan is executed", TEXT),
+    "prefix": ("only names that start with this prefix", TEXT),
     "present_epoch": (
-        "what a dry run showed: refused when somebody else has restored since",
+        "the epoch from a dry run; the restore is refused if another one has happened since",
         {"type": "integer", "minimum": 1},
     ),
-    "resource": ("the kind that is asked about, as in job", TEXT),
-    "revisions": ("of rows, as in 17,42", TEXT),
-    "revoke": ("1: its certificates, too, let nobody in any more", _SWITCH),
-    "revoke_tokens": ("1: no token of the archive opens anything", _SWITCH),
-    "rights": ("1: only what was done to rights, and restores", _SWITCH),
-    "rows": ("1: first all rows, unless `since` makes that needless", _SWITCH),
-    "selector": ("only what has such labels, as in team in (shop, web),tier!=db", TEXT),
-    "since": ("a time, or for a watch a cursor", TEXT),
+    "resource": ("the kind of resource to check, such as job", TEXT),
+    "revisions": ("comma-separated revisions, such as 17,42", TEXT),
+    "revoke": ("1: also revoke the member's certificates", _SWITCH),
+    "revoke_tokens": ("1: revoke all tokens that the archive contains", _SWITCH),
+    "rights": ("1: only permission changes and restores", _SWITCH),
+    "rows": ("1: send all rows first, unless the watch can resume from `since`", _SWITCH),
+    "selector": ("a label selector, such as team in (shop, web),tier!=db", TEXT),
+    "since": ("the start time, or for a watch the cursor to resume from", TEXT),
     "snapshot_only": ("1: a snapshot as it was saved, without later changes", _SWITCH),
-    "step_s": ("one sample for so many seconds", {"type": "integer", "minimum": 1}),
+    "step_s": ("return one sample per this many seconds", {"type": "integer", "minimum": 1}),
     "timeline": ("the id of a timeline, or the name of one of its snapshots", TEXT),
-    "token": ("the name of a token", TEXT),
-    "until": ("a time, not included", TEXT),
-    "version": ("a former version, by its number", {"type": "integer", "minimum": 1}),
+    "token": ("the name of the token to check", TEXT),
+    "until": ("the end time, exclusive", TEXT),
+    "version": ("the number of an earlier version", {"type": "integer", "minimum": 1}),
     "unencrypted": ("1: the archive is not encrypted", _SWITCH),
     "with_key": ("1: include the key of this one archive in X-Heroctl-Snapshot", _SWITCH),
-    "without": ("sections that do not come back, as in metrics,ext-notes", TEXT),
-    "upload": ("1: also store it at all destinations; needs `write` on `backup`", _SWITCH),
+    "without": ("sections to leave out of the restore, such as metrics,ext-notes", TEXT),
+    "upload": (
+        "1: also store the snapshot at all destinations; needs `write` on `backup`",
+        _SWITCH,
+    ),
 }

@@ -1,4 +1,4 @@
-"""How a node is, as the API, the command line and the metrics show it."""
+"""The status of a node, as reported by the API, the CLI and the metrics."""
 
 from __future__ import annotations
 
@@ -24,25 +24,35 @@ from ..raft.interface import Member, Mode, RaftStatus
 from ..version import __version__
 
 STALLED_AFTER_S: Final = 10.0
-_REHEARSAL: Final = (
+_REHEARSAL_WARNING: Final = (
     "REHEARSAL: this cluster makes no backups and sends no alerts. Do not use it in production"
 )
-_PAUSED: Final = (
-    "PAUSED since the restore: no backups, no retention, no alerts, no scheduled tasks, nothing "
-    "expires. When all is as it should be: heroctl cluster resume"
+_PAUSED_WARNING: Final = (
+    "PAUSED since the restore: backups, retention, alerts, scheduled tasks and expiry are "
+    "suspended. After checking the restored state, run: heroctl cluster resume"
 )
 
 
 @dataclass(frozen=True, slots=True)
 class TlsStatus:
-    """Until when the certificates of a node are valid, and what is wrong with them."""
+    """The expiry times of a node's certificates, and any problems with them.
+
+    Attributes:
+        node_expires_ms: The expiry time of the node's certificate, in Unix milliseconds.
+        authority_expires_ms: The expiry time of the CA certificate, in Unix milliseconds.
+        warnings: Descriptions of problems with the certificates.
+    """
 
     node_expires_ms: int
     authority_expires_ms: int
     warnings: tuple[str, ...] = ()
 
     def to_json(self) -> dict[str, str]:
-        """As the API shows it."""
+        """Return the expiry times in the form that the API uses.
+
+        Returns:
+            A JSON object with both expiry times in RFC 3339 format.
+        """
         return {
             "certificate_expires": rfc3339(self.node_expires_ms),
             "authority_expires": rfc3339(self.authority_expires_ms),
@@ -51,7 +61,35 @@ class TlsStatus:
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """One look at a node: what its engine last published, and where its state stands."""
+    """An immutable report of a node's Raft status, state and backups at one moment.
+
+    Attributes:
+        cluster: The name of the cluster.
+        node: The name of this node.
+        raft: The status that the Raft thread last published.
+        revision: The revision of this node's state.
+        epoch: The epoch of this node's state.
+        rows: The number of rows of each kind.
+        tls: The status of the certificates, or None if the cluster does not use TLS.
+        exposed: Warnings about what callers without a token may do.
+        alerts: The active alerts.
+        channels: The delivery state of each alert channel.
+        is_paused: Whether background work is paused after a restore.
+        backup: Warnings about backup settings that differ between nodes.
+        backup_failures: The number of backup failures on this node, by destination and reason.
+        backup_seconds: The duration of each phase of this node's latest backup.
+        destinations: The names of the backup destinations in this node's configuration.
+        outlook: The lag of continuous backup, or None if it is disabled.
+        recovery_point: The data that would be lost if the site were lost now, or None if it is not
+            known yet.
+        tested_ms: The time at which a restore test last passed, in Unix milliseconds. It is 0 if
+            none has passed, and None if it is not known yet.
+        has_unit: Whether systemd runs this node as the unit heroctl-server.
+        dropped_log_lines: The number of log lines dropped since the process started.
+        process_warnings: Warnings about failing listeners and periodic tasks.
+        is_rehearsal: Whether the cluster was restored as a rehearsal, so that it makes no backups
+            and sends no alerts.
+    """
 
     cluster: str
     node: str
@@ -59,43 +97,42 @@ class Status:
     revision: int
     epoch: int
     rows: Mapping[str, int] = field(default_factory=dict)
-    tls: TlsStatus | None = None  # None: the nodes talk without TLS
-    exposed: tuple[str, ...] = ()  # what callers without a token may do, see Acl.warnings
-    alerts: tuple[Alert, ...] = ()  # those that hold now
-    channels: Mapping[str, Delivery] = field(default_factory=dict)  # who hears of them
-    is_paused: bool = False  # see StateMachine.is_paused
-    backup: tuple[str, ...] = ()  # where the nodes do not agree, see Agreement.warnings
-    backup_failures: Mapping[tuple[str, ...], int] = field(default_factory=dict)  # see NodeBackups
+    tls: TlsStatus | None = None
+    exposed: tuple[str, ...] = ()
+    alerts: tuple[Alert, ...] = ()
+    channels: Mapping[str, Delivery] = field(default_factory=dict)
+    is_paused: bool = False
+    backup: tuple[str, ...] = ()
+    backup_failures: Mapping[tuple[str, ...], int] = field(default_factory=dict)
     backup_seconds: Mapping[str, float] = field(default_factory=dict)
-    destinations: tuple[str, ...] = ()  # names of this node's configuration
-    outlook: Outlook | None = None  # None: no continuous backup
-    recovery_point: RecoveryPoint | None = None  # if everything burned now; None: not known yet
-    tested_ms: int | None = None  # when a restore test last passed, 0: never; None: the same
-    has_unit: bool = True  # systemd runs this node, as heroctl-server
-    dropped_log_lines: int = 0  # since the process started
-    process_warnings: tuple[str, ...] = ()  # listeners and periodic tasks that fail
-    is_rehearsal: bool = False  # see StateMachine.is_rehearsal
+    destinations: tuple[str, ...] = ()
+    outlook: Outlook | None = None
+    recovery_point: RecoveryPoint | None = None
+    tested_ms: int | None = None
+    has_unit: bool = True
+    dropped_log_lines: int = 0
+    process_warnings: tuple[str, ...] = ()
+    is_rehearsal: bool = False
 
     @property
     def mode(self) -> Mode:
-        """What this node can do."""
+        """The node's operating mode, such as NORMAL, DEGRADED or READ_ONLY."""
         return self.raft.mode
 
     @property
     def has_quorum(self) -> bool:
-        """True while this node hears a majority of voters that can elect a leader."""
+        """Whether this node is in contact with a majority of voters that can elect a leader."""
         return self.raft.mode in (Mode.NORMAL, Mode.DEGRADED)
 
     @property
     def is_ready(self) -> bool:
-        """True when a write sent to this node would be taken, and a read shows what is there: a
-        node that starts has applied its committed log."""
+        """Whether this node accepts writes and has applied its committed log since starting."""
         has_leader = self.has_quorum and self.raft.leader_id is not None
         return has_leader and self.age_s is not None and self.stall is None
 
     @property
     def stall(self) -> str | None:
-        """A warning while the Raft thread is blocked, which makes the rest of the status old."""
+        """A warning if the Raft thread is blocked, which makes the status outdated; else None."""
         if self.raft.tick_age_s <= STALLED_AFTER_S or self.raft.role == "stopped":
             return None
         return (
@@ -105,33 +142,40 @@ class Status:
 
     @property
     def leader(self) -> str | None:
-        """The leader's name, when one is known."""
-        leader = self._member(self.raft.leader_id)
+        """The name of the leader, or None if no leader is known."""
+        leader = self._find_member(self.raft.leader_id)
         return leader.name if leader else None
 
     @property
     def generation(self) -> int:
-        """The number of the newest link of the lineage; 0 before the first start is done."""
+        """The current generation number, or 0 until the node's first start has completed."""
         return self.raft.lineage[-1].number if self.raft.lineage else 0
 
     @property
     def age_s(self) -> float | None:
-        """How many seconds this node's copy may be behind; None when it never was up to date."""
+        """The seconds by which this node may be behind, or None if it was never up to date."""
         age_s = self.raft.last_contact_s
         return age_s if math.isfinite(age_s) else None
 
-    def _member(self, member_id: str | None) -> Member | None:
+    def _find_member(self, member_id: str | None) -> Member | None:
         return next((m for m in self.raft.members if m.member_id == member_id), None)
 
-    def _safety(self) -> dict[str, Any]:
-        """What is known of backups; nothing in the first seconds after a start."""
+    def _serialize_recovery_status(self) -> dict[str, Any]:
+        """Return the recovery point and last restore test, or nothing shortly after startup."""
         if self.recovery_point is None or self.tested_ms is None:
             return {}
         tested_at = rfc3339(self.tested_ms) if self.tested_ms else None
         return {"recovery_point": self.recovery_point.to_json(), "restore_tested_at": tested_at}
 
     def to_json(self, actor: Actor = OPERATOR) -> dict[str, Any]:
-        """The status as the API and the command line show it to the actor."""
+        """Return the status in the form that the API and the CLI use.
+
+        Args:
+            actor: The caller. Details that it has no permission to see are hidden.
+
+        Returns:
+            The JSON object that `GET /v1/status` returns.
+        """
         raft = self.raft
         sees_channels = actor.may("read", "operator", "alerts")
         failed_channels = [
@@ -174,45 +218,47 @@ class Status:
             "peers_cut_off": raft.peers_cut_off,
             "rows": {kind: n for kind, n in self.rows.items() if may_see_table(actor, kind)},
             "tls": self.tls.to_json() if self.tls else None,
-            **self._safety(),
+            **self._serialize_recovery_status(),
             "alert_channels": [name if sees_channels else HIDDEN for name in self.channels],
-            "exposure": self._backup_lag(actor),
+            "exposure": self._serialize_backup_lag(actor),
             "alerts": [told_of(alert) for alert in visible_alerts(self.alerts, actor)],
             "warnings": [
-                *([_REHEARSAL] if self.is_rehearsal else ()),
-                *([_PAUSED] if self.is_paused else ()),
+                *([_REHEARSAL_WARNING] if self.is_rehearsal else ()),
+                *([_PAUSED_WARNING] if self.is_paused else ()),
                 *filter(None, [self.stall]),
                 *self.process_warnings,
                 *member_warnings(raft, actor),
-                *_filter(self.tls.warnings if self.tls else (), "operator", actor),
-                *_filter(self.exposed, "acl", actor, ANONYMOUS),
-                *_filter(self.backup, "backup", actor),
-                *_filter(failed_channels, "operator", actor, "alerts"),
+                *_filter_warnings(self.tls.warnings if self.tls else (), "operator", actor),
+                *_filter_warnings(self.exposed, "acl", actor, ANONYMOUS),
+                *_filter_warnings(self.backup, "backup", actor),
+                *_filter_warnings(failed_channels, "operator", actor, "alerts"),
             ],
         }
 
-    def _backup_lag(self, actor: Actor) -> dict[str, Any] | None:
+    def _serialize_backup_lag(self, actor: Actor) -> dict[str, Any] | None:
         """Render the state of continuous backup for the destinations that `actor` may see."""
         if self.outlook is None:
             return None
         lag = self.outlook.to_json()
         destinations = lag["destinations"]
         visible = {
-            name: each for name, each in destinations.items() if actor.may_see("backup", name)
+            name: entry for name, entry in destinations.items() if actor.may_see("backup", name)
         }
         if len(visible) == len(destinations):
             return lag
-        # The headline can name a destination; that of the recovery point never does.
+        # The summary text can name a destination, whereas the recovery point's text never does.
         text = HIDDEN if self.recovery_point is None else self.recovery_point.text
         return {**lag, "text": text, "destinations": visible}
 
 
 def member_warnings(raft: RaftStatus, actor: Actor) -> list[str]:
     """Return the warnings about Raft and other members, which can contain addresses."""
-    return _filter(raft.warnings, "operator", actor)
+    return _filter_warnings(raft.warnings, "operator", actor)
 
 
-def _filter(warnings: Sequence[str], resource: str, actor: Actor, name: str = "") -> list[str]:
+def _filter_warnings(
+    warnings: Sequence[str], resource: str, actor: Actor, name: str = ""
+) -> list[str]:
     """Return the warnings if `actor` may read `name`, or else one line that counts them.
 
     Without a name the actor must be able to read all objects of the resource.

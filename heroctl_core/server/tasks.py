@@ -1,5 +1,7 @@
-"""The routes of scheduled tasks: for people, and for who has one and is no node. Rights are checked
-by catalogue/tasks.py."""
+"""Routes for scheduled tasks, used by operators and by task runners that are not nodes.
+
+catalogue/tasks.py checks the permissions.
+"""
 
 from __future__ import annotations
 
@@ -13,17 +15,17 @@ from .node_interface import Node
 from .route import Route
 from .wire import Call, Reply
 
-_DUE_MS_MAX: Final = 253_402_300_799_999  # the end of the year 9999
+_DUE_MS_MAX: Final = 253_402_300_799_999  # The end of the year 9999.
 
 
 def run(node: Node, actor: Actor, call: Call) -> Reply:
-    """Asks for a run by hand, which begins as soon as some process has the task."""
+    """Request a manual run of a task, which starts as soon as a process can run it."""
     run = node.tasks.run(call.names["name"], request_id=call.request_id, actor=actor)
     return Reply(run.to_json())
 
 
 def pause(node: Node, actor: Actor, call: Call) -> Reply:
-    """Keeps a task from running by its schedule, or lets it run again."""
+    """Pause or resume the scheduled runs of a task."""
     body = documents.fields(call, "pause", "paused")
     is_paused = documents.required(body, "pause", "paused")
     (node.tasks.pause if is_paused else node.tasks.resume)(call.names["name"], actor=actor)
@@ -31,32 +33,34 @@ def pause(node: Node, actor: Actor, call: Call) -> Reply:
 
 
 def claim(node: Node, actor: Actor, call: Call) -> Reply:
-    """The run that begins now, for who holds the task's lock; `run` is null when none does."""
-    from ..tasks.scheduling import Holder, plan_of  # croniter, only where there are tasks
+    """Claim the due run for the holder of the task's lock. `run` is null if none is due."""
+    from ..tasks.scheduling import Holder, plan_of  # Imported late because it loads croniter.
 
     body = documents.fields(call, "claim", "cron zone late_s on_lost runner fence")
     plan = plan_of(*(body.get(field) for field in ("cron", "zone", "late_s", "on_lost")))
     runner, fence = (documents.required(body, "claim", field) for field in ("runner", "fence"))
     if fence < 1:
         raise documents.invalid("claim: fence must be the revision of the lock")
-    begun = node.tasks.claim(call.names["name"], plan, Holder(runner, fence), actor=actor)
-    return Reply({"run": None if begun is None else kept(begun)})
+    claimed = node.tasks.claim(call.names["name"], plan, Holder(runner, fence), actor=actor)
+    return Reply({"run": None if claimed is None else kept(claimed)})
 
 
 def end(node: Node, actor: Actor, call: Call) -> Reply:
-    """Notes what became of a run that was claimed: `done`, or `failed` with an error."""
+    """Record the result of a claimed run: `done`, or `failed` with an error."""
     body = documents.fields(call, "end", "due_ms attempt fence state error")
     state, error = body.get("state"), body.get("error")
     if state not in (TaskRunState.DONE, TaskRunState.FAILED):
         raise documents.invalid("end: state must be done or failed")
     match body:
-        # It may be added to a record that was restored: what nobody can read would stay there.
+        # The run may be added to a restored record, where an unreadable value would remain.
         case {"due_ms": int(due_ms), "attempt": int(attempt), "fence": int(fence)} if (
             0 <= due_ms <= _DUE_MS_MAX and 0 < min(attempt, fence) <= max(attempt, fence) < 1 << 63
         ):
             run = TaskRun(due_ms, due_ms, due_ms, attempt=attempt, fence=fence)
         case _:
-            raise documents.invalid("end: due_ms, attempt and fence are those of the run")
+            raise documents.invalid(
+                "end: due_ms, attempt and fence must be those of the claimed run"
+            )
     node.tasks.note_end(call.names["name"], run, TaskRunState(state), error, actor=actor)
     return Reply({})
 

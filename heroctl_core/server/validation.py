@@ -28,18 +28,18 @@ _TYPES: Final[dict[str, tuple[tuple[type, ...], str]]] = {
 _INTEGERS: Final = range(-(2**63), 2**63)
 _KEY_CHARACTERS: Final = 40
 
-_Mismatch = tuple[tuple[str | int, ...], str]  # the path of a value, and what is wrong with it
+_Mismatch = tuple[tuple[str | int, ...], str]  # The path of a value and a description of its error.
 
 
 @dataclass(frozen=True, slots=True)
 class Validator:
     """The types that a schema allows for one value and for the values inside it."""
 
-    kind: str  # of the document, or "" if the schema does not fix one
+    kind: str  # The kind of the document, or "" if the schema does not fix one.
     types: frozenset[type]
-    expected: str  # the types in words
+    expected: str  # The allowed types, as named in error messages.
     fields: Mapping[str, Validator | None]
-    entries: Validator | None  # for the values of a map with arbitrary keys
+    entries: Validator | None  # The validator for the values of a map with arbitrary keys.
     items: Validator | None
 
     def check(self, body: object, name: object = None) -> None:
@@ -57,10 +57,10 @@ class Validator:
             problem = (
                 problem if path == mismatch[0] else "must be a map of text to text: quote this"
             )
-        place = "".join(f"[{p}]" if type(p) is int else f".{p:.{_KEY_CHARACTERS}}" for p in path)
+        location = "".join(f"[{p}]" if type(p) is int else f".{p:.{_KEY_CHARACTERS}}" for p in path)
         owner = f" of {self.kind} {name}" if path and self.kind and isinstance(name, str) else ""
         raise CommandRejected(
-            "invalid", f"{place.removeprefix('.') or 'the body'}{owner} {problem}"
+            "invalid", f"{location.removeprefix('.') or 'the body'}{owner} {problem}"
         )
 
     def _find_mismatch(self, value: Any) -> _Mismatch | None:
@@ -75,12 +75,12 @@ class Validator:
                     inner = None if item is None else self.fields[key]
                 else:
                     inner = self.entries
-                if inner is not None and (found := inner._find_mismatch(item)):
-                    return (key, *found[0]), found[1]
+                if inner is not None and (mismatch := inner._find_mismatch(item)):
+                    return (key, *mismatch[0]), mismatch[1]
         elif kind is list and self.items is not None:
             for index, item in enumerate(value):
-                if found := self.items._find_mismatch(item):
-                    return (index, *found[0]), found[1]
+                if mismatch := self.items._find_mismatch(item):
+                    return (index, *mismatch[0]), mismatch[1]
         elif kind is int and float not in self.types and value not in _INTEGERS:
             return (), "is outside the range of 64-bit integers"
         return None
@@ -94,13 +94,16 @@ def compile_schema(schema: Schema) -> Validator | None:
     """
     if not schema:
         return None
-    alternatives = list(_flatten(schema))
+    alternatives = list(_flatten_alternatives(schema))
     names = dict.fromkeys(name for name, _ in alternatives)
-    as_map, as_list = _only(alternatives, "object"), _only(alternatives, "array")
+    as_map, as_list = (
+        _find_only_alternative(alternatives, "object"),
+        _find_only_alternative(alternatives, "array"),
+    )
     fields = as_map.get("properties", {})
     return Validator(
         kind=fields.get("kind", {}).get("const", ""),
-        types=frozenset(each for name in names for each in _TYPES[name][0]),
+        types=frozenset(python_type for name in names for python_type in _TYPES[name][0]),
         expected=" or ".join(_TYPES[name][1] for name in names if name != "null"),
         fields={key: compile_schema(field) for key, field in fields.items()},
         entries=compile_schema(as_map.get("additionalProperties") or {}),
@@ -108,16 +111,16 @@ def compile_schema(schema: Schema) -> Validator | None:
     )
 
 
-def _flatten(schema: Schema) -> Iterator[tuple[str, Schema]]:
+def _flatten_alternatives(schema: Schema) -> Iterator[tuple[str, Schema]]:
     """Yield each type that the schema allows, with the part of the schema that describes it."""
     if "anyOf" in schema:
         for alternative in schema["anyOf"]:
-            yield from _flatten(alternative)
+            yield from _flatten_alternatives(alternative)
     else:
         names = schema["type"]
         yield from ((name, schema) for name in ([names] if isinstance(names, str) else names))
 
 
-def _only(alternatives: Iterable[tuple[str, Schema]], type_name: str) -> Schema:
+def _find_only_alternative(alternatives: Iterable[tuple[str, Schema]], type_name: str) -> Schema:
     matching = [schema for name, schema in alternatives if name == type_name]
     return matching[0] if len(matching) == 1 else {}

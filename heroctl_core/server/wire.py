@@ -1,6 +1,7 @@
-"""What crosses the wire: requests and replies as values, errors as problem documents (RFC 9457).
+"""Request and reply values of the API, JSON encoding, and problem documents (RFC 9457).
 
-Pure. Must not know the HTTP library (http/request.py) nor what the routes do (routes.py).
+This module does no I/O. It must not depend on the HTTP parser (http/request.py) or on the route
+handlers (routes.py).
 """
 
 from __future__ import annotations
@@ -27,11 +28,16 @@ _ETAG: Final = re.compile(r'"?([0-9]{1,19})"?')
 
 
 class Call(NamedTuple):
-    """One request, read and checked: what a route's function gets.
+    """A parsed and validated request, as passed to a route handler.
 
-    `names` are the parts of the path, `body` the decoded JSON. `expect` and `request_id` come from
-    If-Match and Idempotency-Key. `may_be_behind`: the cluster may allow what is denied here; who
-    raises a denial is asked again when this node shows what the cluster has.
+    Attributes:
+        names: The path parameters.
+        query: The query parameters.
+        body: The decoded JSON body.
+        request_id: The id derived from the Idempotency-Key header.
+        expect: The revision that If-Match or If-None-Match requires.
+        may_be_behind: Whether this node's permissions may be out of date. If so, a handler that
+            raises a denial is called again after the node has caught up.
     """
 
     names: Mapping[str, str]
@@ -43,58 +49,61 @@ class Call(NamedTuple):
 
     @property
     def consistency(self) -> Consistency:
-        """How fresh a read must be."""
-        asked = self.query.get("consistency", "linearizable")
-        if asked == "linearizable":
+        """The read consistency that the request asks for."""
+        requested = self.query.get("consistency", "linearizable")
+        if requested == "linearizable":
             return "linearizable"
-        if asked == "stale":
+        if requested == "stale":
             return "stale"
-        raise UsageError(f"consistency is {asked!r}; allowed: linearizable, stale")
+        raise UsageError(f"consistency is {requested!r}; allowed: linearizable, stale")
 
     @property
     def is_stale(self) -> bool:
-        """True when the answer may be this node's copy, however old."""
+        """Whether the response may come from this node's local state, however old it is."""
         return self.consistency == "stale"
 
     @property
     def labels(self) -> dict[str, str]:
-        """The labels that are asked for: label.KEY=VALUE."""
-        given = self.query.items()
-        labels = {k.removeprefix("label."): v for k, v in given if k.startswith("label.")}
+        """The label filters, given in the query as `label.KEY=VALUE`."""
+        parameters = self.query.items()
+        labels = {k.removeprefix("label."): v for k, v in parameters if k.startswith("label.")}
         for key, value in labels.items():
             if key.endswith("!") or value.startswith("="):
-                hint = "label.KEY=VALUE is for equal ones; lists take selector=team!=shop"
-                raise UsageError(f"label.{key}={value} fits nothing", hint=hint)
+                hint = "label.KEY=VALUE tests only equality; lists also accept selector=team!=shop"
+                raise UsageError(f"label.{key}={value} cannot match any label", hint=hint)
         return labels
 
     @property
     def selector(self) -> dict[str, str] | str:
-        """What narrows a list: such labels, or the text of a selector."""
+        """The label filter for a list: either exact labels or the text of a selector."""
         selector = self.query.get("selector")
         if selector is not None and self.labels:
-            raise UsageError("label.KEY and selector are both given; give one of them")
+            raise UsageError("label.KEY and selector cannot be combined; use only one of them")
         return self.labels if selector is None else selector
 
     def flag(self, name: str) -> bool:
-        """A query parameter that is 1 or left out."""
+        """Return whether a boolean query parameter is 1. It may also be 0 or absent."""
         value = self.query.get(name, "0")
         if value not in ("0", "1"):
             raise UsageError(f"{name} is {value!r}; allowed: 0 or 1")
         return value == "1"
 
-    def number(self, name: str, *, most: int) -> int | None:
-        """A query parameter that is a number from 1 to `most`, or None when it is left out."""
+    def number(self, name: str, *, maximum: int) -> int | None:
+        """Return a query parameter as an integer from 1 to `maximum`, or None if it is absent."""
         text = self.query.get(name)
         if text is None:
             return None
-        if not (text.isascii() and text.isdigit() and len(text) < 19 and 1 <= int(text) <= most):
-            raise UsageError(f"{name} is {text!r}; allowed: 1 to {most}")
+        if not (text.isascii() and text.isdigit() and len(text) < 19 and 1 <= int(text) <= maximum):
+            raise UsageError(f"{name} is {text!r}; allowed: 1 to {maximum}")
         return int(text)
 
 
 class Reply(NamedTuple):
-    """The answer of a route. `stale` says that the body is this node's copy, `revision` is that of
-    the row that it shows or wrote."""
+    """The response that a route handler returns.
+
+    `stale` means that the body comes from this node's local state. `revision` is the revision of
+    the row that was read or written, and is sent as the ETag.
+    """
 
     body: Any = None
     status: int = 200
@@ -105,19 +114,21 @@ class Reply(NamedTuple):
 
 
 def decode_body(data: bytes) -> Any:
-    """The value of a JSON body; CommandRejected, with line and column, for anything else."""
+    """Decode a JSON body, or raise CommandRejected with the line and column of the error."""
     try:
         return load(decode(data))
     except Unreadable as error:
-        raise CommandRejected("invalid", f"the body is no JSON: {error}") from error
+        raise CommandRejected("invalid", f"the body is not valid JSON: {error}") from error
 
 
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
-_STRICT: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+_STRICT_ENCODER: Final = json.JSONEncoder(
+    ensure_ascii=False, allow_nan=False, separators=(",", ":")
+)
 
 
 def request_id(header: str | None) -> bytes | None:
-    """The id of a write, from Idempotency-Key; None lets the catalogue make one."""
+    """Convert an Idempotency-Key to a request id. None lets the catalogue generate one."""
     if header is None:
         return None
     converted = request_id_from_key(header.rstrip(" \t"))
@@ -127,24 +138,25 @@ def request_id(header: str | None) -> bytes | None:
 
 
 def expectation(if_match: str | None, if_none_match: str | None) -> int | None:
-    """The revision that a write expects: 0 for If-None-Match: *, None for no expectation.
+    """Return the revision that a write expects: 0 for `If-None-Match: *`, or None for any.
 
-    One that does not fit is a conflict and gets 409, as from a transaction or a rule of the state:
-    412 would be a second status for the same."""
+    A mismatch is a conflict with status 409, as it is for a transaction or a state machine rule.
+    Status 412 would be a second code for the same error.
+    """
     if if_none_match is not None:
         if if_none_match.strip() != "*" or if_match is not None:
-            raise UsageError("If-None-Match must be *, and stand alone")
+            raise UsageError("If-None-Match must be * and cannot be combined with If-Match")
         return 0
     if if_match is None:
         return None
-    found = _ETAG.fullmatch(if_match.strip())
-    if not found:
-        raise UsageError(f'If-Match is {if_match!r}; allowed: a revision, as in "17"')
-    return int(found[1])
+    match = _ETAG.fullmatch(if_match.strip())
+    if not match:
+        raise UsageError(f'If-Match is {if_match!r}; allowed: a revision such as "17"')
+    return int(match[1])
 
 
 def problem(error: HeroctlError) -> dict[str, Any]:
-    """The problem document of an error."""
+    """Return the RFC 9457 problem document for an error."""
     document: dict[str, Any] = {
         "type": f"urn:heroctl:problem:{error.reason}",
         "title": error.reason.replace("_", " "),
@@ -159,7 +171,7 @@ def problem(error: HeroctlError) -> dict[str, Any]:
 
 
 def summary(saved: Snapshot) -> dict[str, Any]:
-    """What the header X-Heroctl-Snapshot says about an archive."""
+    """Return the snapshot details that are sent in the X-Heroctl-Snapshot header."""
     return {
         "size_bytes": saved.size_bytes,
         "sha256": saved.sha256,
@@ -173,11 +185,11 @@ def summary(saved: Snapshot) -> dict[str, Any]:
 def encode_if_valid(value: Any) -> bytes | None:
     """Return the value as JSON, or None if it contains something that JSON cannot represent."""
     try:
-        return _STRICT.encode(value).encode(errors="backslashreplace")
+        return _STRICT_ENCODER.encode(value).encode(errors="backslashreplace")
     except (TypeError, ValueError, RecursionError):
         return None
 
 
 def encode(value: Any) -> bytes:
-    """A value as JSON bytes. An error may quote what is no text."""
+    """Encode a value as JSON, escaping invalid Unicode that an error message may quote."""
     return _ENCODER.encode(value).encode(errors="backslashreplace")

@@ -1,10 +1,11 @@
-"""Serves the table of routes over TCP and a unix socket: the door of httptools.
+"""HTTP transport that serves the route table over TCP and a Unix socket.
 
-Everything that can block runs in a bounded pool of threads, never on the loop. Knows sockets,
-headers and streams; what a route does is in routes.py.
+This package handles sockets, headers and streams, and is the only one that imports httptools. The
+route handlers are listed in routes.py. Anything that can block runs in a bounded thread pool, never
+on the event loop.
 
-httptools reads HTTP, asyncio has the sockets and TLS, and what is between them is ours: the server
-of a library makes a task for each request and takes more turns of the loop, which a client of a
-node feels. Writes are proposed from the loop, and the future of their outcome comes back to it, so
-any number of them may wait without a thread.
+httptools parses HTTP and asyncio provides sockets and TLS. The layer between them is our own,
+because an off-the-shelf server creates a task per request and needs more event-loop iterations,
+which adds noticeable latency. Writes are proposed from the event loop and their futures complete on
+it, so any number of writes can be pending without occupying a thread.
 """

@@ -1,5 +1,4 @@
-"""The HTTP API of one node: a thread with its own event loop, from the first listener to the last
-answer."""
+"""The HTTP API server of a node, which runs its own event loop in a dedicated thread."""
 
 from __future__ import annotations
 
@@ -23,8 +22,11 @@ _BACKLOG: Final = 1024
 
 
 class ApiServer:
-    """start() and close() may be called from any thread, once each. Over TCP it speaks TLS when the
-    node has a certificate."""
+    """An HTTP server for the API of one node.
+
+    `start` and `close` may each be called once, from any thread. The TCP listener uses TLS if the
+    node has a certificate.
+    """
 
     def __init__(
         self,
@@ -42,34 +44,43 @@ class ApiServer:
         self._limit = limit = limit or Limits()
         self._loop = asyncio.new_event_loop()
         self._loop.set_exception_handler(handle_loop_exception)
-        self._strangers = Strangers()
+        self._unauthenticated = Strangers()
         self._dispatcher = Dispatcher(
-            node, self._loop, limit, self._strangers, metrics_require_token=metrics_require_token
+            node,
+            self._loop,
+            limit,
+            self._unauthenticated,
+            metrics_require_token=metrics_require_token,
         )
         self._thread = threading.Thread(target=self._loop.run_forever, name="api", daemon=True)
         self._connections: Connections | None = None
         self._listeners: list[asyncio.Server] = []
 
     def start(self) -> None:
-        """Listens. ConfigError for an address that cannot be had, Busy when another node has it."""
+        """Open the listeners and start serving requests.
+
+        Raises:
+            ConfigError: The address cannot be bound.
+            Busy: Another process is already listening on the address.
+        """
         sockets = self._open_sockets()
         self._thread.start()
-        asyncio.run_coroutine_threadsafe(self._serve(sockets), self._loop).result()
+        asyncio.run_coroutine_threadsafe(self._start_listeners(sockets), self._loop).result()
 
     def use(self, limit: Limits) -> None:
-        """Other limits for the requests that come from now on."""
-        self._loop.call_soon_threadsafe(self._use, limit)
+        """Apply new limits to all subsequent requests."""
+        self._loop.call_soon_threadsafe(self._apply_limits, limit)
 
-    def _use(self, limit: Limits) -> None:
+    def _apply_limits(self, limit: Limits) -> None:
         self._dispatcher.use(limit)
         if self._connections is not None:
             self._connections.limit = limit
 
     def close(self) -> None:
-        """Takes no new requests, lets those under way end, and gives the socket's name back."""
+        """Stop accepting requests, finish those in progress and remove the Unix socket."""
         self._dispatcher.end_watches()
         if self._thread.is_alive():
-            asyncio.run_coroutine_threadsafe(self._end(), self._loop).result()
+            asyncio.run_coroutine_threadsafe(self._shut_down(), self._loop).result()
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()
             self._loop.close()
@@ -86,35 +97,36 @@ class ApiServer:
         self.close()
 
     def _open_sockets(self) -> list[socket.socket]:
-        opened: list[socket.socket] = []
+        sockets: list[socket.socket] = []
         try:
             if self._listen is not None:
-                opened.append(listen_tcp(self._listen, self._strangers))
+                sockets.append(listen_tcp(self._listen, self._unauthenticated))
             if self._socket_path is not None:
-                opened.append(Listener(fileno=local_socket.listen(self._socket_path).detach()))
+                sockets.append(Listener(fileno=local_socket.listen(self._socket_path).detach()))
                 self._inode = self._socket_path.stat().st_ino
         except HeroctlError:
-            for listener in opened:
+            for listener in sockets:
                 listener.close()
             raise
-        return opened
+        return sockets
 
-    async def _serve(self, sockets: list[socket.socket]) -> None:
+    async def _start_listeners(self, sockets: list[socket.socket]) -> None:
         connections = Connections(self._dispatcher.answer, self._limit)
         self._connections = connections
         for listener in sockets:
             is_local = listener.family == socket.AF_UNIX
             tls = None if is_local else tls_of_the_moment(lambda: self._node.api_tls)
-            handshake_s = None if tls is None else _HANDSHAKE_TIMEOUT_S
+            handshake_timeout_s = None if tls is None else _HANDSHAKE_TIMEOUT_S
             self._listeners.append(
                 await self._loop.create_server(
-                    connections, sock=listener, ssl=tls, ssl_handshake_timeout=handshake_s
+                    connections, sock=listener, ssl=tls, ssl_handshake_timeout=handshake_timeout_s
                 )
             )
-            # asyncio has set 100: whoever comes when so many wait tries again after a second.
+            # asyncio sets a backlog of 100. A client that finds the backlog full retries only after
+            # a second.
             listener.listen(_BACKLOG)
 
-    async def _end(self) -> None:
+    async def _shut_down(self) -> None:
         for listener in self._listeners:
             listener.close()
         if self._connections is not None:

@@ -1,8 +1,9 @@
-"""Who calls, and whether they may make one more request now.
+"""Authentication and rate limiting of API requests.
 
-Clients show a token and no certificate: a token says what may be done, and is revoked on every node
-at once. Whoever wants certificates of clients puts a proxy in front. What a token gives is
-remembered for a second, and forgotten at once when a policy or a token changes.
+Clients authenticate with a token instead of a certificate, because a token carries permissions and
+can be revoked on every node immediately. Client certificates require a proxy in front of the API.
+The result of a token lookup is cached for one second, and the cache is cleared as soon as a policy
+or token changes.
 """
 
 from __future__ import annotations
@@ -21,14 +22,19 @@ from ...errors import CommandRejected, Overloaded
 from ..node_interface import Node
 from .request import Request
 
-_COUNTED_MAX: Final = 10_000  # whoever is forgotten begins with a full bucket
-NOBODY: Final = Actor("nobody")  # the actor where no token is needed
-_HINT: Final = "set HEROCTL_TOKEN or HEROCTL_TOKEN_FILE; the first token: heroctl acl bootstrap"
+_BUCKETS_MAX: Final = 10_000  # An evicted caller starts with a full bucket.
+NOBODY: Final = Actor("nobody")  # The actor for routes that require no token.
+_AUTHENTICATION_HINT: Final = (
+    "set HEROCTL_TOKEN or HEROCTL_TOKEN_FILE; to create the first token, run heroctl acl bootstrap"
+)
 
 
 def local(uid: int, login: str = "") -> Actor:
-    """The operator behind a unix socket: root, or the user that the server runs as. Called by who
-    logged in, as their client tells: with sudo everybody is root."""
+    """Return the operator for a Unix socket peer that is root or the server's own user.
+
+    The actor is named after the login user that the client reports, because under sudo every
+    operator has user id 0.
+    """
     if uid not in (0, os.geteuid()):
         raise CommandRejected(
             "denied",
@@ -41,11 +47,16 @@ def local(uid: int, login: str = "") -> Actor:
 
 
 def bearer(acl: Acl, header: str | None, *, source: str) -> Actor:
-    """The actor of an Authorization header, or of a call without one when there is a policy for
-    that, by the rows that are here now; CommandRejected denied, with status 401."""
+    """Return the actor for an Authorization header, based on this node's current state.
+
+    A request without the header gets the anonymous actor if an anonymous policy exists.
+
+    Raises:
+        CommandRejected: The token is missing or invalid (reason `denied`, status 401).
+    """
     scheme, _, token = (header or "").partition(" ")
-    if header is None and (anybody := acl.anonymous(source=source)) is not None:
-        return anybody
+    if header is None and (anonymous := acl.anonymous(source=source)) is not None:
+        return anonymous
     if scheme.lower() != "bearer":
         raise unknown("no token was given")
     try:
@@ -55,91 +66,107 @@ def bearer(acl: Acl, header: str | None, *, source: str) -> Actor:
 
 
 def unknown(message: str) -> CommandRejected:
-    """The refusal of a caller who is not known."""
-    error = CommandRejected("denied", message, hint=_HINT)
-    error.http_status = 401  # who you are, not what you may do (RFC 9110, 15.5.2)
+    """Return the HTTP 401 error for a caller that could not be authenticated."""
+    error = CommandRejected("denied", message, hint=_AUTHENTICATION_HINT)
+    error.http_status = 401  # Authentication failed, not authorization (RFC 9110, 15.5.2).
     return error
 
 
 class Rates:
-    """Lets each caller do `per_s` requests a second, and as many at once after a pause."""
+    """A token-bucket rate limiter that allows each caller `per_s` requests per second.
+
+    After a pause, a caller can send a burst of up to `per_s` requests.
+    """
 
     def __init__(self, per_s: int) -> None:
         self._per_s = per_s
-        # By caller: how many requests are left, and when that was.
+        # Maps each caller to its remaining requests and the time of that count.
         self._buckets: dict[str, tuple[float, float]] = {}
 
     def allows(self, caller: str, now_s: float) -> bool:
-        """Whether the caller may make one more request now; then it counts."""
-        left, then_s = self._buckets.pop(caller, (float(self._per_s), now_s))
-        left = min(float(self._per_s), left + (now_s - then_s) * self._per_s)
-        allowed = left >= 1
-        self._buckets[caller] = (left - allowed, now_s)  # last in the order of the dict
-        if len(self._buckets) > _COUNTED_MAX:
+        """Count one request for `caller` if it is within its limit, and return whether it is."""
+        remaining, updated_at_s = self._buckets.pop(caller, (float(self._per_s), now_s))
+        remaining = min(float(self._per_s), remaining + (now_s - updated_at_s) * self._per_s)
+        allowed = remaining >= 1
+        self._buckets[caller] = (
+            remaining - allowed,
+            now_s,
+        )  # Reinserting makes this the newest entry.
+        if len(self._buckets) > _BUCKETS_MAX:
             del self._buckets[next(iter(self._buckets))]
         return allowed
 
 
-_CALLERS_MAX: Final = 1000
-_REMEMBERED_S: Final = 1.0
+_CACHED_ACTORS_MAX: Final = 1000
+_CACHE_TTL_S: Final = 1.0
 
 
 class Callers:
-    """Knows callers by their token, and strangers by their address. The operator on the unix socket
-    is not counted. For the loop of one server; nothing here waits."""
+    """Authenticates requests and enforces per-caller rate limits.
+
+    Authenticated callers are limited by token and unauthenticated clients by address. The operator
+    on the Unix socket is not limited. Use it only on the server's event loop; no method blocks.
+    """
 
     def __init__(self, node: Node, limit: Limits) -> None:
         self._node = node
         self.use(limit)
-        self._rights = 0  # the version of policies and tokens that `_recent` is of
-        self._recent: dict[bytes, tuple[Actor, float]] = {}  # by digest: no token stays in memory
+        self._acl_version = 0  # The ACL version for which `_actor_cache` is valid.
+        # The keys are digests, so that no token stays in memory.
+        self._actor_cache: dict[bytes, tuple[Actor, float]] = {}
 
     def use(self, limit: Limits) -> None:
-        """Other limits from now on; everybody begins anew."""
+        """Apply new rate limits and reset all counters."""
         self._limit = limit
-        self._known = Rates(limit.api_requests_per_s)
-        self._strangers = Rates(limit.api_strangers_per_s)
+        self._token_limiter = Rates(limit.api_requests_per_s)
+        self._address_limiter = Rates(limit.api_strangers_per_s)
 
-    def check(self, request: Request, *, is_open: bool) -> Actor:
-        """The caller, nobody where anybody may call; Overloaded for one who asks too often."""
-        if is_open or "authorization" not in request.headers:
+    def check(self, request: Request, *, is_public: bool) -> Actor:
+        """Authenticate a request, count it against its rate limit and return the actor.
+
+        A public route gets `NO_ACTOR`.
+
+        Raises:
+            Overloaded: The caller has exceeded its rate limit.
+        """
+        if is_public or "authorization" not in request.headers:
             if not request.connection.is_local:
-                self._count_stranger(request)
-            return NOBODY if is_open else self.who(request)
+                self._limit_unauthenticated_request(request)
+            return NOBODY if is_public else self.who(request)
         try:
             actor = self.who(request)
         except CommandRejected:
-            self._count_stranger(request)
+            self._limit_unauthenticated_request(request)
             raise
-        if not actor.operator and not self._known.allows(actor.name, time.monotonic()):
-            most = self._limit.api_requests_per_s
-            raise Overloaded(f"token {actor.name} made more than {most} requests a second")
+        if not actor.operator and not self._token_limiter.allows(actor.name, time.monotonic()):
+            max_per_s = self._limit.api_requests_per_s
+            raise Overloaded(f"token {actor.name} exceeded {max_per_s} requests per second")
         return actor
 
     def who(self, request: Request) -> Actor:
-        """Who calls: the kernel's word on a unix socket, a token over TCP."""
+        """Identify the caller by peer credentials on the Unix socket, or by token over TCP."""
         connection, header = request.connection, request.headers.get("authorization")
         if connection.is_local:
             uid = local_socket.peer_uid(connection.socket)
             return local(uid, request.headers.get(local_socket.LOGIN_HEADER.lower(), ""))
-        now_s, rights = time.monotonic(), self._node.acl.version
-        if rights != self._rights or len(self._recent) > _CALLERS_MAX:
-            self._rights, self._recent = rights, {}
+        now_s, acl_version = time.monotonic(), self._node.acl.version
+        if acl_version != self._acl_version or len(self._actor_cache) > _CACHED_ACTORS_MAX:
+            self._acl_version, self._actor_cache = acl_version, {}
         source = connection.remote
         key = sha256(f"{source} {header}".encode(errors="surrogateescape")).digest()
-        actor, until_s = self._recent.get(key, (NOBODY, 0.0))
-        if now_s >= until_s:
+        actor, expires_at_s = self._actor_cache.get(key, (NOBODY, 0.0))
+        if now_s >= expires_at_s:
             acl = self._node.acl
             actor = bearer(acl, header, source=source)
-            left_s = _REMEMBERED_S
+            ttl_s = _CACHE_TTL_S
             if actor.expires_ms is not None:
-                # The time may be nearly a millisecond further than it says.
-                left_s = min(left_s, (actor.expires_ms - acl.time_ms() - 1) / 1000)
-            self._recent[key] = actor, now_s + left_s
+                # The clock is truncated, so the real time may be almost a millisecond later.
+                ttl_s = min(ttl_s, (actor.expires_ms - acl.time_ms() - 1) / 1000)
+            self._actor_cache[key] = actor, now_s + ttl_s
         return actor
 
-    def _count_stranger(self, request: Request) -> None:
+    def _limit_unauthenticated_request(self, request: Request) -> None:
         address = request.connection.remote
-        if not self._strangers.allows(address, time.monotonic()):
-            most = self._limit.api_strangers_per_s
-            raise Overloaded(f"{address} made more than {most} requests a second without a token")
+        if not self._address_limiter.allows(address, time.monotonic()):
+            max_per_s = self._limit.api_strangers_per_s
+            raise Overloaded(f"{address} exceeded {max_per_s} requests per second without a token")

@@ -1,7 +1,7 @@
-"""The connections of one server: one request after another on each, how many there may be, how long
-each may be silent, their end.
+"""Server-side HTTP connections: request ordering, connection limits, timeouts and shutdown.
 
-Connection, Connections, Reader and Request know each other: they are one protocol in two files.
+The classes here and those in request.py refer to each other, because together they implement one
+protocol.
 """
 
 from __future__ import annotations
@@ -21,111 +21,123 @@ from ...errors import Overloaded, UsageError
 from .. import wire
 from .request import Reader, Request
 
-_IDLE_TIMEOUT_S: Final = 60.0  # the whole head of the next request has to come in it
-_CHECK_S: Final = 1.0
-_POLL_S: Final = 0.02
-_CLOSE_TIMEOUT_S: Final = 0.25  # over TLS a connection ends when its client says so
-_COMPARED_MAX: Final = 100  # to compare all connections of one caller would take 20 ms
+_IDLE_TIMEOUT_S: Final = 60.0  # The complete head of the next request must arrive within this time.
+_DEADLINE_CHECK_INTERVAL_S: Final = 1.0
+_SHUTDOWN_POLL_INTERVAL_S: Final = 0.02
+_CLOSE_TIMEOUT_S: Final = 0.25  # A TLS connection closes only after the client confirms.
+_EVICTION_CANDIDATES_MAX: Final = 100  # Comparing all connections of one caller would take 20 ms.
 _READ_BYTES: Final = 64 * limits.KIB
-_TURNED_AWAY: Final = (
+_REJECTION_HEAD: Final = (
     b"HTTP/1.1 429 Too Many Requests\r\nContent-Type: %b\r\nContent-Length: %d\r\n"
     b"Retry-After: 1\r\nConnection: close\r\n\r\n"
 )
 _BODY_TIMEOUT_S: Final = 30.0
-_SILENT_S: Final = 10.0  # a list goes on for so long for one who sends nothing more
+# A list request continues for this long after the client half-closes the connection.
+_HALF_CLOSE_TIMEOUT_S: Final = 10.0
 _DISCARD_TIMEOUT_S: Final = 10.0
 
 
 class Connection(asyncio.BufferedProtocol):
-    """Begins with each request when its turn has come: at its head when a body follows, else when
-    it is whole. `Connections` calls `late` at `deadline_s`."""
+    """The asyncio protocol for one client connection, which handles requests in order.
 
-    def __init__(self, home: Connections) -> None:
-        self._home = home
-        self._reader = Reader(self)
+    A request with a body is dispatched once its head has arrived, and any other request once it is
+    complete. The connection manager calls `on_timeout` at `deadline_s`.
+    """
+
+    def __init__(self, manager: Connections) -> None:
+        self._manager = manager
+        self._parser = Reader(self)
         self._requests: deque[Request] = deque()
-        self._begun: Request | None = None  # the first, once it is under way
+        self._active_request: Request | None = (
+            None  # The first queued request, once it is dispatched.
+        )
         self._is_reading = True
-        self._keeps_up = asyncio.Event()  # the client reads what it gets
-        self._keeps_up.set()
+        self._writable = asyncio.Event()  # Set while the client reads its responses fast enough.
+        self._writable.set()
         self.is_closed = False
-        self._silent_since_s = math.inf
-        self.caller = ""  # the name of who asked last; a stranger has none
+        self._half_closed_at_s = math.inf
+        self.caller = ""  # The name of the most recent caller; empty until one authenticates.
         self.on_end: Callable[[], object] = lambda: None
-        self.deadline_s = home.idle_until_s()
+        self.deadline_s = manager.idle_until_s()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """After the TLS handshake, where there is one."""
+        """Register the new connection. With TLS, asyncio calls this after the handshake."""
         self._transport = cast(asyncio.Transport, transport)
         self.socket: socket.socket = transport.get_extra_info("socket")
         self.is_local = self.socket.family == socket.AF_UNIX
         peer = transport.get_extra_info("peername")
         self.remote = str(peer[0]) if isinstance(peer, tuple) else ""
-        self._home.joined(self)
+        self._manager.joined(self)
 
     def connection_lost(self, _: Exception | None) -> None:
-        """By either side."""
+        """Unregister the connection and fail its requests after either side has closed it."""
         self.is_closed = True
-        self._home.left(self)
+        self._manager.left(self)
         self.on_end()
-        self._keeps_up.set()
+        self._writable.set()
         for request in self._requests:
-            request.fail(ConnectionError("the client has gone"))
+            request.fail(ConnectionError("the client disconnected"))
 
-    # -- in
+    # -- Receiving
 
     def get_buffer(self, _: int) -> memoryview:
-        """One for all connections: what comes is taken at once."""
-        return self._home.buffer
+        """Return the shared read buffer, which is safe because data is parsed immediately."""
+        return self._manager.buffer
 
     def buffer_updated(self, count: int) -> None:
-        """So many bytes have come."""
-        self._reader.feed(self._home.buffer[:count])
-        if self._reader.coming is not None or len(self._requests) > 1:
+        """Parse the `count` bytes that have been received into the read buffer."""
+        self._parser.feed(self._manager.buffer[:count])
+        if self._parser.coming is not None or len(self._requests) > 1:
             self.regulate()
 
     def eof_received(self) -> bool:
-        """The client sends nothing more. After whole requests it may still read their answers
-        (RFC 9112, 9.6), but not over TLS, where asyncio ends both directions at once."""
-        waits = bool(self._requests) and all(
+        """Handle a half-close by the client and return whether to keep the connection open.
+
+        A client that has sent complete requests may still read their responses (RFC 9112, 9.6).
+        This does not work over TLS, where asyncio closes both directions together.
+        """
+        awaits_responses = bool(self._requests) and all(
             request.is_whole and not request.is_begun for request in self._requests
         )
-        if not waits or self._transport.get_extra_info("sslcontext") is not None:
+        if not awaits_responses or self._transport.get_extra_info("sslcontext") is not None:
             return False
         self._requests[-1].keep_alive = False
-        self._silent_since_s = self._home.now_s()
+        self._half_closed_at_s = self._manager.now_s()
         return True
 
     def check_open(self) -> None:
-        """ConnectionError when nobody waits for an answer any more. Who hangs up looks like one who
-        sends nothing more, so that one is waited for only for a while. Any thread."""
-        if self.is_closed or self._home.now_s() - self._silent_since_s > _SILENT_S:
-            raise ConnectionError("the client has gone")
+        """Raise ConnectionError if the client is no longer waiting for a response.
 
-    # -- from one request to the next
+        A client that has disconnected looks the same as one that has only stopped sending, so a
+        half-closed connection counts as open for a limited time. This method is thread-safe.
+        """
+        if self.is_closed or self._manager.now_s() - self._half_closed_at_s > _HALF_CLOSE_TIMEOUT_S:
+            raise ConnectionError("the client disconnected")
+
+    # -- Request lifecycle
 
     def recognise(self, caller: str) -> None:
-        """A request of somebody who may call has come."""
+        """Record that the authenticated `caller` has sent a request on this connection."""
         if caller != self.caller:
-            self._home.recognise(self, caller)
+            self._manager.recognise(self, caller)
 
     @property
     def is_idle(self) -> bool:
-        """Whether nobody waits for an answer."""
+        """Whether every request on this connection has been answered."""
         return all(request.is_answered for request in self._requests)
 
     @property
     def is_served(self) -> bool:
-        """Whether nobody waits for an answer, or for the rest of one."""
+        """Whether every request has been answered and the write buffer is empty."""
         return self.is_idle and not self._transport.get_write_buffer_size()
 
     def take(self, request: Request) -> None:
-        """Another request has come: its head when a body follows, else all of it."""
+        """Queue a request whose head has arrived, and dispatch it if it is the first."""
         self._requests.append(request)
-        self._begin()
+        self._dispatch_next_request()
 
     def complete(self, request: Request) -> None:
-        """The body of a request has come to its end."""
+        """Handle the end of a request's body."""
         if request.is_answered:
             request.is_whole = True
             self.settle(request)
@@ -133,163 +145,183 @@ class Connection(asyncio.BufferedProtocol):
             self.deadline_s = math.inf
             request.end()
 
-    def _begin(self) -> None:
-        """Hands the first request on, unless that was done, or the client does not read. Nothing
-        behind the last answer: whoever reads that it is the last sends the rest again."""
-        if self._transport.is_closing() or not self._keeps_up.is_set():
+    def _dispatch_next_request(self) -> None:
+        """Dispatch the first queued request, unless it is running or the client is not reading.
+
+        Nothing is dispatched after the final response on a connection, because a client that reads
+        that response sends its remaining requests again.
+        """
+        if self._transport.is_closing() or not self._writable.is_set():
             return
-        if self._requests and self._requests[0] is not self._begun:
-            self._begun = self._requests[0]
+        if self._requests and self._requests[0] is not self._active_request:
+            self._active_request = self._requests[0]
             self.deadline_s = math.inf
-            self._home.answer(self._begun)
+            self._manager.answer(self._active_request)
 
     def settle(self, request: Request) -> None:
-        """The first request is answered, or whole at last."""
-        if not request.is_whole and self._reader.fault is None:
-            self.deadline_s = self._home.now_s() + _DISCARD_TIMEOUT_S
+        """Move on to the next request once the first is both answered and fully received."""
+        if not request.is_whole and self._parser.fault is None:
+            self.deadline_s = self._manager.now_s() + _DISCARD_TIMEOUT_S
             self.regulate()
-            return  # to hang up now could take the answer from a client that still sends
+            return  # Closing now could lose the response for a client that is still sending.
         self._requests.popleft()
-        if not request.keep_alive or self._home.is_ending:
+        if not request.keep_alive or self._manager.is_ending:
             self.close()
         elif self._requests:
-            self._home.soon(self._begin)
+            self._manager.soon(self._dispatch_next_request)
         else:
-            self.deadline_s = self._home.idle_until_s()
+            self.deadline_s = self._manager.idle_until_s()
         self.regulate()
 
     def await_body(self) -> None:
-        """From now on a document must come in time."""
-        self.deadline_s = self._home.now_s() + _BODY_TIMEOUT_S
+        """Start the deadline by which the JSON body of the request must arrive."""
+        self.deadline_s = self._manager.now_s() + _BODY_TIMEOUT_S
 
     def late(self) -> None:
-        """What was awaited did not come in time."""
+        """Handle an expired deadline by failing the pending request or aborting the connection."""
         if self._requests and not self._requests[0].is_answered:
-            error = UsageError(f"the body did not come within {_BODY_TIMEOUT_S:g} s")
+            error = UsageError(f"the request body did not arrive within {_BODY_TIMEOUT_S:g} s")
             error.http_status = 408
             self._requests[0].fail(error)
         else:
             self.abort()
 
-    # -- out
+    # -- Sending
 
     def write(self, data: bytes) -> None:
-        """Sends it, or keeps it until the client reads; nothing once the connection ends."""
+        """Send or buffer `data`, or discard it if the connection is closing."""
         if not self._transport.is_closing():
             self._transport.write(data)
 
-    async def drain(self, within_s: float | None = None) -> None:
-        """Returns when the client keeps up. ConnectionError when it has gone, TimeoutError when it
-        did not read enough in time."""
-        if not self._keeps_up.is_set():
-            async with asyncio.timeout(within_s):
-                await self._keeps_up.wait()
+    async def drain(self, timeout_s: float | None = None) -> None:
+        """Wait until the client has read enough of the buffered output.
+
+        Raises:
+            ConnectionError: The client has disconnected.
+            TimeoutError: The client did not read enough within `timeout_s`.
+        """
+        if not self._writable.is_set():
+            async with asyncio.timeout(timeout_s):
+                await self._writable.wait()
         if self.is_closed:
-            raise ConnectionError("the client has gone")
+            raise ConnectionError("the client disconnected")
 
     def pause_writing(self) -> None:
-        """The client does not read as fast as it asks."""
-        self._keeps_up.clear()
+        """Stop reading and dispatching requests, because the write buffer is full."""
+        self._writable.clear()
         self.regulate()
 
     def resume_writing(self) -> None:
-        """It has read most of it."""
-        self._keeps_up.set()
+        """Resume reading and dispatching requests, because the write buffer has drained."""
+        self._writable.set()
         self.regulate()
-        self._begin()
+        self._dispatch_next_request()
 
     def regulate(self) -> None:
-        """Reads on while nobody has to wait for this client, nor memory is held for it."""
-        is_wanted = (
-            self._keeps_up.is_set() and len(self._requests) < 2 and not self._reader.is_ahead
+        """Pause reading while the client is slow or has too much data queued; otherwise resume."""
+        should_read = (
+            self._writable.is_set() and len(self._requests) < 2 and not self._parser.is_ahead
         )
-        if is_wanted != self._is_reading and not self._transport.is_closing():
-            self._is_reading = is_wanted
-            if is_wanted:
+        if should_read != self._is_reading and not self._transport.is_closing():
+            self._is_reading = should_read
+            if should_read:
                 self._transport.resume_reading()
             else:
                 self._transport.pause_reading()
 
     def close(self) -> None:
-        """Ends it when all is sent."""
-        if not self._transport.is_closing():  # closed twice, one over TLS can never be aborted
+        """Close the connection after all buffered output has been sent."""
+        # A TLS transport that is closed twice can no longer be aborted.
+        if not self._transport.is_closing():
             self._transport.close()
 
     def abort(self) -> None:
-        """Ends it, whatever is on its way."""
+        """Close the connection immediately and discard buffered output."""
         self._transport.abort()
 
 
 class Connections:
-    """Makes the protocol of each new connection; for the loop that runs. `answer` gets each request
-    when it is to be answered."""
+    """The protocol factory and registry for all connections of one server.
 
-    def __init__(self, answer: Callable[[Request], None], limit: Limits) -> None:
-        self.answer = answer
+    It must be created and used on the running event loop. `handle_request` is called for each
+    request when it is ready to be answered.
+    """
+
+    def __init__(self, handle_request: Callable[[Request], None], limit: Limits) -> None:
+        self.answer = handle_request
         self.limit = limit
         self.buffer = memoryview(bytearray(_READ_BYTES))
         self.is_ending = False
         self.open: set[Connection] = set()
-        # By name, the oldest first; a set has no order.
-        self._of_callers: defaultdict[str, dict[Connection, None]] = defaultdict(dict)
+        # The connections of each caller, oldest first. The inner dict serves as an ordered set.
+        self._by_caller: defaultdict[str, dict[Connection, None]] = defaultdict(dict)
         self._loop = asyncio.get_running_loop()
         self.now_s = self._loop.time
         self.soon = self._loop.call_soon
-        self._late_timer = self._loop.call_later(_CHECK_S, self._end_late)
+        self._deadline_timer = self._loop.call_later(
+            _DEADLINE_CHECK_INTERVAL_S, self._enforce_deadlines
+        )
 
     def __call__(self) -> Connection:
         return Connection(self)
 
     def idle_until_s(self) -> float:
-        """When a connection ends on which nothing is asked from now on."""
+        """Return the time at which a connection that is idle from now on is closed."""
         return self.now_s() + _IDLE_TIMEOUT_S
 
     def joined(self, connection: Connection) -> None:
-        """One more, or one too many."""
-        most = self.limit.api_connections
-        if len(self.open) >= most:
-            self._make_room()
+        """Register a new connection, or reject it with status 429 if the limit is reached."""
+        max_connections = self.limit.api_connections
+        if len(self.open) >= max_connections:
+            self._evict_connections()
         self.open.add(connection)
-        if len(self.open) > most:
-            error = Overloaded(f"{most} connections are open already")
+        if len(self.open) > max_connections:
+            error = Overloaded(f"the limit of {max_connections} open connections has been reached")
             body = wire.encode(wire.problem(error))
-            connection.write(_TURNED_AWAY % (wire.PROBLEM_TYPE.encode(), len(body)) + body)
+            connection.write(_REJECTION_HEAD % (wire.PROBLEM_TYPE.encode(), len(body)) + body)
             connection.close()
 
     def recognise(self, connection: Connection, caller: str) -> None:
-        """Somebody asks on it who may; until now it was a stranger or somebody else."""
-        self._forget(connection)
+        """Attribute a connection to the authenticated `caller`, replacing any previous caller."""
+        self._detach_from_caller(connection)
         connection.caller = caller
-        self._of_callers[caller][connection] = None
+        self._by_caller[caller][connection] = None
 
     def left(self, connection: Connection) -> None:
-        """One less."""
+        """Unregister a closed connection."""
         self.open.discard(connection)
-        self._forget(connection)
+        self._detach_from_caller(connection)
 
-    def _forget(self, connection: Connection) -> None:
-        theirs = self._of_callers[connection.caller]
-        theirs.pop(connection, None)
-        if not theirs:
-            del self._of_callers[connection.caller]
+    def _detach_from_caller(self, connection: Connection) -> None:
+        caller_connections = self._by_caller[connection.caller]
+        caller_connections.pop(connection, None)
+        if not caller_connections:
+            del self._by_caller[connection.caller]
 
-    def _make_room(self) -> None:
-        """Ends an idle connection of the caller who has most, so that nobody can hold them all; one
-        whose body does not come when none is idle. Strangers have a bound of their own."""
-        for theirs in sorted(self._of_callers.values(), key=len, reverse=True):
-            waiting = (connection for connection in theirs if connection.deadline_s < math.inf)
-            found = list(islice(waiting, _COMPARED_MAX))
-            found.sort(key=lambda connection: (not connection.is_served, connection.deadline_s))
-            for connection in found[: len(self.open) + 1 - self.limit.api_connections]:
+    def _evict_connections(self) -> None:
+        """Abort an idle connection of the caller with the most, so that no caller can hold all.
+
+        If none is idle, abort one that is waiting for a request body. Unauthenticated connections
+        have a separate limit.
+        """
+        for caller_connections in sorted(self._by_caller.values(), key=len, reverse=True):
+            waiting = (
+                connection for connection in caller_connections if connection.deadline_s < math.inf
+            )
+            candidates = list(islice(waiting, _EVICTION_CANDIDATES_MAX))
+            candidates.sort(
+                key=lambda connection: (not connection.is_served, connection.deadline_s)
+            )
+            for connection in candidates[: len(self.open) + 1 - self.limit.api_connections]:
                 connection.abort()
                 self.left(connection)
-            if found:
+            if candidates:
                 return
 
     async def end(self, timeout_s: float) -> None:
-        """Ends all connections, those that wait for an answer when they have it or time is up."""
-        await asyncio.sleep(0)  # what has just come in counts as under way
-        self._late_timer.cancel()
+        """Close all connections, giving requests in progress up to `timeout_s` to finish."""
+        await asyncio.sleep(0)  # Let requests that have just arrived count as in progress.
+        self._deadline_timer.cancel()
         self.is_ending = True
         for connection in tuple(self.open):
             if connection.is_idle:
@@ -297,21 +329,23 @@ class Connections:
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while not all(connection.is_served for connection in self.open):
-                    await asyncio.sleep(_POLL_S)
+                    await asyncio.sleep(_SHUTDOWN_POLL_INTERVAL_S)
                 async with asyncio.timeout(_CLOSE_TIMEOUT_S):
                     while self.open:
-                        await asyncio.sleep(_POLL_S)
-        late = asyncio.all_tasks() - {asyncio.current_task()}
-        for task in late:
+                        await asyncio.sleep(_SHUTDOWN_POLL_INTERVAL_S)
+        unfinished = asyncio.all_tasks() - {asyncio.current_task()}
+        for task in unfinished:
             task.cancel()
-        await asyncio.gather(*late, return_exceptions=True)
+        await asyncio.gather(*unfinished, return_exceptions=True)
         for connection in tuple(self.open):
             connection.abort()
-        await asyncio.sleep(0)  # in which their sockets are closed
+        await asyncio.sleep(0)  # Let the event loop close the aborted sockets.
 
-    def _end_late(self) -> None:
+    def _enforce_deadlines(self) -> None:
         now_s = self.now_s()
         for connection in tuple(self.open):
             if now_s >= connection.deadline_s:
                 connection.late()
-        self._late_timer = self._loop.call_later(_CHECK_S, self._end_late)
+        self._deadline_timer = self._loop.call_later(
+            _DEADLINE_CHECK_INTERVAL_S, self._enforce_deadlines
+        )

@@ -1,4 +1,4 @@
-"""From a request to its answer: finds the route, asks who calls, runs the route's function."""
+"""Request dispatch: find the route, authenticate the caller and run the handler."""
 
 from __future__ import annotations
 
@@ -34,45 +34,48 @@ from .watching import Watching
 
 
 class Discreet(logging.Filter):
-    """Puts the kinds and places of errors in the place of their words, in one line: those may quote
-    a request, with a token or a secret in it, and so may each line of a traceback."""
+    """A log filter that replaces a traceback with one line of exception types and locations.
+
+    Exception messages and traceback lines may quote a request, which can contain a token or a
+    secret.
+    """
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """False for a connection that ended: that is the client's matter."""
+        """Redact the record's exception, or drop the record if a client merely disconnected."""
         error = record.exc_info[1] if record.exc_info else None
         if error is None:
             return True
         record.exc_info = None
-        record.msg, record.args = "%s: %s", (record.getMessage(), _origins(error))
+        record.msg, record.args = "%s: %s", (record.getMessage(), _format_exception_chain(error))
         return not isinstance(error, ConnectionError)
 
 
-def _origins(error: BaseException) -> str:
-    """The kind of an error and of those behind it, each with where it came from."""
+def _format_exception_chain(error: BaseException) -> str:
+    """Return the type and stack locations of an exception and of its chain of causes."""
     cause = error.__cause__ or error.__context__
     frames = traceback.extract_tb(error.__traceback__)
-    places = " > ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames)
-    behind = f", after {_origins(cause)}" if cause is not None else ""
-    return f"{type(error).__name__} at {places or 'no place'}{behind}"
+    locations = " > ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames)
+    cause_text = f", after {_format_exception_chain(cause)}" if cause is not None else ""
+    return f"{type(error).__name__} at {locations or 'unknown location'}{cause_text}"
 
 
 log = logging.getLogger("heroctl.api.http")
 log.addFilter(Discreet())
-_BYTES_ON_LOOP: Final = 16 * limits.KIB  # to decode so many takes half a millisecond
+_INLINE_BODY_BYTES_MAX: Final = 16 * limits.KIB  # Decoding this much JSON takes half a millisecond.
 
-Next = wire.Reply | Command | None  # None: somebody else goes on with it
+Next = wire.Reply | Command | None  # None means that a callback or task continues the request.
 Conversation = Callable[[Exchange, wire.Call], Awaitable[wire.Reply | None]]
 
 
 class Dispatcher:
-    """Answers every request of one server, on its loop."""
+    """Handles all requests of one server on its event loop."""
 
     def __init__(
         self,
         node: Node,
         loop: asyncio.AbstractEventLoop,
         limit: Limits,
-        strangers: Strangers,
+        unauthenticated: Strangers,
         *,
         metrics_require_token: bool,
     ) -> None:
@@ -81,18 +84,18 @@ class Dispatcher:
         self._node = node
         self._loop = loop
         self._inbox = Inbox(loop)
-        self._body_bytes = limit.api_body_bytes
-        self._callers = Callers(node, limit)
-        self._strangers = strangers
-        self._position = Position(node)
+        self._max_body_bytes = limit.api_body_bytes
+        self._authenticator = Callers(node, limit)
+        self._unauthenticated = unauthenticated
+        self._node_headers = Position(node)
         self._pool = Pool("api", limit.api_threads)
-        self._scrapes = Pool("metrics", 1)
-        self._transfers = Transfers(node, self._callers)
-        self._watching = Watching(node, self._pool, self._callers, self._inbox)
-        self.end_watches = self._watching.end
-        self._tasks: set[asyncio.Task[Next]] = set()  # the loop alone would forget them
-        self._streams: dict[Stream, Conversation] = {
-            Stream.WATCH: self._watching,
+        self._scrape_pool = Pool("metrics", 1)
+        self._transfers = Transfers(node, self._authenticator)
+        self._watch_handler = Watching(node, self._pool, self._authenticator, self._inbox)
+        self.end_watches = self._watch_handler.end
+        self._tasks: set[asyncio.Task[Next]] = set()  # The loop holds only weak references.
+        self._stream_handlers: dict[Stream, Conversation] = {
+            Stream.WATCH: self._watch_handler,
             Stream.SNAPSHOT: self._transfers.snapshot,
             Stream.EXPORT: self._transfers.export,
             Stream.DRILL: self._transfers.drill,
@@ -101,71 +104,83 @@ class Dispatcher:
         }
 
     def answer(self, request: Request) -> None:
-        """Answers it, now or later; an error of ours is a problem document."""
-        exchange = Exchange(request, self._position)
-        self._go_on(exchange, partial(self._begin, exchange))
+        """Start processing a request. A HeroctlError is sent as a problem document."""
+        exchange = Exchange(request, self._node_headers)
+        self._run_step(exchange, partial(self._route_request, exchange))
 
     def use(self, limit: Limits) -> None:
-        """Other limits for the requests that come from now on."""
-        self._body_bytes = limit.api_body_bytes
-        self._callers.use(limit)
+        """Apply new limits to all subsequent requests."""
+        self._max_body_bytes = limit.api_body_bytes
+        self._authenticator.use(limit)
         self._pool.resize(limit.api_threads)
 
     def close(self) -> None:
-        """Returns when no thread works for it any more."""
+        """Shut down the thread pools and wait for their threads to exit."""
         self._pool.close()
-        self._scrapes.close()
+        self._scrape_pool.close()
         self._transfers.close()
 
-    def _go_on(self, exchange: Exchange, step: Callable[[], Next]) -> None:
-        """Takes the next step with a request, and does what follows from it."""
+    def _run_step(self, exchange: Exchange, step: Callable[[], Next]) -> None:
+        """Run one processing step, then send its reply, propose its command or report its error."""
         try:
-            found = step()
-            if isinstance(found, wire.Reply):
-                exchange.answer(found)
-            elif found is not None:
-                self._propose(exchange, found)
+            result = step()
+            if isinstance(result, wire.Reply):
+                exchange.answer(result)
+            elif result is not None:
+                self._propose_command(exchange, result)
         except HeroctlError as error:
             if error.reason == "denied" and exchange.may_be_behind:
-                self._begin_again(exchange, error)
+                self._retry_after_catch_up(exchange, error)
             else:
-                self._refuse(exchange, error)
+                self._report_error(exchange, error)
         except (ConnectionError, asyncio.CancelledError):
-            exchange.request.connection.abort()  # the client has gone, or the server stops
+            # The client disconnected or the server is stopping.
+            exchange.request.connection.abort()
         except Exception:
-            log.exception("a defect of the server")
-            defect = HeroctlError("a defect of the server", hint="its log says where")
-            self._refuse(exchange, defect)
+            log.exception("internal server error")
+            internal_error = HeroctlError(
+                "internal server error", hint="see the server's log for details"
+            )
+            self._report_error(exchange, internal_error)
 
-    def _begin_again(self, exchange: Exchange, denial: HeroctlError) -> None:
-        """Looks once more at who may do this when this node shows what the cluster has: a client
-        gives up for good when it is denied, and the token or a policy may not be here yet."""
+    def _retry_after_catch_up(self, exchange: Exchange, denial: HeroctlError) -> None:
+        """Retry a denied request after this node has caught up with the cluster.
 
-        def step(caught_up: Future[int]) -> Next:
+        Clients treat a denial as final, but the token or policy may not have been replicated to
+        this node yet.
+        """
+
+        def retry_request(caught_up: Future[int]) -> Next:
             try:
                 caught_up.result()
             except NotApplied as error:
-                told = f"{denial.message}, as far as this node knows: {error.message}"
-                raise NotApplied(told, hint=error.hint) from error
-            return self._begin(exchange, again=True)
+                message = f"{denial.message}, but this node may be out of date: {error.message}"
+                raise NotApplied(message, hint=error.hint) from error
+            return self._route_request(exchange, is_retry=True)
 
         exchange.may_be_behind = False
         self._node.acl.catch_up().add_done_callback(
-            lambda future: self._inbox.post(lambda: self._go_on(exchange, partial(step, future)))
+            lambda future: self._inbox.post(
+                lambda: self._run_step(exchange, partial(retry_request, future))
+            )
         )
 
-    def _refuse(self, exchange: Exchange, error: HeroctlError) -> None:
-        if exchange.request.is_begun:  # half an answer is there, which must not look whole
+    def _report_error(self, exchange: Exchange, error: HeroctlError) -> None:
+        if exchange.request.is_begun:  # A partial response must not look complete.
             exchange.request.connection.abort()
             return
-        if exchange.request.is_answered:  # another one would be taken for that of the next request
+        # A second response would be taken for that of the next request.
+        if exchange.request.is_answered:
             exchange.request.connection.close()
             return
         allowed = self._router.allowed(exchange.request.path) if error.http_status == 405 else ""
         exchange.refuse(error, **({"Allow": allowed} if allowed else {}))
 
-    def _begin(self, exchange: Exchange, *, again: bool = False) -> Next:
-        """Whatever can be said before the body has come. `again`: the request has been counted."""
+    def _route_request(self, exchange: Exchange, *, is_retry: bool = False) -> Next:
+        """Route, authenticate and validate a request as far as possible without its body.
+
+        If `is_retry` is set, the request has already been counted against the rate limit.
+        """
         request = exchange.request
         if request.fault is not None:
             raise request.fault
@@ -174,78 +189,92 @@ class Dispatcher:
         if request.query:
             exchange.read_query()
             route.check_query(exchange.query)
-        exchange.may_be_behind = not (again or route.is_open or request.connection.is_local)
-        who = self._callers.who if again else partial(self._callers.check, is_open=route.is_open)
-        exchange.actor = who(request)
+        exchange.may_be_behind = not (is_retry or route.is_open or request.connection.is_local)
+        authenticate = (
+            self._authenticator.who
+            if is_retry
+            else partial(self._authenticator.check, is_public=route.is_open)
+        )
+        exchange.actor = authenticate(request)
         if not route.is_open:
-            self._strangers.recognise(request.connection.socket)
+            self._unauthenticated.recognise(request.connection.socket)
             request.connection.recognise(exchange.actor.name)
         if isinstance(route.function, Stream):
-            conversation = self._streams[route.function]
-            self._later(exchange, conversation(exchange, exchange.call(names)))
+            stream_handler = self._stream_handlers[route.function]
+            self._continue_in_task(exchange, stream_handler(exchange, exchange.call(names)))
             return None
         if not route.takes_body:
-            return self._call(exchange, route, names, None)
-        exchange.check_body(self._body_bytes)
+            return self._call_handler(exchange, route, names, None)
+        exchange.check_body(self._max_body_bytes)
         request.invite_body()
         request.when_whole(
-            self._body_bytes,
-            lambda: self._go_on(exchange, partial(self._read, exchange, route, names)),
+            self._max_body_bytes,
+            lambda: self._run_step(
+                exchange, partial(self._handle_complete_body, exchange, route, names)
+            ),
         )
         return None
 
-    def _read(self, exchange: Exchange, route: Route, names: dict[str, str]) -> Next:
+    def _handle_complete_body(
+        self, exchange: Exchange, route: Route, names: dict[str, str]
+    ) -> Next:
         data = exchange.take_body()
-        exchange.actor = self._callers.who(exchange.request)  # a token may have gone meanwhile
-        return self._call(exchange, route, names, data)
+        # The token may have been revoked while the body was arriving.
+        exchange.actor = self._authenticator.who(exchange.request)
+        return self._call_handler(exchange, route, names, data)
 
-    def _call(
+    def _call_handler(
         self, exchange: Exchange, route: Route, names: dict[str, str], data: bytes | None
     ) -> Next:
-        function = route.function
-        assert not isinstance(function, Stream)
+        handler = route.function
+        assert not isinstance(handler, Stream)
 
-        def run() -> wire.Reply | Command:
+        def run_handler() -> wire.Reply | Command:
             body = None if data is None else wire.decode_body(data)
             route.check_body(body, names.get("name"))
             call = exchange.call(names, body)
             if call.expect is not None and not route.is_conditional:
-                raise UsageError("If-Match and If-None-Match have no meaning here")
-            if exchange.request.method != "GET":  # a write is done, whoever waits for it
-                return function(self._node, exchange.actor, call)
+                raise UsageError("If-Match and If-None-Match are not supported by this route")
+            # A write completes even if the client disconnects.
+            if exchange.request.method != "GET":
+                return handler(self._node, exchange.actor, call)
             with awaited(exchange.request.connection.check_open):
-                return function(self._node, exchange.actor, call)
+                return handler(self._node, exchange.actor, call)
 
         if route.is_scrape:
-            self._later(exchange, self._scrapes.run(run))
+            self._continue_in_task(exchange, self._scrape_pool.run(run_handler))
             return None
-        # Health must be told also when every thread is busy.
-        if route.is_open or (route.is_quick and len(data or b"") <= _BYTES_ON_LOOP):
-            return run()
-        self._later(exchange, self._pool.run(run))
+        # Health checks must be answered even when every thread is busy.
+        if route.is_open or (route.is_quick and len(data or b"") <= _INLINE_BODY_BYTES_MAX):
+            return run_handler()
+        self._continue_in_task(exchange, self._pool.run(run_handler))
         return None
 
-    def _later(self, exchange: Exchange, work: Awaitable[Next]) -> None:
-        async def wait() -> Next:
+    def _continue_in_task(self, exchange: Exchange, work: Awaitable[Next]) -> None:
+        async def await_result() -> Next:
             return await work
 
-        task = self._loop.create_task(wait())
+        task = self._loop.create_task(await_result())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(lambda _: self._go_on(exchange, task.result))
+        task.add_done_callback(lambda _: self._run_step(exchange, task.result))
 
-    def _propose(self, exchange: Exchange, command: Command) -> None:
-        """Has the answer sent when the write has its outcome. No thread waits for it."""
+    def _propose_command(self, exchange: Exchange, command: Command) -> None:
+        """Propose a write and send the response when it completes, without blocking a thread."""
 
-        def ended(future: Future[Outcome]) -> None:
+        def post_outcome(future: Future[Outcome]) -> None:
             self._inbox.post(
-                lambda: self._go_on(exchange, partial(_outcome, future, exchange.actor))
+                lambda: self._run_step(
+                    exchange, partial(_build_write_reply, future, exchange.actor)
+                )
             )
 
-        self._node.submit(command, exchange.actor, exchange.request_id).add_done_callback(ended)
+        self._node.submit(command, exchange.actor, exchange.request_id).add_done_callback(
+            post_outcome
+        )
 
 
-def _outcome(future: Future[Outcome], actor: Actor) -> wire.Reply:
+def _build_write_reply(future: Future[Outcome], actor: Actor) -> wire.Reply:
     # A reused Idempotency-Key returns the outcome of an earlier command, which may be of any kind.
-    done = written(redact_outcome(future.result(), actor))
-    return wire.Reply(done.to_json(), revision=done.revision)
+    result = written(redact_outcome(future.result(), actor))
+    return wire.Reply(result.to_json(), revision=result.revision)

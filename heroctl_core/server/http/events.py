@@ -1,7 +1,7 @@
-"""Server-sent events (WHATWG HTML, "Server-sent events"), as watchers get them. Pure.
+"""Encoding of watch events as server-sent events (WHATWG HTML). This module does no I/O.
 
-Each has the cursor as its id, so a browser or our client that comes back says in `Last-Event-ID`
-where it was. While rows are read out there is none yet, and the id is empty.
+The id of each event is its cursor, so a browser or client that reconnects reports its position in
+`Last-Event-ID`. During the initial sync there is no cursor yet, and the id is empty.
 """
 
 from __future__ import annotations
@@ -15,40 +15,40 @@ from ...values.rows import Change
 from .. import documents, wire
 
 EVENTS_AT_ONCE: Final = 100
-_SHARED_BYTES: Final = 64 * limits.KIB  # a larger event is not kept for the next watcher
-STILL_HERE: Final = b":\n"  # a comment
+_CACHED_EVENT_BYTES_MAX: Final = 64 * limits.KIB  # Larger events are not cached for other watchers.
+STILL_HERE: Final = b":\n"  # An empty comment, which clients ignore.
 
 
 class ChangeEvents:
-    """Makes the event of a change once for all who watch it. For one thread."""
+    """Encodes changes as events and caches them for other watchers. It is not thread-safe."""
 
     def __init__(self) -> None:
-        self._made: dict[tuple[object, ...], bytes] = {}
+        self._cache: dict[tuple[object, ...], bytes] = {}
 
     def of(self, changes: Iterable[Change], mark: str) -> bytes:
-        """The events of changes, for watchers whose cursors have that mark."""
-        return b"".join([self._event(change, mark) for change in changes])
+        """Return the encoded events for `changes`, with `mark` appended to each cursor."""
+        return b"".join([self._encode_cached(change, mark) for change in changes])
 
-    def _event(self, change: Change, mark: str) -> bytes:
+    def _encode_cached(self, change: Change, mark: str) -> bytes:
         key = (change.cursor, change.revision, change.kind, change.name, mark)
-        told = self._made.get(key)
-        if told is None:
-            told = of_change(change, marked(change.cursor, mark))
-            if len(self._made) >= EVENTS_AT_ONCE:
-                self._made.clear()
-            if len(told) <= _SHARED_BYTES:
-                self._made[key] = told
-        return told
+        event = self._cache.get(key)
+        if event is None:
+            event = of_change(change, marked(change.cursor, mark))
+            if len(self._cache) >= EVENTS_AT_ONCE:
+                self._cache.clear()
+            if len(event) <= _CACHED_EVENT_BYTES_MAX:
+                self._cache[key] = event
+        return event
 
 
 def marked(cursor: str, mark: str) -> str:
-    """The cursor of who keeps a copy; others have no mark."""
+    """Append `mark` to a cursor. Only watchers that maintain a local cache have a mark."""
     return f"{cursor}.{mark}" if mark else cursor
 
 
 def of_change(change: Change, cursor: str) -> bytes:
-    """`put` or `delete`; the value is the document that a read would give."""
-    shown: dict[str, Any] = {
+    """Encode a change as a `put` or `delete` event whose value is the resource's document."""
+    payload: dict[str, Any] = {
         "cursor": cursor,
         "revision": change.revision,
         "action": change.action,
@@ -56,34 +56,41 @@ def of_change(change: Change, cursor: str) -> bytes:
         "name": change.name,
         "value": documents.document(change.value),
     }
-    data = wire.encode_if_valid(shown)
+    data = wire.encode_if_valid(payload)
     if data is None:
-        data = wire.encode({**shown, "value": documents.make_encodable(shown["value"])})
-    return _frame(change.action, data, cursor)
+        data = wire.encode({**payload, "value": documents.make_encodable(payload["value"])})
+    return _frame_event(change.action, data, cursor)
 
 
 def rows(revision: int) -> bytes:
-    """All rows follow, as they are at that revision, and then a bookmark."""
-    return _event("rows", {"cursor": "", "revision": revision}, "")
+    """Encode the `rows` event, which announces all rows at `revision` and then a bookmark."""
+    return _encode_event("rows", {"cursor": "", "revision": revision}, "")
 
 
 def bookmark(cursor: str, mark: str, age_s: float | None) -> bytes:
-    """Everything up to there has been told, by a node that may be so many seconds behind."""
+    """Encode a `bookmark` event, which confirms that all changes up to `cursor` were sent.
+
+    `age_s` is the number of seconds by which this node may be behind.
+    """
     _, _, revision = cursor.partition(".")
-    told = marked(cursor, mark)
+    marked_cursor = marked(cursor, mark)
     age_s = None if age_s is None else round(age_s, 3)
-    return _event("bookmark", {"cursor": told, "revision": int(revision), "age_s": age_s}, told)
+    return _encode_event(
+        "bookmark",
+        {"cursor": marked_cursor, "revision": int(revision), "age_s": age_s},
+        marked_cursor,
+    )
 
 
 def end(error: HeroctlError) -> bytes:
-    """The last event: why nothing more comes."""
-    return _event("end", wire.problem(error), None)
+    """Encode the final `end` event, which carries the error that terminated the watch."""
+    return _encode_event("end", wire.problem(error), None)
 
 
-def _event(name: str, body: dict[str, Any], cursor: str | None) -> bytes:
-    return _frame(name, wire.encode(body), cursor)
+def _encode_event(name: str, body: dict[str, Any], cursor: str | None) -> bytes:
+    return _frame_event(name, wire.encode(body), cursor)
 
 
-def _frame(name: str, data: bytes, cursor: str | None) -> bytes:
+def _frame_event(name: str, data: bytes, cursor: str | None) -> bytes:
     head = f"event: {name}\n" + ("" if cursor is None else f"id: {cursor}\n")
     return head.encode() + b"data: " + data + b"\n\n"

@@ -1,4 +1,4 @@
-"""One request, read into values, and its answer with the headers that every answer has."""
+"""One request-response exchange: request parsing, common response headers and logging."""
 
 from __future__ import annotations
 
@@ -19,11 +19,15 @@ from ..status import Status
 from .auth import NOBODY
 from .request import Request, too_large
 
-_REFRESH_S: Final = 0.25
+_REFRESH_INTERVAL_S: Final = 0.25
 
 
 class Position:
-    """Asks the node four times a second, not for each answer, but for the revision."""
+    """Builds the response headers that describe the node's state.
+
+    The node's status is refreshed four times per second instead of for each response. The revision
+    is always current.
+    """
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -33,56 +37,64 @@ class Position:
 
     @property
     def age_s(self) -> float | None:
-        """How many seconds this node's copy may be behind; None when nobody can say."""
-        self._look()
+        """The number of seconds by which this node may be behind, or None if unknown."""
+        self._refresh()
         return self._age_s
 
     def headers(self, *, stale: bool) -> dict[str, str]:
-        """A new dict. With `stale` also how old this node's copy may be."""
-        self._look(now=stale)
+        """Return a new dict of headers. If `stale` is set, include the age of the node's state."""
+        self._refresh(force=stale)
         if stale and self._age_s is not None:
-            return {**self._told(), "X-Heroctl-Age": f"{self._age_s:.3f}"}
-        return self._told()
+            return {**self._add_revision_header(), "X-Heroctl-Age": f"{self._age_s:.3f}"}
+        return self._add_revision_header()
 
-    def _look(self, *, now: bool = False) -> None:
+    def _refresh(self, *, force: bool = False) -> None:
         now_s = time.monotonic()
-        if now or now_s >= self._refresh_at_s:
+        if force or now_s >= self._refresh_at_s:
             status = self._node.status()
-            self._refresh_at_s, self._headers = now_s + _REFRESH_S, _of(status)
+            self._refresh_at_s, self._headers = (
+                now_s + _REFRESH_INTERVAL_S,
+                _build_status_headers(status),
+            )
             self._age_s = status.age_s
 
-    def _told(self) -> dict[str, str]:
+    def _add_revision_header(self) -> dict[str, str]:
         return {"X-Heroctl-Revision": str(self._node.revision), **self._headers}
 
 
-def _of(status: Status) -> dict[str, str]:
+def _build_status_headers(status: Status) -> dict[str, str]:
     return {
         "X-Heroctl-Generation": str(status.generation),
         "X-Heroctl-Leader": status.leader or "",
         "Cache-Control": "no-store",
         "Date": formatdate(usegmt=True),
-        "Server": "heroctl",  # the library would tell its version to everybody
+        "Server": "heroctl",  # No version is disclosed.
     }
 
 
-_SAFE_ID: Final = re.compile(r"[A-Za-z0-9._:/+=-]{1,64}")  # what a caller sends stands in our log
-_ID_PREFIX: Final = os.urandom(6).hex()  # other nodes and other starts have another one
-_NUMBERS: Final = itertools.count(1)
+# A request id supplied by the caller is written to the log.
+_SAFE_ID: Final = re.compile(r"[A-Za-z0-9._:/+=-]{1,64}")
+_ID_PREFIX: Final = os.urandom(6).hex()  # The prefix differs between nodes and between restarts.
+_REQUEST_COUNTER: Final = itertools.count(1)
 
 _log = logging.getLogger("heroctl.api")
 
 
 class Exchange:
-    """A request under way. `actor` and `route` are known once they have been found out.
-    `may_be_behind`: who may do this was looked up in rows that the cluster may have changed since.
+    """The state of one request while it is being processed.
+
+    Attributes:
+        route: The route's path template, set after routing.
+        actor: The caller, set after authentication.
+        may_be_behind: Whether permissions were checked against local state that may be out of date.
     """
 
     __slots__ = (
-        *("_body", "_position", "_started_s"),
+        *("_body", "_node_headers", "_started_s"),
         *("actor", "id", "may_be_behind", "query", "request", "route", "status"),
     )
 
-    def __init__(self, request: Request, position: Position) -> None:
+    def __init__(self, request: Request, node_headers: Position) -> None:
         self.request = request
         self.route = ""
         self.actor = NOBODY
@@ -90,68 +102,75 @@ class Exchange:
         self._body: bytes | None = None
         self.status = 200
         self.query: dict[str, str] = {}
-        asked = request.headers.get("x-request-id")
-        self.id = asked if asked and _SAFE_ID.fullmatch(asked) else f"{_ID_PREFIX}-{next(_NUMBERS)}"
-        self._position = position
+        client_id = request.headers.get("x-request-id")
+        self.id = (
+            client_id
+            if client_id and _SAFE_ID.fullmatch(client_id)
+            else f"{_ID_PREFIX}-{next(_REQUEST_COUNTER)}"
+        )
+        self._node_headers = node_headers
         self._started_s = time.perf_counter()
 
     def read_query(self) -> None:
-        """Takes the query apart; UsageError for a parameter that comes twice: one would be lost."""
-        self.query = found = {}
+        """Parse the query string, and raise UsageError if a parameter is repeated."""
+        self.query = query = {}
         try:
             pairs = parse_qsl(self.request.query, keep_blank_values=True, errors="strict")
         except UnicodeDecodeError as error:
-            raise UsageError("the query is not UTF-8") from error
+            raise UsageError("the query string is not valid UTF-8") from error
         for name, value in pairs:
-            if name in found:
-                raise UsageError(f"query parameter {name[:40]!r} is there twice; give it once")
-            found[name] = value
+            if name in query:
+                raise UsageError(f"query parameter {name[:40]!r} is repeated; specify it only once")
+            query[name] = value
 
-    def check_body(self, most_bytes: int) -> None:
-        """Refuses what is no JSON document, or too long a one, by its head."""
+    def check_body(self, max_bytes: int) -> None:
+        """Reject the request if its headers announce a body that is not JSON or is too large."""
         headers = self.request.headers
-        told = headers.get("content-type", "of no type").partition(";")[0].strip().lower()
+        content_type = headers.get("content-type", "missing").partition(";")[0].strip().lower()
         if encoding := headers.get("content-encoding"):
-            told += f" in {encoding}"
-        if told != "application/json":
-            error = UsageError(f"the body is {told}; allowed: application/json")
+            content_type += f" with encoding {encoding}"
+        if content_type != "application/json":
+            error = UsageError(f"the content type is {content_type}; allowed: application/json")
             error.http_status = 415
             raise error
         # The parser allows any number of leading zeros, but int() limits the number of digits.
-        if (size := int(headers.get("content-length", "").strip().lstrip("0") or 0)) > most_bytes:
-            raise too_large(size, most_bytes)
+        if (size := int(headers.get("content-length", "").strip().lstrip("0") or 0)) > max_bytes:
+            raise too_large(size, max_bytes)
 
     def take_body(self) -> bytes:
-        """All of it, also when it is asked for again."""
+        """Return the complete request body. Repeated calls return the same bytes."""
         if self._body is None:
             self._body = self.request.take()
         return self._body
 
     def call(self, names: Mapping[str, str], body: Any = None) -> wire.Call:
-        """What a route's function gets."""
-        read = self.request.headers.get
-        is_read = self.request.method in ("GET", "HEAD")  # there If-None-Match is about the answer
+        """Build the `Call` that is passed to the route's handler."""
+        get_header = self.request.headers.get
+        # For reads, If-None-Match refers to the response instead.
+        is_read = self.request.method in ("GET", "HEAD")
         return wire.Call(
             names=names,
             query=self.query,
             body=body,
             request_id=self.request_id,
-            expect=None if is_read else wire.expectation(read("if-match"), read("if-none-match")),
+            expect=None
+            if is_read
+            else wire.expectation(get_header("if-match"), get_header("if-none-match")),
             may_be_behind=self.may_be_behind,
         )
 
     @property
     def request_id(self) -> bytes | None:
-        """Under which a write may be repeated; None lets the catalogue make one."""
+        """The id that makes a write idempotent, or None to let the catalogue generate one."""
         return wire.request_id(self.request.headers.get("idempotency-key"))
 
     @property
     def age_s(self) -> float | None:
-        """See Position.age_s."""
-        return self._position.age_s
+        """The number of seconds by which this node may be behind, or None if unknown."""
+        return self._node_headers.age_s
 
     def answer(self, reply: wire.Reply, error: HeroctlError | None = None) -> None:
-        """Sends the answer of a route."""
+        """Send a handler's reply as the HTTP response and log the request."""
         body = reply.body if isinstance(reply.body, bytes) else wire.encode(reply.body)
         headers, self.status = self.headers(stale=reply.stale), reply.status
         headers["Content-Type"] = reply.content_type
@@ -160,16 +179,16 @@ class Exchange:
             headers["ETag"] = tag = f'"{reply.revision}"'
             request = self.request
             if request.method in ("GET", "HEAD") and request.headers.get("if-none-match") == tag:
-                body, self.status = b"", 304  # the caller has it
+                body, self.status = b"", 304  # The client already has this revision.
         self.request.answer(self.status, headers, body)
         self.log(error)
 
     def refuse(self, error: HeroctlError, **headers: str) -> None:
-        """Sends an error as a problem document."""
+        """Send an error response as a problem document."""
         if error.http_status == 401:
             headers["WWW-Authenticate"] = "Bearer"
         if error.http_status == 429:
-            headers["Retry-After"] = "1"  # no limit is below one a second
+            headers["Retry-After"] = "1"  # Every rate limit allows at least one request per second.
         reply = wire.Reply(
             wire.problem(error),
             status=error.http_status,
@@ -179,15 +198,15 @@ class Exchange:
         self.answer(reply, error)
 
     def headers(self, *, stale: bool = False) -> dict[str, str]:
-        """What every answer has."""
-        headers = self._position.headers(stale=stale)
+        """Return the headers that every response includes."""
+        headers = self._node_headers.headers(stale=stale)
         headers["X-Request-Id"] = self.id
         return headers
 
     def log(self, error: HeroctlError | None = None) -> None:
-        """One line: never a name, a query or a body, which may be secret."""
+        """Log one line for the request, omitting names, query and body, which may be secret."""
         needs_operator = error is not None and error.http_status in (500, 507)
-        is_probe = error is None and self.actor is NOBODY  # they come every few seconds
+        is_probe = error is None and self.actor is NOBODY  # Probes arrive every few seconds.
         level = logging.WARNING if needs_operator else logging.DEBUG if is_probe else logging.INFO
         if not _log.isEnabledFor(level):
             return

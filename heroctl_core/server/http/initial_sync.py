@@ -1,5 +1,8 @@
-"""All rows under a watch's prefix, sent to who keeps a copy of them: a few watchers at a time, for
-each holds a view of the state and some of a thread."""
+"""Initial sync: send all rows under a watch's prefix to a client that caches them.
+
+Only a few watchers are served at a time, because each holds a view of the state and uses part of a
+thread.
+"""
 
 from __future__ import annotations
 
@@ -21,74 +24,84 @@ from . import events
 from .pool import Pool
 from .request import Request
 
-_BYTES_AT_ONCE: Final = 64 * limits.KIB
-_ROWS_PER_STEP: Final = 20  # they take half a millisecond
-_SAY_EVERY_S: Final = 2.0
+_CHUNK_BYTES: Final = 64 * limits.KIB
+_ROWS_PER_STEP: Final = 20  # Encoding this many rows takes half a millisecond.
+_KEEPALIVE_INTERVAL_S: Final = 2.0
 _READ_TIMEOUT_S: Final = 30.0
 
 
 class ReadingOut:
-    """Those of one server, for its loop."""
+    """Runs the initial syncs of one server. Use it only on the server's event loop."""
 
     def __init__(self, node: Node, pool: Pool) -> None:
         self._node = node
         self._pool = pool
-        self._turns = asyncio.Semaphore(limits.ROWS_READERS)
-        self._encoding = asyncio.Lock()  # one thread: the engine waits for each that computes
+        self._slots = asyncio.Semaphore(limits.ROWS_READERS)
+        # Only one thread encodes at a time, because the Raft thread competes with each for the GIL.
+        self._encoding_lock = asyncio.Lock()
         self._pause = PausesWhileBusy(lambda: node.revision)
-        self._waiting = 0
+        self._waiter_count = 0
 
-    async def __call__(self, request: Request, held: Watch, prefix: str, actor: Actor) -> str:
-        """Sends them; the cursor from which a watch goes on. Raises what ends the watch `held`,
-        SlowConsumer for one who does not read while others wait; ConnectionError and TimeoutError
-        as Request.write."""
-        await self._take_turn(request, held)
+    async def __call__(self, request: Request, watch: Watch, prefix: str, actor: Actor) -> str:
+        """Send all rows under `prefix` and return the cursor from which to continue watching.
+
+        Any error that terminates `watch` in the meantime is raised here.
+
+        Raises:
+            SlowConsumer: The client reads too slowly while other watchers are waiting.
+            ConnectionError: The client has disconnected.
+            TimeoutError: The client did not read a chunk in time.
+        """
+        await self._acquire_slot(request, watch)
         try:
-            # They show all that was acknowledged – or, without a quorum, what is here.
+            # The rows include every acknowledged write. Without a quorum, they are this node's
+            # local state.
             with suppress(NotApplied):
                 await asyncio.wrap_future(self._node.acl.catch_up())
-            begin = partial(self._node.watches.rows, prefix, actor=actor)
-            cursor, rows = await self._pool.finish(begin)
-            told = events.rows(int(cursor.partition(".")[2]))
-            await self._send(request, held, told, rows)
+            open_rows = partial(self._node.watches.rows, prefix, actor=actor)
+            cursor, rows = await self._pool.finish(open_rows)
+            chunk = events.rows(int(cursor.partition(".")[2]))
+            await self._send_rows(request, watch, chunk, rows)
             return cursor
         finally:
-            self._turns.release()
+            self._slots.release()
 
-    async def _take_turn(self, request: Request, held: Watch) -> None:
-        self._waiting += 1
+    async def _acquire_slot(self, request: Request, watch: Watch) -> None:
+        self._waiter_count += 1
         try:
             while True:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(_SAY_EVERY_S):
-                        await self._turns.acquire()
+                    async with asyncio.timeout(_KEEPALIVE_INTERVAL_S):
+                        await self._slots.acquire()
                         return
-                held.take()
+                watch.take()
                 await request.write(events.STILL_HERE, _READ_TIMEOUT_S)
         finally:
-            self._waiting -= 1
+            self._waiter_count -= 1
 
-    async def _send(
-        self, request: Request, held: Watch, told: bytes, rows: Iterator[Change]
+    async def _send_rows(
+        self, request: Request, watch: Watch, chunk: bytes, rows: Iterator[Change]
     ) -> None:
         clock, waited_s = asyncio.get_running_loop().time, 0.0
-        while told:
-            held.take()  # first: what the caller may see no more is not sent
-            began_s = clock()
-            await request.write(told, _READ_TIMEOUT_S)
-            waited_s += clock() - began_s
-            if waited_s > _READ_TIMEOUT_S and self._waiting:
-                raise SlowConsumer("rows are not read as fast as they come, and others wait")
-            async with self._encoding:
-                told = await self._pool.finish(partial(self._next, rows))
+        while chunk:
+            watch.take()  # This raises if permissions have changed, before any rows are sent.
+            started_s = clock()
+            await request.write(chunk, _READ_TIMEOUT_S)
+            waited_s += clock() - started_s
+            if waited_s > _READ_TIMEOUT_S and self._waiter_count:
+                raise SlowConsumer(
+                    "the client reads rows too slowly while other clients are waiting"
+                )
+            async with self._encoding_lock:
+                chunk = await self._pool.finish(partial(self._encode_next_chunk, rows))
 
-    def _next(self, rows: Iterator[Change]) -> bytes:
-        """The events of the next rows; none when all were taken."""
-        told = bytearray()
-        while len(told) < _BYTES_AT_ONCE:
-            step = [events.of_change(change, "") for change in islice(rows, _ROWS_PER_STEP)]
-            if not step:
+    def _encode_next_chunk(self, rows: Iterator[Change]) -> bytes:
+        """Encode the next batch of rows as events, or return no bytes if there are none left."""
+        chunk = bytearray()
+        while len(chunk) < _CHUNK_BYTES:
+            batch = [events.of_change(change, "") for change in islice(rows, _ROWS_PER_STEP)]
+            if not batch:
                 break
-            told += b"".join(step)
+            chunk += b"".join(batch)
             self._pause()
-        return bytes(told)
+        return bytes(chunk)

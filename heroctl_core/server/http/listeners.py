@@ -1,4 +1,4 @@
-"""Where clients come in: listening sockets, and the certificate that they show."""
+"""Listening sockets of the API server and their TLS context."""
 
 from __future__ import annotations
 
@@ -16,41 +16,48 @@ from ...base.file_limit import EXHAUSTED, accept_failures, is_reserved
 from ...config.model import split_address
 from ...errors import Busy, ConfigError
 
-_CONNECTIONS_MAX: Final = 1000  # each has buffers of 80 kB, from before its TLS handshake on
+# Each connection has 80 kB of buffers, even before its TLS handshake.
+_CONNECTIONS_MAX: Final = 1000
 
 
 class Strangers:
-    """Gives up the oldest when there are too many: an honest client needs milliseconds for its
-    handshake and its token. For the loop of one server."""
+    """The connections that have not authenticated yet.
+
+    When there are too many, the oldest is closed, because a legitimate client needs only
+    milliseconds to complete the handshake and present its token. Use it only on the server's event
+    loop.
+    """
 
     def __init__(self) -> None:
-        self._met: dict[int, socket.socket] = {}  # by descriptor, the oldest first
+        self._connections: dict[int, socket.socket] = {}  # Keyed by file descriptor, oldest first.
 
     def meet(self, connection: socket.socket) -> None:
-        """Somebody has connected."""
+        """Track a new connection, and close the oldest one if there are too many."""
         descriptor = connection.fileno()
-        self._met.pop(descriptor, None)  # of one that is closed
-        self._met[descriptor] = connection
-        if len(self._met) > _CONNECTIONS_MAX:
+        self._connections.pop(
+            descriptor, None
+        )  # A closed connection may have had the same descriptor.
+        self._connections[descriptor] = connection
+        if len(self._connections) > _CONNECTIONS_MAX:
             self._drop_oldest()
 
     def evict_oldest(self) -> None:
         """Close the oldest open connection that has not authenticated, if there is one."""
-        while self._met and not self._drop_oldest():
+        while self._connections and not self._drop_oldest():
             pass
 
     def _drop_oldest(self) -> bool:
         """Forget and shut down the oldest connection; return False if it was closed already."""
         try:
-            self._met.pop(next(iter(self._met))).shutdown(socket.SHUT_RDWR)
+            self._connections.pop(next(iter(self._connections))).shutdown(socket.SHUT_RDWR)
         except OSError:
             return False
         return True
 
     def recognise(self, connection: socket.socket) -> None:
-        """A request of somebody who may call has come: the connection may stay."""
-        if self._met:
-            self._met.pop(connection.fileno(), None)
+        """Stop tracking a connection that has authenticated, so that it is not evicted."""
+        if self._connections:
+            self._connections.pop(connection.fileno(), None)
 
 
 class Listener(socket.socket):
@@ -89,8 +96,11 @@ def handle_loop_exception(loop: AbstractEventLoop, context: dict[str, Any]) -> N
 
 
 class TcpListener(Listener):
-    """A listener that tracks each connection before TLS begins, and leaves the reserved file
-    descriptors to the Raft log, to peers and to the operator on the unix socket."""
+    """A TCP listener that tracks each connection before the TLS handshake begins.
+
+    It leaves the reserved file descriptors to the Raft log, to peers and to the operator on the
+    Unix socket.
+    """
 
     label = "the API listener"
     strangers: Strangers
@@ -100,53 +110,63 @@ class TcpListener(Listener):
         connection, address = super().accept()
         if is_reserved(connection.fileno()):
             connection.close()
-            self.strangers.evict_oldest()  # so that the client's next attempt finds room
+            self.strangers.evict_oldest()  # Make room for the client's next attempt.
             accept_failures.record(self.label, "too many open files")
             raise BlockingIOError
         self.strangers.meet(connection)
         return connection, address
 
 
-_UNREAD_MS: Final = 30_000
+_UNREAD_TIMEOUT_MS: Final = 30_000
 _READ_BYTES: Final = 32 * limits.KIB
 
 
-def listen_tcp(address: str, strangers: Strangers) -> socket.socket:
-    """A listener; ConfigError for an address that cannot be had, Busy when somebody has it."""
+def listen_tcp(address: str, unauthenticated: Strangers) -> socket.socket:
+    """Return a socket that listens on `address`.
+
+    Raises:
+        Busy: Another process is already listening on the address.
+        ConfigError: The address cannot be bound for another reason.
+    """
     host, port = split_address(address)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     listener = TcpListener(family, socket.SOCK_STREAM)
-    listener.strangers = strangers
+    listener.strangers = unauthenticated
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        # Connections inherit it: the kernel ends one whose client does not read what was sent. It
-        # knows what was read; a deadline of ours around each answer would cost every client.
-        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _UNREAD_MS)
+        # Accepted connections inherit this option, so the kernel closes those whose client stops
+        # reading. The kernel already tracks this, whereas a deadline around each response would
+        # slow down every client.
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _UNREAD_TIMEOUT_MS)
         listener.bind((host, port))
         listener.listen()
     except OSError as error:
         listener.close()
         if error.errno == errno.EADDRINUSE:
             raise Busy(
-                f"another process listens at {address}", hint="stop it, or change api.listen"
+                f"another process is listening on {address}", hint="stop it, or change api.listen"
             ) from error
         raise ConfigError(f"api.listen {address}: {os.strerror(error.errno or 0)}") from error
     return listener
 
 
-def tls_of_the_moment(current: Callable[[], ssl.SSLContext | None]) -> ssl.SSLContext | None:
-    """A context for a listener whose every new connection gets the certificate that `current` then
-    gives, so one is replaced without a restart. None without TLS."""
-    if current() is None:
+def tls_of_the_moment(get_context: Callable[[], ssl.SSLContext | None]) -> ssl.SSLContext | None:
+    """Return a TLS context that uses the current certificate for each new connection.
+
+    This allows the certificate to be replaced without a restart. Return None if `get_context`
+    returns None, which means that TLS is disabled.
+    """
+    if get_context() is None:
         return None
-    # asyncio keeps 256 KiB for each connection: three gigabytes for those that a node may have.
+    # asyncio allocates 256 KiB per connection by default, which adds up to 3 GB at the connection
+    # limit.
     SSLProtocol.max_size = _READ_BYTES
 
-    def choose(connection: ssl.SSLObject, _: str | None, __: ssl.SSLContext) -> None:
-        if (context := current()) is not None:
+    def select_context(connection: ssl.SSLObject, _: str | None, __: ssl.SSLContext) -> None:
+        if (context := get_context()) is not None:
             connection.context = context
 
     outer = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     outer.minimum_version = ssl.TLSVersion.TLSv1_3
-    outer.sni_callback = choose  # called for every handshake, also without a name
+    outer.sni_callback = select_context  # This is called for every handshake, even without SNI.
     return outer

@@ -1,4 +1,4 @@
-"""Between the loop of a server and other threads: what these do for it, and what they tell it."""
+"""Passing work between the server's event loop and other threads."""
 
 from __future__ import annotations
 
@@ -16,63 +16,70 @@ _WAITING_PER_THREAD: Final = 16
 
 
 class Pool:
-    """Runs functions that may wait, a bounded number at a time. Everything but `close` is for the
-    loop of one server."""
+    """A bounded thread pool for blocking functions.
+
+    All methods except `close` must be called on the server's event loop.
+    """
 
     def __init__(self, name: str, threads: int) -> None:
         self._name = name
-        self._waiting = 0
-        self._begin(threads)
+        self._pending = 0
+        self._create_executor(threads)
 
-    def _begin(self, threads: int) -> None:
-        self._threads = ThreadPoolExecutor(threads, thread_name_prefix=self._name)
-        self._most = _WAITING_PER_THREAD * threads
+    def _create_executor(self, threads: int) -> None:
+        self._executor = ThreadPoolExecutor(threads, thread_name_prefix=self._name)
+        self._max_pending = _WAITING_PER_THREAD * threads
 
     def resize(self, threads: int) -> None:
-        """Other threads for what comes from now on; the old ones end what they have."""
-        before = self._threads
-        self._begin(threads)
-        before.shutdown(wait=False)
+        """Use a new pool of `threads` threads, and let the old pool finish its work."""
+        previous = self._executor
+        self._create_executor(threads)
+        previous.shutdown(wait=False)
 
     async def run(self, function: Callable[[], T]) -> T:
-        """What `function` returns, run by the next free thread; Overloaded when too many wait."""
-        if self._waiting >= self._most:
-            raise Overloaded(f"{self._most} requests wait already")
-        self._waiting += 1
+        """Run `function` in a worker thread, or raise Overloaded if the queue is full."""
+        if self._pending >= self._max_pending:
+            raise Overloaded(f"the request queue is full: {self._max_pending} requests are waiting")
+        self._pending += 1
         try:
             return await self.finish(function)
         finally:
-            self._waiting -= 1
+            self._pending -= 1
 
     async def finish(self, function: Callable[[], T]) -> T:
-        """The same for what has to be done, however many wait."""
-        return await asyncio.get_running_loop().run_in_executor(self._threads, function)
+        """Run `function` in a worker thread, ignoring the queue limit."""
+        return await asyncio.get_running_loop().run_in_executor(self._executor, function)
 
     def close(self) -> None:
-        """Returns when the threads have ended; what had not begun never will."""
-        self._threads.shutdown(cancel_futures=True)
+        """Cancel queued work and wait for the threads to exit."""
+        self._executor.shutdown(cancel_futures=True)
 
 
 class Inbox:
-    """What other threads tell the loop. Calls that come together wake it once: each wake-up is a
-    system call, which the engine would make."""
+    """A queue of callbacks that other threads send to the event loop.
+
+    Callbacks that arrive together wake the loop only once, because each wake-up would cost the Raft
+    thread a system call.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._calls: deque[Callable[[], object]] = deque()
-        self._is_coming = False
+        self._callbacks: deque[Callable[[], object]] = deque()
+        self._is_scheduled = False
 
-    def post(self, call: Callable[[], object]) -> None:
-        """Has it run on the loop, soon. Any thread."""
-        self._calls.append(call)
-        if not self._is_coming:  # otherwise `_run` is on its way, and takes this one too
-            self._is_coming = True
+    def post(self, callback: Callable[[], object]) -> None:
+        """Schedule `callback` to run on the event loop. This method is thread-safe."""
+        self._callbacks.append(callback)
+        # Otherwise a run is already scheduled and will include this callback.
+        if not self._is_scheduled:
+            self._is_scheduled = True
             try:
-                self._loop.call_soon_threadsafe(self._run)
+                self._loop.call_soon_threadsafe(self._run_callbacks)
             except RuntimeError:
-                pass  # the server has stopped: nobody waits any more
+                pass  # The server has stopped, so no client is waiting.
 
-    def _run(self) -> None:
-        self._is_coming = False  # first: what is posted from now on may come too late for this run
-        while self._calls:
-            self._calls.popleft()()
+    def _run_callbacks(self) -> None:
+        # Reset the flag first, because a callback posted from now on may miss this run.
+        self._is_scheduled = False
+        while self._callbacks:
+            self._callbacks.popleft()()

@@ -1,5 +1,4 @@
-"""The requests of a connection, from its bytes to the way the answers go back: HTTP/1.1 (RFC 9112)
-as httptools reads it, within limits."""
+"""HTTP/1.1 (RFC 9112) request parsing with httptools, size limits and response framing."""
 
 from __future__ import annotations
 
@@ -17,7 +16,7 @@ from ...errors import CommandRejected, HeroctlError, UsageError
 if TYPE_CHECKING:
     from .connection import Connection
 
-HELD_BYTES_MAX: Final = limits.MIB  # with more of its body a client waits
+HELD_BYTES_MAX: Final = limits.MIB  # Reading pauses when more of a body than this is buffered.
 _PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 _LINE_BYTES_MAX: Final = 8190
 _HEAD_BYTES_MAX: Final = 64 * limits.KIB
@@ -26,13 +25,31 @@ _log = logging.getLogger("heroctl.api.http")
 
 
 class Request:
-    """For the loop of its server. `headers` are by their names in lower case; of several with one
-    name the first counts. `fault` says why its body will never be whole."""
+    """An HTTP request and the means to respond to it. Use it only on the event loop.
+
+    Attributes:
+        headers: The headers by lower-case name. If a name is repeated, the first value is kept.
+        error: The reason why the body will never be complete, or None.
+    """
 
     __slots__ = (
-        "_chunks", "_has_come", "_held_bytes", "_is_chunked", "_most_bytes", "connection", "fault",
-        "has_body", "headers", "is_answered", "is_begun", "is_old", "is_whole", "keep_alive",
-        "method", "path", "query",
+        "_buffered_bytes",
+        "_chunks",
+        "_is_chunked",
+        "_max_bytes",
+        "_on_body_ready",
+        "connection",
+        "fault",
+        "has_body",
+        "headers",
+        "is_answered",
+        "is_begun",
+        "is_old",
+        "is_whole",
+        "keep_alive",
+        "method",
+        "path",
+        "query",
     )  # fmt: skip
 
     def __init__(
@@ -42,127 +59,135 @@ class Request:
         self.method = method
         self.path, _, self.query = target.partition("?")
         self.headers = headers
-        self.is_old = False  # HTTP/1.0 knows no chunks
+        self.is_old = False  # HTTP/1.0 has no chunked encoding.
         self.has_body = False
         self.keep_alive = False
-        self.is_whole = False  # all of it has come
+        self.is_whole = False  # Whether the whole request has been received.
         self.is_begun = self.is_answered = False
         self.fault: Exception | None = None
         self._chunks: list[bytes] = []
-        self._held_bytes = 0
-        self._most_bytes: int | None = None
-        self._has_come: Callable[[], object] | None = None
+        self._buffered_bytes = 0
+        self._max_bytes: int | None = None
+        self._on_body_ready: Callable[[], object] | None = None
         self._is_chunked = False
 
-    # -- its body
+    # -- Request body
 
     def feed(self, chunk: bytes) -> None:
-        """Takes another piece in; nobody wants it once there is an answer."""
+        """Buffer a chunk of the body, or discard it if the request is answered or has failed."""
         if self.is_answered or self.fault is not None:
             return
         self._chunks.append(chunk)
-        self._held_bytes += len(chunk)
-        if self._most_bytes is None:
-            self._tell()
-        elif self._held_bytes > self._most_bytes:
-            self.fail(too_large(self._held_bytes, self._most_bytes))
+        self._buffered_bytes += len(chunk)
+        if self._max_bytes is None:
+            self._notify_consumer()
+        elif self._buffered_bytes > self._max_bytes:
+            self.fail(too_large(self._buffered_bytes, self._max_bytes))
 
     def end(self) -> None:
-        """All of it has come."""
+        """Mark the body as complete and notify the consumer."""
         self.is_whole = True
-        self._tell()
+        self._notify_consumer()
 
     def fail(self, error: Exception) -> None:
-        """It will never be whole."""
+        """Record that the body will never be complete because of `error`."""
         if not self.is_whole and self.fault is None:
             self.fault, self.keep_alive = error, False
-            self._tell()
+            self._notify_consumer()
 
-    def when_whole(self, most_bytes: int, then: Callable[[], object]) -> None:
-        """Calls `then` once, now or later: `take` gives the body, or raises what is wrong with
-        it, as when it has more than `most_bytes`."""
-        self._most_bytes = most_bytes
-        if self._held_bytes > most_bytes:
-            self.fail(too_large(self._held_bytes, most_bytes))
+    def when_whole(self, max_bytes: int, callback: Callable[[], object]) -> None:
+        """Call `callback` once, now or later, when the body is complete or has failed.
+
+        `consume_body` then returns the body or raises the error, for example if the body is larger
+        than `max_bytes`.
+        """
+        self._max_bytes = max_bytes
+        if self._buffered_bytes > max_bytes:
+            self.fail(too_large(self._buffered_bytes, max_bytes))
         if self.is_whole or self.fault is not None:
-            then()
+            callback()
         else:
-            self._has_come = then
+            self._on_body_ready = callback
             self.connection.await_body()
 
     def take(self) -> bytes:
-        """What has come since the last time."""
+        """Return and clear the buffered part of the body, or raise the request's error."""
         if self.fault is not None:
             raise self.fault
         data = b"".join(self._chunks)
         self._chunks.clear()
-        self._held_bytes = 0
+        self._buffered_bytes = 0
         return data
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        """The body in pieces, as it comes."""
-        came = asyncio.Event()
-        self._has_come = came.set
+        """Yield the body in chunks as they arrive."""
+        data_ready = asyncio.Event()
+        self._on_body_ready = data_ready.set
         while True:
-            came.clear()
+            data_ready.clear()
             if data := self.take():
                 self.connection.regulate()
                 yield data
             elif self.is_whole:
                 return
             else:
-                await came.wait()
+                await data_ready.wait()
 
     @property
     def is_ahead(self) -> bool:
-        """Whether more has come than should be held."""
-        return self._most_bytes is None and self._held_bytes > HELD_BYTES_MAX
+        """Whether so much of a streamed body is buffered that reading should pause."""
+        return self._max_bytes is None and self._buffered_bytes > HELD_BYTES_MAX
 
     def invite_body(self) -> None:
-        """Lets a client send its body that waits for a word before (RFC 9110, 10.1.1)."""
+        """Send `100 Continue` if the client is waiting for it (RFC 9110, 10.1.1)."""
         if self.headers.get("expect", "").lower() == "100-continue" and not self.is_old:
             del self.headers["expect"]
             self.connection.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
-    def _tell(self) -> None:
-        if self._has_come is not None:
-            self._has_come()
+    def _notify_consumer(self) -> None:
+        if self._on_body_ready is not None:
+            self._on_body_ready()
 
-    # -- its answer
+    # -- Response
 
     def answer(self, status: int, headers: Mapping[str, str], body: bytes) -> None:
-        """All of it at once."""
+        """Send a complete response."""
         length = "" if status == 304 else f"Content-Length: {len(body)}\r\n"
-        head = self._head(status, headers, length)
+        head = self._build_response_head(status, headers, length)
         self.connection.write(head if self.method == "HEAD" or status == 304 else head + body)
-        self._has_answered()
+        self._mark_answered()
 
     async def begin(self, headers: Mapping[str, str]) -> None:
-        """The head of one that follows in pieces."""
+        """Send the head of a streamed response."""
         self.is_begun = True
         length = ""
         if "Content-Length" not in headers:
             self._is_chunked = not self.is_old
             length = "Transfer-Encoding: chunked\r\n" if self._is_chunked else ""
             self.keep_alive = self.keep_alive and self._is_chunked
-        self.connection.write(self._head(200, headers, length))
+        self.connection.write(self._build_response_head(200, headers, length))
         await self.connection.drain()
 
-    async def write(self, chunk: bytes, within_s: float | None = None) -> None:
-        """Another piece; returns when the client keeps up. ConnectionError when it has gone,
-        TimeoutError when it did not read enough in time."""
+    async def write(self, chunk: bytes, timeout_s: float | None = None) -> None:
+        """Send a chunk of a streamed response and wait until the client has caught up.
+
+        Raises:
+            ConnectionError: The client has disconnected.
+            TimeoutError: The client did not read enough within `timeout_s`.
+        """
         self.connection.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if self._is_chunked else chunk)
-        await self.connection.drain(within_s)
+        await self.connection.drain(timeout_s)
 
     def finish(self) -> None:
-        """The end of what `begin` began."""
+        """Complete a streamed response."""
         if self._is_chunked:
             self.connection.write(b"0\r\n\r\n")
-        self._has_answered()
+        self._mark_answered()
 
-    def _head(self, status: int, headers: Mapping[str, str], length: str) -> bytes:
+    def _build_response_head(self, status: int, headers: Mapping[str, str], length: str) -> bytes:
         if "expect" in self.headers and not self.is_whole:
-            self.keep_alive = False  # nobody knows what comes next: its body, or another request
+            # The next bytes could be either this request's body or another request.
+            self.keep_alive = False
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
         if not self.keep_alive:
             lines += "Connection: close\r\n"
@@ -170,22 +195,26 @@ class Request:
             lines += "Connection: keep-alive\r\n"
         return f"HTTP/1.1 {status} {_PHRASES[status]}\r\n{lines}{length}\r\n".encode()
 
-    def _has_answered(self) -> None:
+    def _mark_answered(self) -> None:
         self.is_answered = True
-        self._has_come = None
+        self._on_body_ready = None
         self._chunks.clear()
-        self._held_bytes = 0
+        self._buffered_bytes = 0
         self.connection.settle(self)
 
 
-def too_large(size: int, most: int) -> CommandRejected:
-    """The refusal of a body by its size."""
-    return CommandRejected("too_large", f"the body has {size} bytes, the limit is {most}")
+def too_large(size: int, max_bytes: int) -> CommandRejected:
+    """Return the error for a request body that exceeds the size limit."""
+    return CommandRejected("too_large", f"the body has {size} bytes, the limit is {max_bytes}")
 
 
 class Reader:
-    """Gives its connection each request, and says when the body of one has ended. `coming` is the
-    one whose body comes, `fault` why nothing more is read: what came is no HTTP."""
+    """Parses the bytes of a connection into requests and passes them to the connection.
+
+    Attributes:
+        current_request: The request whose body is being received, if any.
+        error: The protocol error that stopped parsing, if any.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -194,60 +223,62 @@ class Reader:
         self.fault: HeroctlError | None = None
         self._target = b""
         self._headers: dict[str, str] = {}
-        self._again = b""  # a head that is read once more
+        self._head_to_reparse = b""  # A request head that has to be parsed again.
         self._head_bytes = 0
 
     @property
     def is_ahead(self) -> bool:
-        """Whether more of a body has come than should be held."""
+        """Whether so much of the current body is buffered that reading should pause."""
         return self.coming is not None and self.coming.is_ahead
 
     def feed(self, data: memoryview) -> None:
-        """Takes the next bytes."""
+        """Parse the next bytes received on the connection."""
         self._head_bytes += len(data)
         while self.fault is None:
             try:
                 self._parser.feed_data(data)
             except httptools.HttpParserUpgrade as upgrade:
-                # Nobody has to change the protocol (RFC 9110, 7.8): HTTP goes on behind the head.
-                data = memoryview(self._again + data[upgrade.args[0] :])
-                self._again = b""
+                # A server may ignore an upgrade (RFC 9110, 7.8), so HTTP continues after the head.
+                data = memoryview(self._head_to_reparse + data[upgrade.args[0] :])
+                self._head_to_reparse = b""
                 continue
             except httptools.HttpParserError as error:
-                self._is_no_http(type(error).__name__)
+                self._reject_invalid_http(type(error).__name__)
             else:
                 if self._head_bytes > _HEAD_BYTES_MAX:
-                    self._is_no_http("a long head")
+                    self._reject_invalid_http("the request head is too long")
             break
 
-    # -- what httptools calls
+    # -- httptools callbacks
 
     def on_url(self, part: bytes) -> None:
-        """The target of a request, or some of it."""
+        """Append a part of the request target."""
         self._target += part
-        self._check_length(self._target)
+        self._check_line_length(self._target)
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """One header."""
+        """Store one request header."""
         if self.coming is not None:
-            return  # behind a body: it is not about the next request
-        self._check_length(value)
+            return  # This is a trailer, which must not be attributed to the next request.
+        self._check_line_length(value)
         key = name.decode().lower()
         if key == "transfer-encoding" and key in self._headers:
-            raise ValueError("two encodings: others may go by the other one")
+            raise ValueError("repeated Transfer-Encoding header: a proxy may use the other value")
         self._headers.setdefault(key, value.decode(errors="surrogateescape"))
 
     def on_headers_complete(self) -> None:
-        """The head of a request is there."""
+        """Create the request from its head, and queue it now if a body follows."""
         parser, headers, target = self._parser, self._headers, self._target
         self._target, self._headers = b"", {}
         has_body = "content-length" in headers or "transfer-encoding" in headers
         if has_body and parser.should_upgrade():
-            # httptools takes the body for another protocol. Java offers one with any request.
+            # httptools would treat the body as another protocol. Java's HTTP client offers an
+            # upgrade with every request.
             del headers["upgrade"]
-            self._again = _head(parser, target, headers)
+            self._head_to_reparse = _serialize_request_head(parser, target, headers)
             return
-        if not target.startswith(b"/"):  # as to a proxy (RFC 9112, 3.2.2)
+        # This is the absolute form, as sent to a proxy (RFC 9112, 3.2.2).
+        if not target.startswith(b"/"):
             url = httptools.parse_url(target)
             target = (url.path or b"/") + (b"?" + url.query if url.query else b"")
         request = Request(self._connection, parser.get_method().decode(), target.decode(), headers)
@@ -259,14 +290,14 @@ class Reader:
             self._connection.take(request)
 
     def on_body(self, chunk: bytes) -> None:
-        """Some of the body."""
+        """Pass a chunk of the body to the current request."""
         assert self.coming is not None
-        self._head_bytes = 0  # trailers are counted as a head is
+        self._head_bytes = 0  # Trailers have the same size limit as a head.
         self.coming.feed(chunk)
 
     def on_message_complete(self) -> None:
-        """A request is whole."""
-        if self._again:
+        """Report to the connection that the current request has been fully received."""
+        if self._head_to_reparse:
             return
         request, self.coming = self.coming, None
         assert request is not None
@@ -277,29 +308,31 @@ class Reader:
             request.is_whole = True
             self._connection.take(request)
 
-    def _check_length(self, line: bytes) -> None:
+    def _check_line_length(self, line: bytes) -> None:
         if len(line) > _LINE_BYTES_MAX:
             self.fault = UsageError(
-                f"the request line or a header has more than {_LINE_BYTES_MAX} bytes"
+                f"the request line or a header is longer than {_LINE_BYTES_MAX} bytes"
             )
-            raise ValueError  # the parser stops at any error
+            raise ValueError  # Any exception stops the parser.
 
-    def _is_no_http(self, kind: str) -> None:
-        """Answers when its turn has come, and reads no more. The log does not repeat what came."""
-        _log.info("a request is no HTTP/1.1: %s", kind)
-        fault = self.fault = self.fault or UsageError("the request is no HTTP/1.1")
+    def _reject_invalid_http(self, reason: str) -> None:
+        """Stop parsing and queue an error response. The received bytes are not logged."""
+        _log.info("received a request that is not valid HTTP/1.1: %s", reason)
+        error = self.fault = self.fault or UsageError("the request is not valid HTTP/1.1")
         if self.coming is None:
             request = Request(self._connection, "", "", {})
-            request.fault, request.is_whole = fault, True
+            request.fault, request.is_whole = error, True
             self._connection.take(request)
         elif self.coming.is_answered:
             self._connection.close()
         else:
-            self.coming.fail(fault)
+            self.coming.fail(error)
 
 
-def _head(parser: httptools.HttpRequestParser, target: bytes, headers: dict[str, str]) -> bytes:
-    """A head as it was sent, but each header once."""
+def _serialize_request_head(
+    parser: httptools.HttpRequestParser, target: bytes, headers: dict[str, str]
+) -> bytes:
+    """Serialize a parsed request head, with each header appearing only once."""
     lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
     start = b"%b %b HTTP/%b\r\n" % (parser.get_method(), target, parser.get_http_version().encode())
     return start + lines.encode(errors="surrogateescape") + b"\r\n"

@@ -1,7 +1,7 @@
-"""Watches over HTTP, each until one side ends it: changes as server-sent events (events.py).
+"""Watches over HTTP, streamed as server-sent events until either side ends them.
 
-Who keeps a copy of the rows asks for them, too: they come first, unless what came since the cursor
-makes the copy right again.
+A client that maintains a local cache can also request the current rows. They are sent first, unless
+the changes since the client's cursor are enough to bring its cache up to date.
 """
 
 from __future__ import annotations
@@ -22,169 +22,197 @@ from .exchange import Exchange
 from .initial_sync import ReadingOut
 from .pool import Inbox, Pool
 
-_EVENTS_AT_ONCE: Final = events.EVENTS_AT_ONCE
-_EVENT_BYTES_AT_ONCE: Final = 256 * limits.KIB  # their JSON may be six times as long
-_BOOKMARK_EVERY_S: Final = 2.0  # so soon a reader knows that this node is behind
+_BATCH_EVENTS_MAX: Final = events.EVENTS_AT_ONCE
+_BATCH_BYTES_MAX: Final = 256 * limits.KIB  # The JSON encoding can be six times as large.
+_BOOKMARK_INTERVAL_S: Final = 2.0  # A watcher learns within this time that this node is behind.
 _READ_TIMEOUT_S: Final = 30.0
 # Without the second header, nginx holds events back until its buffer is full.
 _STREAM_HEADERS: Final = {"Content-Type": wire.EVENTS_TYPE, "X-Accel-Buffering": "no"}
 
 
 class Watching:
-    """The streams of one server. Everything but `end` is for its loop."""
+    """Serves the watch streams of one server.
 
-    def __init__(self, node: Node, pool: Pool, callers: Callers, inbox: Inbox) -> None:
+    All methods except `end_watches` must be called on the server's event loop.
+    """
+
+    def __init__(self, node: Node, pool: Pool, authenticator: Callers, inbox: Inbox) -> None:
         self._node = node
-        self._callers = callers
+        self._authenticator = authenticator
         self._inbox = inbox
         self._pool = pool
-        self._read_out = ReadingOut(node, pool)
+        self._send_initial_rows = ReadingOut(node, pool)
         self._watches: set[Watch] = set()
         self._has_ended = False
-        self._behind = asyncio.Lock()  # of the one whose turn it is, of those with more to take
-        self._events = events.ChangeEvents()
+        self._backlog_lock = (
+            asyncio.Lock()
+        )  # Watchers that have a backlog take turns through this lock.
+        self._encoder = events.ChangeEvents()
 
     def end(self) -> None:
-        """Tells every watcher that the node stops: by themselves they never end. Any thread."""
-        self._has_ended = True  # first: whoever comes now is told when the watch is there
+        """End every watch with an error saying that the node is stopping.
+
+        Watches never end on their own. This method is thread-safe.
+        """
+        # Set this first, so that a watch that is being opened now is ended too.
+        self._has_ended = True
         for watch in tuple(self._watches):
-            watch.end(_stopping())
+            watch.end(_make_stopping_error())
 
     async def __call__(self, exchange: Exchange, call: wire.Call) -> None:
-        """Changes from a cursor or from now on; with `rows` from all that is there, if need be."""
+        """Stream changes from a cursor or from now on, preceded by all rows if requested."""
         request, watches = exchange.request, self._node.watches
         prefix = call.query.get("prefix", "")
-        # The header first: a browser that connects again has the query with which it began.
+        # The header takes precedence, because a browser reconnects with its original query.
         since = request.headers.get("last-event-id") or call.query.get("since") or None
-        came = asyncio.Event()
+        changes_ready = asyncio.Event()
 
-        async def opened(begin: Callable[..., Watch], since: str | None) -> Watch:
-            # Never refused for others that wait: a thousand watchers come back at once when a node
-            # is started again, and each of them holds one of the connections, which are counted.
+        async def open_watch(opener: Callable[..., Watch], since: str | None) -> Watch:
+            # The queue limit does not apply. A thousand watchers may reconnect at once when a node
+            # restarts, and the connection limit already bounds their number.
             watch = await self._pool.finish(
-                lambda: begin(
+                lambda: opener(
                     prefix,
                     since=since,
                     actor=exchange.actor,
-                    notify=lambda: self._inbox.post(came.set),
+                    notify=lambda: self._inbox.post(changes_ready.set),
                 )
             )
             watch.change_of = watches.collections.shared_change
             self._watches.add(watch)
             if self._has_ended:
-                watch.end(_stopping())
+                watch.end(_make_stopping_error())
             return watch
 
-        watch = await opened(watches.resume if call.flag("rows") else watches.open, since)
+        watch = await open_watch(watches.resume if call.flag("rows") else watches.open, since)
         mark = watch.mark
         try:
-            self._check_rights(exchange)
+            self._check_permissions_unchanged(exchange)
             await request.begin({**exchange.headers(), **_STREAM_HEADERS})
             try:
                 if watch.needs_rows:
-                    since = await self._read_out(request, watch, prefix, exchange.actor)
-                    await self._close(watch)
-                    watch = await opened(watches.open, since)
-                    self._check_rights(exchange)
-                await self._tell(exchange, watch, mark, came)
+                    since = await self._send_initial_rows(request, watch, prefix, exchange.actor)
+                    await self._close_watch(watch)
+                    watch = await open_watch(watches.open, since)
+                    self._check_permissions_unchanged(exchange)
+                await self._stream_changes(exchange, watch, mark, changes_ready)
             except HeroctlError as error:
                 await request.write(events.end(error), _READ_TIMEOUT_S)
                 request.finish()
-        except (ConnectionError, TimeoutError):  # it went away, or does not read
+        except (ConnectionError, TimeoutError):  # The client disconnected or stopped reading.
             request.connection.abort()
         finally:
-            await self._close(watch)
+            await self._close_watch(watch)
         exchange.log()
 
-    async def _close(self, watch: Watch) -> None:
+    async def _close_watch(self, watch: Watch) -> None:
         self._watches.discard(watch)
         await self._pool.finish(watch.close)
 
-    def _check_rights(self, exchange: Exchange) -> None:
-        """From now on the watch ends when rights change; before, nobody looked."""
-        exchange.request.connection.check_open()  # or nobody can say who calls
-        if self._callers.who(exchange.request) != exchange.actor:
-            raise RightsChanged("policies or tokens were written at this moment")
+    def _check_permissions_unchanged(self, exchange: Exchange) -> None:
+        """Raise RightsChanged if the caller's permissions changed while the watch was opening.
 
-    async def _tell(self, exchange: Exchange, watch: Watch, mark: str, came: asyncio.Event) -> None:
-        """Sends what a watch has, until it ends. ConnectionError when the watcher has gone,
-        TimeoutError when it does not read."""
-        request, timer = exchange.request, _BookmarkTimer(came.set)
+        Once it is open, the watch detects such changes itself.
+        """
+        # The caller of a closed connection cannot be identified.
+        exchange.request.connection.check_open()
+        if self._authenticator.who(exchange.request) != exchange.actor:
+            raise RightsChanged("policies or tokens changed while the watch was being opened")
+
+    async def _stream_changes(
+        self, exchange: Exchange, watch: Watch, mark: str, changes_ready: asyncio.Event
+    ) -> None:
+        """Send the watch's changes and periodic bookmarks until the watch ends.
+
+        Raises:
+            ConnectionError: The client has disconnected.
+            TimeoutError: The client has stopped reading.
+        """
+        request, timer = exchange.request, _BookmarkTimer(changes_ready.set)
         request.connection.on_end = timer.cut_short
 
-        def bookmark() -> bytes:
-            is_behind = watch.wait(0)  # nobody can say by how much; the next one does, soon
+        def build_bookmark() -> bytes:
+            # With a backlog the age is unknown; the next bookmark, which follows soon, reports it.
+            is_behind = watch.wait(0)
             if not is_behind:
                 timer.begin()
             return events.bookmark(watch.cursor, mark, None if is_behind else exchange.age_s)
 
         try:
-            told = bookmark()
+            chunk = build_bookmark()
             while True:
-                await request.write(told, _READ_TIMEOUT_S)
-                changes = await _next_changes(watch, came, timer)
-                told = self._events.of(changes, mark)
-                if len(changes) == _EVENTS_AT_ONCE:  # more wait, and other requests too
-                    async with self._behind:
+                await request.write(chunk, _READ_TIMEOUT_S)
+                changes = await _wait_for_changes(watch, changes_ready, timer)
+                chunk = self._encoder.of(changes, mark)
+                # More changes are pending, but other requests need a turn too.
+                if len(changes) == _BATCH_EVENTS_MAX:
+                    async with self._backlog_lock:
                         await asyncio.sleep(0)
                 if timer.is_over:
-                    await request.connection.drain()  # raises when the watcher has gone
-                    told += bookmark()
+                    await request.connection.drain()  # This raises if the client has disconnected.
+                    chunk += build_bookmark()
         finally:
             timer.end()
 
 
-def _stopping() -> NodeFault:
+def _make_stopping_error() -> NodeFault:
     return NodeFault("this node is stopping", hint="watch another node")
 
 
 class _BookmarkTimer:
-    """Calls `is_due` when it is time for a bookmark. To set a timer of the loop anew for each one
-    would cost more than to send it: this one is set again when it goes off too early."""
+    """A timer that calls `on_due` when a bookmark is due.
 
-    def __init__(self, is_due: Callable[[], object]) -> None:
+    Rescheduling an event-loop timer for each bookmark would cost more than sending the bookmark, so
+    this timer is rescheduled only when it fires too early.
+    """
+
+    def __init__(self, on_due: Callable[[], object]) -> None:
         self._loop = asyncio.get_running_loop()
-        self._is_due = is_due
-        self._until_s = 0.0
+        self._on_due = on_due
+        self._due_at_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
     def begin(self) -> None:
-        """It begins now."""
-        self._until_s = self._loop.time() + _BOOKMARK_EVERY_S
+        """Start a new bookmark interval."""
+        self._due_at_s = self._loop.time() + _BOOKMARK_INTERVAL_S
         if self._timer is None:
-            self._check()
+            self._fire_or_reschedule()
 
     def cut_short(self) -> None:
-        """It has been long enough: what is told next finds out that the watcher has gone."""
-        self._until_s = 0.0
-        self._is_due()
+        """Expire the timer now, so that the next write detects that the client has disconnected."""
+        self._due_at_s = 0.0
+        self._on_due()
 
     def end(self) -> None:
-        """Nobody waits any more."""
+        """Cancel the timer."""
         if self._timer is not None:
             self._timer.cancel()
 
     @property
     def is_over(self) -> bool:
-        """Whether it is time for a bookmark."""
-        return self._loop.time() >= self._until_s
+        """Whether a bookmark is due."""
+        return self._loop.time() >= self._due_at_s
 
-    def _check(self) -> None:
+    def _fire_or_reschedule(self) -> None:
         if self.is_over:
             self._timer = None
-            self._is_due()
+            self._on_due()
         else:
-            self._timer = self._loop.call_at(self._until_s, self._check)
+            self._timer = self._loop.call_at(self._due_at_s, self._fire_or_reschedule)
 
 
-async def _next_changes(watch: Watch, came: asyncio.Event, timer: _BookmarkTimer) -> list[Change]:
-    """The next changes that the watcher may see; none when there are none for a while, or when the
-    watcher has gone."""
+async def _wait_for_changes(
+    watch: Watch, changes_ready: asyncio.Event, timer: _BookmarkTimer
+) -> list[Change]:
+    """Wait for the next changes that the watcher may see.
+
+    Return an empty list if a bookmark becomes due first or the client disconnects.
+    """
     while True:
-        came.clear()
-        if changes := watch.take(_EVENTS_AT_ONCE, _EVENT_BYTES_AT_ONCE):
+        changes_ready.clear()
+        if changes := watch.take(_BATCH_EVENTS_MAX, _BATCH_BYTES_MAX):
             return changes
         if timer.is_over:
             return []
         if not watch.wait(0):
-            await came.wait()
+            await changes_ready.wait()

@@ -205,7 +205,7 @@ def test_a_node_that_is_behind_is_left(
 ) -> None:
     """It still tells what it has, and would do so for ever."""
     monkeypatch.setattr(cache_source, "_BEHIND_S", 0.1)
-    monkeypatch.setattr(watching, "_BOOKMARK_EVERY_S", 0.02)
+    monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 0.02)
     with client_of(two).jobs.follow() as copy:
         [first] = copy
         two[first].node.replicator.go_read_only()

@@ -94,8 +94,10 @@ def test_the_first_that_holds_is_said(
         ),
         (
             {"at_most": True},
-            "If the whole site were lost now, you would lose at most the last "
-            "8 seconds of changes.",
+            (
+                "If the whole site were lost now, you would lose at most the last "
+                "8 seconds of changes."
+            ),
         ),
         (
             {"at_most": True, "seconds": 10_799},

@@ -68,7 +68,9 @@ def test_a_node_that_cannot_ask_says_try_again(served: ServedNode, path: str) ->
     replicator.go_read_only()
     status, _, body = raw(served, "GET", path, **told)
     assert status == 503
-    assert "the token is not valid, as far as this node knows: " in json.loads(body)["detail"]
+    assert (
+        "the token is not valid, but this node may be out of date: " in json.loads(body)["detail"]
+    )
     replicator.go_normal()
     assert raw(served, "GET", "/v1/jobs", **told)[0] == 200
     replicator.go_read_only()

@@ -66,7 +66,7 @@ def test_all_refusals_are_told(served: ServedNode) -> None:
             ),
         ),
         (4, "invalid", "ingress i: job web does not exist"),
-        (6, "invalid", "secret s: one of value and value_base64 is needed"),
+        (6, "invalid", "secret s: specify exactly one of value and value_base64"),
     ]
 
 

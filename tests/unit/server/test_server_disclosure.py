@@ -227,7 +227,7 @@ def test_renewal_does_not_list_waiters_of_other_locks(served: ServedNode) -> Non
 @pytest.fixture
 def expiring(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> tuple[str, Actor]:
     """A token that expires in an hour, on a node that sends no bookmark during the test."""
-    monkeypatch.setattr(watching, "_BOOKMARK_EVERY_S", 3600.0)
+    monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 3600.0)
     return grant(served, "read setting *", expires_ms=served.node.acl.time_ms() + 3_600_000)
 
 

@@ -109,5 +109,5 @@ def test_only_who_may_learns_which_tables_there_are(served: ServedNode) -> None:
         with pytest.raises(CommandRejected) as caught:
             call()
         assert caught.value.reason == "denied"
-    with pytest.raises(UsageError, match="key names one row"):
+    with pytest.raises(UsageError, match="key selects a single row"):
         reads.get(FLAGS, {"key": "dark", "prefix": "d"})

@@ -45,7 +45,7 @@ def test_what_cannot_be_parsed_is_not_logged(
         assert b" 400 " in answer(served, request_bytes)
     written = logging.Formatter().format
     lines = [written(record) for record in caplog.records if record.name == "heroctl.api.http"]
-    assert len(lines) == 1 and "a request is no HTTP/1.1" in lines[0]
+    assert len(lines) == 1 and "a request that is not valid HTTP/1.1" in lines[0]
     levels = {record.levelname for record in caplog.records if record.name == "heroctl.api.http"}
     assert levels == {"INFO"}  # or anybody could fill the log of errors
     assert "hunter2" not in "".join(written(record) for record in caplog.records)

@@ -59,7 +59,7 @@ def test_a_list_ends_when_its_client_has_gone(
     endless: EndlessList, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Who hangs up looks like one who sends nothing more, and still reads: so after a while."""
-    monkeypatch.setattr(connection, "_SILENT_S", 0.1)
+    monkeypatch.setattr(connection, "_HALF_CLOSE_TIMEOUT_S", 0.1)
     endless.client.close()
     assert endless.ended.wait(LONG_S)
 

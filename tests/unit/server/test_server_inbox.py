@@ -25,7 +25,7 @@ def test_two_posts_at_the_same_moment_are_not_lost() -> None:
 
     async def post_both() -> bool:
         inbox, came = Inbox(asyncio.get_running_loop()), asyncio.Event()
-        calls = inbox._calls = Meeting()
+        calls = inbox._callbacks = Meeting()
         calls.inbox = inbox
         inbox.post(came.set)
         return await asyncio.wait_for(came.wait(), 10)

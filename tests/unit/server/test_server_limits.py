@@ -26,7 +26,7 @@ def narrow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServedNo
     """A node that waits for half a second, and lets each caller do little."""
     monkeypatch.setattr(connection, "_IDLE_TIMEOUT_S", 0.5)
     monkeypatch.setattr("heroctl_core.server.http.connection._BODY_TIMEOUT_S", 0.5)
-    monkeypatch.setattr(listeners, "_UNREAD_MS", 500)
+    monkeypatch.setattr(listeners, "_UNREAD_TIMEOUT_MS", 500)
     limit = Limits(api_connections=16, api_requests_per_s=20, api_strangers_per_s=5)
     with serve(tmp_path, limit=limit) as node:
         yield node
@@ -49,7 +49,7 @@ def test_a_bucket_fills_again() -> None:
 
 def test_callers_beyond_the_bound_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     """The one who was silent for longest: memory has an end."""
-    monkeypatch.setattr("heroctl_core.server.http.auth._COUNTED_MAX", 2)
+    monkeypatch.setattr("heroctl_core.server.http.auth._BUCKETS_MAX", 2)
     rates = Rates(1)
     assert [rates.allows(caller, 0.0) for caller in "aabcb"] == [True, False, True, True, False]
     assert rates.allows("a", 0.0)
@@ -58,7 +58,7 @@ def test_callers_beyond_the_bound_are_forgotten(monkeypatch: pytest.MonkeyPatch)
 def test_a_token_that_asks_too_often_waits(narrow: ServedNode) -> None:
     """429 with when to come back; the operator on the socket is served."""
     client = narrow.client(narrow.token())
-    with pytest.raises(Overloaded, match="token test made more than 20 requests a second"):
+    with pytest.raises(Overloaded, match="token test exceeded 20 requests per second"):
         for _ in range(100):
             client.get("/v1/jobs")
     local = narrow.client()
@@ -70,7 +70,7 @@ def test_other_limits_count_at_once(served: ServedNode) -> None:
     client = served.client(served.token())
     assert all(client.get("/v1/jobs").revision for _ in range(50))
     served.server.use(Limits(api_requests_per_s=1))
-    with pytest.raises(Overloaded, match="more than 1 requests a second"):
+    with pytest.raises(Overloaded, match="exceeded 1 requests per second"):
         for _ in range(50):
             client.get("/v1/jobs")
 

@@ -45,7 +45,7 @@ def test_a_transaction_may_need_a_lock(client: Client) -> None:
     with pytest.raises(CommandRejected, match="operation 2: lock a does not exist"):
         client.write("POST", "/v1/transaction", {"operations": [job, held]})
     for action in ("put", "delete"):
-        with pytest.raises(CommandRejected, match="a lock can be expected here, nothing else"):
+        with pytest.raises(CommandRejected, match="a lock supports only the action expect"):
             client.write("POST", "/v1/transaction", {"operations": [{**held, "action": action}]})
 
 
@@ -60,10 +60,10 @@ def test_a_transaction_may_need_a_lock(client: Client) -> None:
         ("POST", "lock-renewals", {"leases": [LEASE]}, "leases is a list, not a map"),
         ("POST", "lock-renewals", {"leases": {"x": "a"}}, "leases: 'x' is not 32 hex digits"),
         ("POST", "lock-renewals", {"waiting": 5}, "waiting is a number, not a list"),
-        ("POST", "lock-renewals", {"waiting": [{"lock": "a"}]}, "who waits has waiter, lock"),
+        ("POST", "lock-renewals", {"waiting": [{"lock": "a"}]}, "needs a valid waiter, lock"),
         # The engine of a follower would end at what it cannot send, and no list of tasks come back.
         ("POST", "lock-renewals", {"waiting": [{**WAITS, "waited_ms": 1 << 70}]}, "64-bit"),
-        ("POST", "lock-renewals", {"waiting": [{**WAITS, "waited_ms": 1 << 60}]}, "who waits has"),
+        ("POST", "lock-renewals", {"waiting": [{**WAITS, "waited_ms": 1 << 60}]}, "waiting entry"),
         ("POST", "lock-renewals", {"waiting": [{**WAITS, "waited_ms": True}]}, "is a boolean"),
         ("POST", "lock-renewals", {"waiting": [{**WAITS, "lock": "a//b"}]}, "lock name 'a//b'"),
         ("POST", "lock-renewals", {"waiting": [{**WAITS, "holder": "x" * 999}]}, "is too long"),

@@ -100,7 +100,7 @@ def test_an_unknown_parameter_is_refused(served: ServedNode) -> None:
 
 def test_a_parameter_that_comes_twice_is_refused(served: ServedNode) -> None:
     """The second was dropped, also that of without=metrics&without=ext-flags for a restore."""
-    with pytest.raises(UsageError, match=r"query parameter 'label\.team' is there twice"):
+    with pytest.raises(UsageError, match=r"query parameter 'label\.team' is repeated"):
         served.client().get("/v1/jobs?label.team=shop&label.team=care")
 
 

@@ -54,9 +54,9 @@ def test_a_bad_name_is_refused(served: ServedNode, name: str) -> None:
         ("/v1/acl/policies/p", {"rules": {}}, "rules of policy p is a map, not a list"),
         ("/v1/acl/policies/p", {"rules": [{"name": "x"}]}, "the fields actions, name, resource"),
         ("/v1/acl/tokens/t", {"policies": ["none"]}, "policy none does not exist"),
-        ("/v1/acl/tokens/t", {"policies": [], "expires": "soon"}, "allowed: a time, as in"),
+        ("/v1/acl/tokens/t", {"policies": [], "expires": "soon"}, "allowed: a time such as"),
         ("/v1/acl/tokens/t", {"policies": [], "expires": "2027-01-01T00:00"}, "add Z for UTC"),
-        ("/v1/acl/tokens/t", {"policies": [], "expires": "2026-01-01T00:00:00Z"}, "is past"),
+        ("/v1/acl/tokens/t", {"policies": [], "expires": "2026-01-01T00:00:00Z"}, "in the past"),
         ("/v1/ingress/i", {"host": "a.b", "port": 1}, "ingress: job is missing"),
         ("/v1/ingress/i", {"host": "a.b", "port": 1, "job": "no"}, "job no does not exist"),
         ("/v1/nodes/n", {"labels": {}}, "node: address is missing"),
@@ -98,14 +98,14 @@ def test_a_row_over_its_limit_is_refused(served: ServedNode) -> None:
 @pytest.mark.parametrize(
     ("body", "said"),
     [
-        (b"{", "is no JSON"),
+        (b"{", "is not valid JSON"),
         (b'{"spec": {}, "spec": {}}', "duplicate key"),
         (b'{"spec": {"a": NaN}}', "NaN is no JSON"),
         (b'{"spec": {"a": 1e999}}', "JSON cannot hold"),
         (b'{"spec": ' + b'{"a":' * 40 + b"1" + b"}" * 41, "nested deeper"),
         (b"[" * 100_000, "nested deeper"),
-        (b"\xff", "is no JSON"),
-        (b"", "is no JSON"),
+        (b"\xff", "is not valid JSON"),
+        (b"", "is not valid JSON"),
     ],
 )
 def test_a_body_that_is_no_json_value_of_ours_is_refused(

@@ -73,7 +73,7 @@ def follow(
 
 @pytest.fixture(autouse=True)
 def quick_bookmarks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watching, "_BOOKMARK_EVERY_S", 0.02)
+    monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 0.02)
 
 
 def test_rows_come_first_then_changes(served: ServedNode) -> None:
@@ -255,7 +255,7 @@ def test_what_must_not_be_read_is_refused_before_the_stream(served: ServedNode) 
 
 def test_a_few_read_rows_at_a_time(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """The others wait, hear that the node is still there, and get theirs."""
-    monkeypatch.setattr(initial_sync, "_SAY_EVERY_S", 0.01)
+    monkeypatch.setattr(initial_sync, "_KEEPALIVE_INTERVAL_S", 0.01)
     rows, under_way, most = Watches.rows, [0], [0]
 
     def counted(*args: Any, **kwargs: Any) -> Any:
@@ -270,7 +270,7 @@ def test_a_few_read_rows_at_a_time(served: ServedNode, monkeypatch: pytest.Monke
         return cursor, told()
 
     monkeypatch.setattr(Watches, "rows", counted)
-    monkeypatch.setattr(initial_sync, "_BYTES_AT_ONCE", 1)
+    monkeypatch.setattr(initial_sync, "_CHUNK_BYTES", 1)
     for number in range(20):
         served.node.jobs.put(f"job-{number}", {})
     copies = [Copy() for _ in range(8)]
@@ -303,7 +303,7 @@ def test_a_restore_ends_the_reading_of_rows(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """At once: half of them are of another state."""
-    monkeypatch.setattr(initial_sync, "_BYTES_AT_ONCE", 1)
+    monkeypatch.setattr(initial_sync, "_CHUNK_BYTES", 1)
     for number in range(5):
         served.node.jobs.put(f"job-{number}", {"filling": "x" * 100_000})
     stream = served.client().events("/v1/watch", {"rows": "1"})
@@ -317,7 +317,7 @@ def test_a_server_that_stops_ends_the_reading_of_rows(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With a word, as it does with changes."""
-    monkeypatch.setattr(initial_sync, "_BYTES_AT_ONCE", 1)
+    monkeypatch.setattr(initial_sync, "_CHUNK_BYTES", 1)
     for number in range(50):
         served.node.jobs.put(f"job-{number}", {"filling": "x" * 100_000})
     stream = served.client().events("/v1/watch", {"rows": "1"})

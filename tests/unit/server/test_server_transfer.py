@@ -135,7 +135,7 @@ def test_the_key_of_an_archive_may_come_along(served: ServedNode) -> None:
 
     options = restore(b64encode(bytes(range(32))).decode())
     assert options.file_key == bytes(range(32)) and "file_key" not in repr(options)
-    with pytest.raises(CommandRejected, match="X-Heroctl-File-Key is no key"):
+    with pytest.raises(CommandRejected, match="X-Heroctl-File-Key must be a key"):
         restore("c2hvcnQ=")
 
 

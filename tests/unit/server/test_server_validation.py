@@ -94,7 +94,7 @@ def test_wrong_type_of_any_query_parameter_is_refused(seeded: ServedNode) -> Non
 
 
 def test_query_that_is_not_utf_8_is_refused(seeded: ServedNode) -> None:
-    with pytest.raises(UsageError, match="the query is not UTF-8"):
+    with pytest.raises(UsageError, match="the query string is not valid UTF-8"):
         seeded.client().get("/v1/jobs?prefix=%ff")
 
 

@@ -147,7 +147,7 @@ def test_a_token_that_is_gone_watches_nothing_more(
         list(stream)
     with pytest.raises(CommandRejected, match="not valid"):
         next(served.client(text).events("/v1/watch"))
-    monkeypatch.setattr(watching, "_BOOKMARK_EVERY_S", 0.01)
+    monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 0.01)
     short = served.node.acl.put_token("short", ["test"], expires_ms=int(time.time() * 1000) + 300)
     assert short.text is not None
     stream = opened(served.client(short.text), prefix="jobs/")
@@ -174,7 +174,7 @@ def test_rights_that_change_while_a_watch_opens_count(
 
 def test_a_quiet_stream_has_bookmarks(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """They keep the connection, and move the cursor past what does not concern the watcher."""
-    monkeypatch.setattr(watching, "_BOOKMARK_EVERY_S", 0.01)
+    monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 0.01)
     stream = opened(served.client(), prefix="ingress/")
     served.node.jobs.put("web", {})
     cursors = (e.cursor for e in islice(stream, 500) if e.name == "bookmark")
@@ -200,7 +200,9 @@ def test_a_watcher_that_does_not_read_is_hung_up_on(
         for number in range(120):
             served.node.jobs.put(f"job-{number % 3}", spec)
         assert len(reads.result(LONG_S)) == 120
-    wait(lambda: len(served.server._dispatcher._watching._watches) == 1)  # nobody reads the other
+    wait(
+        lambda: len(served.server._dispatcher._watch_handler._watches) == 1
+    )  # nobody reads the other
     received = 0
     try:
         while data := slow.recv(1_000_000):
@@ -216,11 +218,11 @@ def test_a_watcher_that_goes_away_is_forgotten_at_once(
 ) -> None:
     """Not when the next change or bookmark finds nobody: a thousand that come back were sent each
     change twice."""
-    monkeypatch.setattr(watching, "_BOOKMARK_EVERY_S", 3600.0)
+    monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 3600.0)
     client = served.client()
     opened(client, prefix="jobs/")
     client.close()
-    wait(lambda: not served.server._dispatcher._watching._watches)
+    wait(lambda: not served.server._dispatcher._watch_handler._watches)
 
 
 def test_a_watcher_that_falls_behind_is_told_so(
@@ -240,7 +242,7 @@ def test_watchers_far_behind_take_turns(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However many come back at once, other requests wait for one or two of them, not for all."""
-    monkeypatch.setattr(watching, "_EVENTS_AT_ONCE", 5)
+    monkeypatch.setattr(watching, "_BATCH_EVENTS_MAX", 5)
     for number in range(200):
         served.node.jobs.put(f"job-{number}", {})
     turn, taken, take = [0], Counter[int](), Watch.take
