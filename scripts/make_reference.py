@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import re
 import sys
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -27,7 +28,6 @@ from heroctl_core.server.routes import ROUTES
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 WIDTH: Final = 100
-COMMENTS_AT: Final = 48  # column
 SURFACE: Final = "docs/reference/surface.txt"
 MADE: Final = "<!-- Made by scripts/make_reference.py: change the code, not this page. -->"
 
@@ -38,12 +38,12 @@ TIME: Final = re.compile(r"(start: |expires: )\S+")  # in examples, which --help
 NAMED: Final = {"clusters": "staging-cluster"}
 
 SAMPLE_HEAD: Final = """\
-# One node of HeroCtl. Every key that there is, with its default or an example: take the # away in
-# front of a key, and of the blocks around it. Then look, and let the server read it:
+# The configuration of one HeroCtl node. Every key is listed with its default or an example. To set
+# a key, remove the # before it and before its enclosing blocks. Then check and reload:
 #   heroctl config check
-#   systemctl reload heroctl-server     (its log says which keys need a restart)
-# ${NAME} is the environment's value, for text, numbers, true and false. A file that has a secret in
-# it: chmod o= FILE
+#   systemctl reload heroctl-server     (the log lists the keys that need a restart)
+# ${NAME} is replaced by that environment variable, also for numbers and booleans. If this file
+# contains a secret, run: chmod o= FILE
 """
 
 CONFIGURATION_HEAD: Final = f"""\
@@ -51,10 +51,10 @@ CONFIGURATION_HEAD: Final = f"""\
 {MADE}
 
 `/etc/heroctl/server.yaml`, or the file that `--config` or `HEROCTL_CONFIG` names.
-[examples/deploy/server.yaml](../../examples/deploy/server.yaml) has all keys in one file.
-`heroctl config check` names every mistake, `heroctl config show --origin` says where each value
-comes from, and `heroctl config schema` prints a JSON Schema for editors. `${{NAME}}` anywhere is
-the environment's value, also for a number or for true and false.
+[examples/deploy/server.yaml](../../examples/deploy/server.yaml) lists all keys in one file.
+`heroctl config check` reports every error, `heroctl config show --origin` shows where each value
+comes from, and `heroctl config schema` prints a JSON Schema for editors. `${{NAME}}` in any value
+is replaced by that environment variable, also for numbers and booleans.
 
 `systemctl reload heroctl-server` applies most changes to a running server. These need a restart:
 `cluster`, `node`, `raft`, `api`, `secrets`, `backup.encryption_key_file` and
@@ -102,7 +102,12 @@ def sample() -> str:
         mark = "" if key in SAID else "#"
         if not outer:
             lines.append("")
-        lines.append(f"{mark + text:<{COMMENTS_AT}}  # {KEYS[key].meaning}")
+        comment = f"##{' ' * len(indent)} "
+        description = KEYS[key].description.replace("`", "")
+        lines += textwrap.wrap(
+            description, WIDTH, initial_indent=comment, subsequent_indent=comment
+        )
+        lines.append(mark + text)
         if key in NAMED:
             lines.append(f"{mark}  {NAMED[key]}:")
     return "\n".join(lines).replace("\n\n\n", "\n\n") + "\n"
@@ -123,21 +128,30 @@ def configuration() -> str:
     schema = json_schema()
     lines = [CONFIGURATION_HEAD]
     for name, node in schema["properties"].items():
-        meaning = KEYS[name].meaning
-        lines += [f"## {name}", f"{meaning[:1].upper()}{meaning[1:]}.", ""]
+        lines += [f"## {name}", KEYS[name].description, ""]
         lines += ["| Key | Default | Example | Allowed | Meaning |", "|---|---|---|---|---|"]
         _, *inner = keys_in({"properties": {name: node}}, schema["$defs"])
-        lines += [row(key, node) for key, node in inner]
+        lines += [row(key, node, schema["$defs"]) for key, node in inner]
         lines.append("")
     return "\n".join(lines)
 
 
-def row(key: str, node: Any) -> str:
-    """One line of a table. A key with an example has no default, or one that its meaning tells."""
-    value = value_of(key, node)
-    shown = f"`{value}`" if value not in ("null", "[]", "{}", '""') and "{" not in value[1:] else ""
-    default, example = ("", f"`{value}`") if KEYS[key].example else (shown, "")
-    cells = (f"`{key}`", default, example, allowed(node), KEYS[key].meaning)
+def describe_default(node: Any) -> str:
+    """Return the default of a key that is not a block, for the reference table."""
+    if "default" not in node:
+        return "required"
+    default = node["default"]
+    if default in (None, "", [], {}):
+        return "not set"
+    return f"`{default if isinstance(default, str) else json.dumps(default)}`"
+
+
+def row(key: str, node: Any, definitions: dict[str, Any]) -> str:
+    """Return the row of the configuration reference for one key."""
+    entry, is_block = KEYS[key], block_of(node, definitions) is not None
+    default = entry.default or ("" if is_block else describe_default(node))
+    example = f"`{entry.example}`" if entry.example else ""
+    cells = (f"`{key}`", default, example, allowed(node), entry.meaning)
     return "".join(f"| {cell} " if cell else "| " for cell in cells) + "|"
 
 

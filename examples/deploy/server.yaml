@@ -1,113 +1,229 @@
-# One node of HeroCtl. Every key that there is, with its default or an example: take the # away in
-# front of a key, and of the blocks around it. Then look, and let the server read it:
+# The configuration of one HeroCtl node. Every key is listed with its default or an example. To set
+# a key, remove the # before it and before its enclosing blocks. Then check and reload:
 #   heroctl config check
-#   systemctl reload heroctl-server     (its log says which keys need a restart)
-# ${NAME} is the environment's value, for text, numbers, true and false. A file that has a secret in
-# it: chmod o= FILE
+#   systemctl reload heroctl-server     (the log lists the keys that need a restart)
+# ${NAME} is replaced by that environment variable, also for numbers and booleans. If this file
+# contains a secret, run: chmod o= FILE
 
-cluster:                                          # the same on every node
-  name: heroctl                                   # what operators type to confirm a restore
-#  bootstrap_expect: 3                            # who meets for the first start; default: all
+## Cluster-wide settings. Use the same values on every node.
+cluster:
+##   The name of the cluster. Operators type it to confirm a restore.
+  name: heroctl
+##   The number of nodes that must reach each other at first start before they form a cluster.
+##   Default: this node and all of raft.peers.
+#  bootstrap_expect: 3
 
-#node:                                            # this machine
-#  name: n1                                       # default: the host's name
-#  data_dir: /var/lib/heroctl                     # log, dumps and safety copies; a local disk
+## Settings of this node.
+#node:
+##   The name of this node, unique in the cluster. Default: the short host name.
+#  name: n1
+##   The directory for the Raft log, Raft snapshots, local backups and safety copies. It must be on
+##   a local disk.
+#  data_dir: /var/lib/heroctl
 
-#raft:                                            # the nodes among themselves
-#  listen: 127.0.0.1:7101                         # with tls any address, else loopback only
-#  advertise: 10.0.0.1:7101                       # default: as in peers, else listen
-#  peers: {n1: 10.0.0.1:7101, n2: 10.0.0.2:7101, n3: 10.0.0.3:7101}  # the same on every node
-#  election_timeout_ms: 1000                      # silence after which a new leader is elected
+## Communication between the nodes.
+#raft:
+##   The HOST:PORT on which this node listens for its peers. Without tls, it must be a loopback
+##   address.
+#  listen: 127.0.0.1:7101
+##   The HOST:PORT that peers use to reach this node. Default: this node's entry in raft.peers,
+##   otherwise raft.listen.
+#  advertise: 10.0.0.1:7101
+##   The Raft address of each node, by node name. It may include this node, so that every node can
+##   use the same list.
+#  peers: {n1: 10.0.0.1:7101, n2: 10.0.0.2:7101, n3: 10.0.0.3:7101}
+##   The time in milliseconds without contact from the leader after which a new one is elected.
+#  election_timeout_ms: 1000
 
-#api:                                             # clients
-#  listen: 127.0.0.1:7100                         # with tls any address, else loopback only
-#  socket: /run/heroctl/heroctl.sock              # for root and the server's user
-#  metrics_require_token: false                   # true: /metrics shows only what a token may see
+## The HTTP API for clients.
+#api:
+##   The HOST:PORT on which this node serves clients. Without tls, it must be a loopback address.
+#  listen: 127.0.0.1:7100
+##   The path of the Unix socket, which root and the server's user can use without a token. Default:
+##   heroctl.sock in /run/heroctl if that directory exists and node.data_dir has its default,
+##   otherwise in node.data_dir.
+#  socket: /run/heroctl/heroctl.sock
+##   If true, /metrics requires a token and shows only the series that the token may see.
+#  metrics_require_token: false
 
-#tls:                                             # for nodes and clients; all three or none
-#  ca_file: /etc/heroctl/ca.crt                   # one authority or several
-#  cert_file: /etc/heroctl/n1.crt                 # of heroctl tls issue; says the node's name
-#  key_file: /etc/heroctl/n1.key                  # of that certificate; mode 600
+## TLS for peers and clients. Set all three files or none.
+#tls:
+##   The file with one or more trusted CA certificates.
+#  ca_file: /etc/heroctl/ca.crt
+##   This node's certificate, as created by heroctl tls issue. It must name this node.
+#  cert_file: /etc/heroctl/n1.crt
+##   The private key of tls.cert_file. The file must have mode 600.
+#  key_file: /etc/heroctl/n1.key
 
-#secrets:                                         # how stored secrets are sealed
-#  key_file: /etc/heroctl/secrets.key             # default: the first encryption_key_file
+## Encryption of stored secrets.
+#secrets:
+##   The file with the key that protects stored secrets. Every node needs the same key. Default: the
+##   first backup.encryption_key_file.
+#  key_file: /etc/heroctl/secrets.key
 
-#limits:                                          # of this node
-#  api_body_bytes: 1048576                        # the largest JSON document
-#  api_threads: 16                                # requests that are answered at a time
-#  api_connections: 12000                         # with more, idle ones end, or new ones are turned away
-#  api_requests_per_s: 5000                       # of one token
-#  api_strangers_per_s: 100                       # requests of one address without a valid token
-#  node_silence_s: 60                             # a machine that sent heartbeats is lost after it
+## Limits of this node. They may differ between nodes.
+#limits:
+##   The maximum size of a JSON request body, in bytes.
+#  api_body_bytes: 1048576
+##   The number of threads that handle API requests concurrently.
+#  api_threads: 16
+##   The maximum number of client connections. At the limit, an idle connection is closed; if none
+##   is idle, the new connection is rejected.
+#  api_connections: 12000
+##   The rate limit for each token, in requests per second.
+#  api_requests_per_s: 5000
+##   The rate limit for requests without a valid token, in requests per second for each client
+##   address.
+#  api_strangers_per_s: 100
+##   The time in seconds without a heartbeat after which a machine in the node catalog is marked as
+##   lost. The leader's value applies.
+#  node_silence_s: 60
 
-#log:                                             # what the server writes to stderr
-#  level: info                                    # debug, info, warning, error
-#  format: text                                   # text, json
+## The server log, which is written to stderr.
+#log:
+##   The lowest severity that is logged.
+#  level: info
+##   The format of log lines: plain text or JSON.
+#  format: text
 
-backup:                                           # snapshots of the cluster's state
-#  enabled: true                                  # the leader makes one whenever the schedule says so
-#  schedule: "0 3 * * *"                          # minute, hour, day, month, weekday
-#  timezone: UTC                                  # of the schedule
-#  jitter: 0                                      # seconds by which a start may be late
-#  retention_days: 30                             # older snapshots are deleted
-#  keep_at_least: 3                               # snapshots that stay however old they are
-#  keep:                                          # older ones that stay too: the last snapshot of each
-#    daily: 7                                     # days
-#    weekly: 4                                    # weeks
-#    monthly: 12                                  # months
-#    yearly: 3                                    # years
-#  max_age_hours: 26                              # alert when none is verified; default: 2 intervals
-#  storage:                                       # one, or a list
-#    type: s3                                     # s3, or local: a folder
-#    name: near                                   # default: type and number
-#    bucket: heroctl-backups                      # of s3
-#    region: us-east-2                            # of s3
-#    prefix: cluster-prod/                        # in front of each object's name
-#    access_key_id: AKIAEXAMPLE                   # default: as the AWS tools find it
-#    access_key_id_file: /etc/heroctl/s3.id       # instead of access_key_id
-#    secret_access_key: example-only              # this file must be private then
-#    secret_access_key_file: /etc/heroctl/s3.secret  # instead of secret_access_key
-#    endpoint_url: https://s3.example.org         # of another provider
-#    ca_file: /etc/ssl/certs/ca-certificates.crt  # of that endpoint
-#    addressing_style: auto                       # auto, path, virtual
-#    provider: aws                                # aws, r2, b2, wasabi, minio
-#    proxy_url: http://proxy.example.org:3128     # default: HTTPS_PROXY
-#    timeout_s: 120                               # of s3: silence that ends a try
-#    connections: 4                               # of s3: parts sent at a time; default: 4, r2: 2
-#    server_side_encryption: aws:kms              # AES256, aws:kms; if the bucket asks
-#    kms_key_id: alias/backups                    # of aws:kms
-#    path: /srv/backups                           # of local: the folder
-#    offsite: true                                # another provider than the cluster's
-#    medium: object store                         # disk, object store, tape: for the rule 3-2-1
-  encryption_key_file: /etc/heroctl/backup.key    # or a list: the first encrypts, all decrypt
-#  encryption_recipients: []                      # who can decrypt too; of heroctl key recipient
-#  test_restore:                                  # restores a snapshot elsewhere, and compares
-#    enabled: true                                # by the leader; see heroctl backup test
-#    schedule: "0 4 1 * *"                        # day 1 of each month, 4h
-#    target: staging-cluster                      # a name of clusters:
-#    max_age_days: 35                             # alert when none passed; default: 2 intervals
-#  continuous:                                    # changes go there too; default: off
-#    every_s: 60                                  # seconds that a change waits at most
-#    keep_days: 7                                 # in which a restore finds any moment
+## Backups of the cluster state. Use the same values on every node.
+backup:
+##   If true, the leader takes snapshots on backup.schedule.
+#  enabled: true
+##   The snapshot schedule, as a cron expression: minute, hour, day of month, month, weekday.
+#  schedule: "0 3 * * *"
+##   The IANA time zone of the snapshot and restore test schedules.
+#  timezone: UTC
+##   The maximum delay of a scheduled snapshot, in seconds. Each cluster gets its own delay.
+#  jitter: 0
+##   The number of days to keep snapshots. Older ones are deleted unless another rule keeps them.
+#  retention_days: 30
+##   The minimum number of snapshots to keep, regardless of age.
+#  keep_at_least: 3
+##   Snapshots to keep in addition to those within backup.retention_days.
+#  keep:
+##     The number of days for which to keep the last snapshot of each.
+#    daily: 7
+##     The number of weeks for which to keep the last snapshot of each.
+#    weekly: 4
+##     The number of months for which to keep the last snapshot of each.
+#    monthly: 12
+##     The number of years for which to keep the last snapshot of each.
+#    yearly: 3
+##   The time in hours without a verified snapshot after which backup_overdue fires. Default: two
+##   intervals of backup.schedule.
+#  max_age_hours: 26
+##   The backup destination, or a list of destinations.
+#  storage:
+##     The type of destination: s3 for an S3-compatible bucket, local for a directory.
+#    type: s3
+##     The name of the destination in commands, status output and alerts. Default: its type and
+##     position, such as s3-1.
+#    name: near
+##     The name of the bucket. Required for s3.
+#    bucket: heroctl-backups
+##     The region of the S3 bucket.
+#    region: us-east-2
+##     The prefix of every object key in the bucket.
+#    prefix: cluster-prod/
+##     The S3 access key ID. Default: the credentials that the AWS tools would find.
+#    access_key_id: AKIAEXAMPLE
+##     A file with the access key ID, as an alternative to access_key_id.
+#    access_key_id_file: /etc/heroctl/s3.id
+##     The S3 secret access key. If it is written here, other users must have no access to
+##     server.yaml.
+#    secret_access_key: example-only
+##     A file with the secret access key, as an alternative to secret_access_key.
+#    secret_access_key_file: /etc/heroctl/s3.secret
+##     The URL of the S3 service. Required for the providers r2 and minio. Default: derived from
+##     provider and region.
+#    endpoint_url: https://s3.example.org
+##     The file with the CA certificates that verify the S3 endpoint.
+#    ca_file: /etc/ssl/certs/ca-certificates.crt
+##     Selects whether requests name the bucket in the URL path or in the host name (virtual).
+#    addressing_style: auto
+##     The S3 provider, which sets the defaults for endpoint, region and connections. Default: aws,
+##     or minio if endpoint_url is set.
+#    provider: aws
+##     The URL of the proxy for S3 requests. Default: the environment variable HTTPS_PROXY.
+#    proxy_url: http://proxy.example.org:3128
+##     The time in seconds without any data transferred after which an S3 request fails.
+#    timeout_s: 120
+##     The number of parts of one S3 upload that are sent concurrently. Default: 4, or 2 for r2.
+#    connections: 4
+##     The server-side encryption to request, for a bucket that requires it.
+#    server_side_encryption: aws:kms
+##     The KMS key to use with server_side_encryption: aws:kms.
+#    kms_key_id: alias/backups
+##     The directory in which backups are stored. Required for local.
+#    path: /srv/backups
+##     Set this to true if the destination survives the loss of the cluster's data center, for
+##     example because it is at another provider.
+#    offsite: true
+##     The storage medium, such as tape. It is used to check the 3-2-1 backup rule. Default: object
+##     store for s3, disk for local.
+#    medium: object store
+##   The file with the backup key, or a list of files. The first key encrypts new backups; all keys
+##   can decrypt.
+  encryption_key_file: /etc/heroctl/backup.key
+##   Public keys, as printed by heroctl key recipient, whose owners can also decrypt backups.
+#  encryption_recipients: []
+##   Restore tests, which restore a snapshot outside this cluster and verify the result.
+#  test_restore:
+##     If true, the leader runs restore tests on schedule. See heroctl backup test.
+#    enabled: true
+##     The restore test schedule, as a cron expression.
+#    schedule: "0 4 1 * *"
+##     The name of the cluster under clusters to restore into. Each test wipes that cluster.
+##     Default: a temporary node on the same machine.
+#    target: staging-cluster
+##     The time in days without a passed test after which restore_test_overdue fires. Default: two
+##     intervals of backup.test_restore.schedule.
+#    max_age_days: 35
+##   Continuous backup, which uploads changes between snapshots for point-in-time recovery. Default:
+##   off.
+#  continuous:
+##     The maximum time in seconds that a change waits before it is uploaded.
+#    every_s: 60
+##     The point-in-time recovery window, in days.
+#    keep_days: 7
 
-#alerts:                                          # who hears of failures; the same on every node
-#  - type: webhook                                # webhook, slack, smtp, apprise
-#    name: chat                                   # as you like
-#    url: https://hooks.example.org/T000          # of all but smtp
-#    url_file: /etc/heroctl/hook.url              # instead of url
-#    signing_key_file: /etc/heroctl/hook.key      # of a webhook
-#    server: mail.example.org:587                 # of smtp; port 465 is TLS at once
-#    sender: heroctl@example.org                  # of smtp: from whom
-#    to: [ops@example.org]                        # of smtp
-#    user: heroctl                                # of smtp
-#    password_file: /etc/heroctl/mail.password    # of smtp
+## The channels that receive alerts. Use the same list on every node.
+#alerts:
+##     The type of the channel.
+#  - type: webhook
+##     The name of the channel in status output and metrics.
+#    name: chat
+##     The URL that receives the alerts. Every type except smtp requires it or url_file.
+#    url: https://hooks.example.org/T000
+##     A file with the URL, as an alternative to url.
+#    url_file: /etc/heroctl/hook.url
+##     A file with the key that signs the requests of a webhook.
+#    signing_key_file: /etc/heroctl/hook.key
+##     The HOST:PORT of the mail server. Port 465 uses implicit TLS. Required for smtp.
+#    server: mail.example.org:587
+##     The sender's email address. Required for smtp.
+#    sender: heroctl@example.org
+##     The recipients' email addresses. Required for smtp.
+#    to: [ops@example.org]
+##     The SMTP user name. It requires password_file.
+#    user: heroctl
+##     A file with the SMTP password.
+#    password_file: /etc/heroctl/mail.password
 
-#clusters:                                        # other clusters, by name: where restores are tested
+## Other clusters that restore tests can restore into, by name.
+#clusters:
 #  staging-cluster:
-#    addr: https://10.1.0.1:7100                  # of its API; https but on this machine
-#    token_file: /etc/heroctl/staging.token       # the token of its drill.token_file
-#    ca_file: /etc/heroctl/staging-ca.crt         # who signed its certificates; default: tls.ca_file
+##     The API address of the cluster. It must use https unless it is a loopback address.
+#    addr: https://10.1.0.1:7100
+##     A file with the same token as that cluster's drill.token_file.
+#    token_file: /etc/heroctl/staging.token
+##     The file with the CA certificates that verify that cluster. Default: tls.ca_file.
+#    ca_file: /etc/heroctl/staging-ca.crt
 
-#drill:                                           # for the restore tests of others, who wipe this cluster
-#  may_be_wiped: false                            # this cluster's state is worth nothing
-#  token_file: /etc/heroctl/drill.token           # what they have to show
+## Use of this cluster as the target of other clusters' restore tests.
+#drill:
+##   If true, other clusters may run restore tests here. Each test erases this cluster's state.
+#  may_be_wiped: false
+##   A file with the token that other clusters must present to run a restore test here.
+#  token_file: /etc/heroctl/drill.token

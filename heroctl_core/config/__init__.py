@@ -1,1 +1,1 @@
-"""The configuration: plain values (model) and how they come out of server.yaml (load)."""
+"""Node configuration: plain values (`model`) and loading them from server.yaml (`load`)."""

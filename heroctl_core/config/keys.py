@@ -1,7 +1,8 @@
-"""What each key of server.yaml means, in a few words: the one source of the sample file, of the
-reference and of the JSON Schema, which is for editors and for who makes the file with a program.
+"""Descriptions of all keys in server.yaml.
 
-A list has the keys of one item, a mapping with free names those of one value.
+The sample file, the configuration reference and the JSON Schema are generated from `KEYS`. For a
+list, the keys are those of one item. For a mapping with user-chosen names, they are those of one
+value.
 """
 
 from __future__ import annotations
@@ -12,137 +13,307 @@ from typing import Any, Final
 
 from . import schema
 
-_DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
+_SCHEMA_DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """`example` is YAML, for a key whose default would not show what to write."""
+    """The documentation of one configuration key.
+
+    Attributes:
+        meaning: What the key does, with its unit, in complete sentences.
+        example: A YAML value, for a key whose default does not show what to write.
+        default: The default in words, for a key whose default is computed at run time.
+    """
 
     meaning: str
     example: str = ""
+    default: str = ""
+
+    @property
+    def description(self) -> str:
+        """The meaning, followed by the computed default if there is one."""
+        return f"{self.meaning} Default: {self.default}." if self.default else self.meaning
 
 
-_ADDRESSES: Final = "{n1: 10.0.0.1:7101, n2: 10.0.0.2:7101, n3: 10.0.0.3:7101}"
+_LISTEN_RULE: Final = "Without `tls`, it must be a loopback address."
 
 KEYS: Final[dict[str, Key]] = {
-    "cluster": Key("the same on every node"),
-    "cluster.name": Key("what operators type to confirm a restore"),
-    "cluster.bootstrap_expect": Key("who meets for the first start; default: all", "3"),
-    "node": Key("this machine"),
-    "node.name": Key("default: the host's name", "n1"),
-    "node.data_dir": Key("log, dumps and safety copies; a local disk"),
-    "raft": Key("the nodes among themselves"),
-    "raft.listen": Key("with tls any address, else loopback only"),
-    "raft.advertise": Key("default: as in peers, else listen", "10.0.0.1:7101"),
-    "raft.peers": Key("the same on every node", _ADDRESSES),
-    "raft.election_timeout_ms": Key("silence after which a new leader is elected"),
-    "api": Key("clients"),
-    "api.listen": Key("with tls any address, else loopback only"),
-    "api.socket": Key("for root and the server's user", "/run/heroctl/heroctl.sock"),
-    "api.metrics_require_token": Key("true: /metrics shows only what a token may see"),
-    "tls": Key("for nodes and clients; all three or none"),
-    "tls.ca_file": Key("one authority or several", "/etc/heroctl/ca.crt"),
-    "tls.cert_file": Key("of heroctl tls issue; says the node's name", "/etc/heroctl/n1.crt"),
-    "tls.key_file": Key("of that certificate; mode 600", "/etc/heroctl/n1.key"),
-    "secrets": Key("how stored secrets are sealed"),
-    "secrets.key_file": Key("default: the first encryption_key_file", "/etc/heroctl/secrets.key"),
-    "limits": Key("of this node"),
-    "limits.api_body_bytes": Key("the largest JSON document"),
-    "limits.api_threads": Key("requests that are answered at a time"),
-    "limits.api_connections": Key("with more, idle ones end, or new ones are turned away"),
-    "limits.api_requests_per_s": Key("of one token"),
-    "limits.api_strangers_per_s": Key("requests of one address without a valid token"),
-    "limits.node_silence_s": Key("a machine that sent heartbeats is lost after it"),
-    "log": Key("what the server writes to stderr"),
-    "log.level": Key("debug, info, warning, error"),
-    "log.format": Key("text, json"),
-    "backup": Key("snapshots of the cluster's state"),
-    "backup.enabled": Key("the leader makes one whenever the schedule says so", "true"),
-    "backup.schedule": Key("minute, hour, day, month, weekday"),
-    "backup.timezone": Key("of the schedule"),
-    "backup.jitter": Key("seconds by which a start may be late"),
-    "backup.retention_days": Key("older snapshots are deleted"),
-    "backup.keep_at_least": Key("snapshots that stay however old they are"),
-    "backup.keep": Key("older ones that stay too: the last snapshot of each"),
-    "backup.keep.daily": Key("days", "7"),
-    "backup.keep.weekly": Key("weeks", "4"),
-    "backup.keep.monthly": Key("months", "12"),
-    "backup.keep.yearly": Key("years", "3"),
-    "backup.max_age_hours": Key("alert when none is verified; default: 2 intervals", "26"),
-    "backup.storage": Key("one, or a list"),
-    "backup.storage.type": Key("s3, or local: a folder", "s3"),
-    "backup.storage.name": Key("default: type and number", "near"),
-    "backup.storage.bucket": Key("of s3", "heroctl-backups"),
-    "backup.storage.region": Key("of s3", "us-east-2"),
-    "backup.storage.prefix": Key("in front of each object's name", "cluster-prod/"),
-    "backup.storage.access_key_id": Key("default: as the AWS tools find it", "AKIAEXAMPLE"),
-    "backup.storage.access_key_id_file": Key("instead of access_key_id", "/etc/heroctl/s3.id"),
-    "backup.storage.secret_access_key": Key("this file must be private then", "example-only"),
+    "cluster": Key("Cluster-wide settings. Use the same values on every node."),
+    "cluster.name": Key("The name of the cluster. Operators type it to confirm a restore."),
+    "cluster.bootstrap_expect": Key(
+        "The number of nodes that must reach each other at first start before they form a cluster.",
+        "3",
+        "this node and all of `raft.peers`",
+    ),
+    "node": Key("Settings of this node."),
+    "node.name": Key("The name of this node, unique in the cluster.", "n1", "the short host name"),
+    "node.data_dir": Key(
+        "The directory for the Raft log, Raft snapshots, local backups and safety copies. It must "
+        "be on a local disk."
+    ),
+    "raft": Key("Communication between the nodes."),
+    "raft.listen": Key(f"The HOST:PORT on which this node listens for its peers. {_LISTEN_RULE}"),
+    "raft.advertise": Key(
+        "The HOST:PORT that peers use to reach this node.",
+        "10.0.0.1:7101",
+        "this node's entry in `raft.peers`, otherwise `raft.listen`",
+    ),
+    "raft.peers": Key(
+        "The Raft address of each node, by node name. It may include this node, so that every node "
+        "can use the same list.",
+        "{n1: 10.0.0.1:7101, n2: 10.0.0.2:7101, n3: 10.0.0.3:7101}",
+    ),
+    "raft.election_timeout_ms": Key(
+        "The time in milliseconds without contact from the leader after which a new one is elected."
+    ),
+    "api": Key("The HTTP API for clients."),
+    "api.listen": Key(f"The HOST:PORT on which this node serves clients. {_LISTEN_RULE}"),
+    "api.socket": Key(
+        "The path of the Unix socket, which root and the server's user can use without a token.",
+        "/run/heroctl/heroctl.sock",
+        "`heroctl.sock` in `/run/heroctl` if that directory exists and `node.data_dir` has its "
+        "default, otherwise in `node.data_dir`",
+    ),
+    "api.metrics_require_token": Key(
+        "If true, `/metrics` requires a token and shows only the series that the token may see."
+    ),
+    "tls": Key("TLS for peers and clients. Set all three files or none."),
+    "tls.ca_file": Key("The file with one or more trusted CA certificates.", "/etc/heroctl/ca.crt"),
+    "tls.cert_file": Key(
+        "This node's certificate, as created by `heroctl tls issue`. It must name this node.",
+        "/etc/heroctl/n1.crt",
+    ),
+    "tls.key_file": Key(
+        "The private key of `tls.cert_file`. The file must have mode 600.", "/etc/heroctl/n1.key"
+    ),
+    "secrets": Key("Encryption of stored secrets."),
+    "secrets.key_file": Key(
+        "The file with the key that protects stored secrets. Every node needs the same key.",
+        "/etc/heroctl/secrets.key",
+        "the first `backup.encryption_key_file`",
+    ),
+    "limits": Key("Limits of this node. They may differ between nodes."),
+    "limits.api_body_bytes": Key("The maximum size of a JSON request body, in bytes."),
+    "limits.api_threads": Key("The number of threads that handle API requests concurrently."),
+    "limits.api_connections": Key(
+        "The maximum number of client connections. At the limit, an idle connection is closed; if "
+        "none is idle, the new connection is rejected."
+    ),
+    "limits.api_requests_per_s": Key("The rate limit for each token, in requests per second."),
+    "limits.api_strangers_per_s": Key(
+        "The rate limit for requests without a valid token, in requests per second for each client "
+        "address."
+    ),
+    "limits.node_silence_s": Key(
+        "The time in seconds without a heartbeat after which a machine in the node catalog is "
+        "marked as lost. The leader's value applies."
+    ),
+    "log": Key("The server log, which is written to stderr."),
+    "log.level": Key("The lowest severity that is logged."),
+    "log.format": Key("The format of log lines: plain text or JSON."),
+    "backup": Key("Backups of the cluster state. Use the same values on every node."),
+    "backup.enabled": Key("If true, the leader takes snapshots on `backup.schedule`.", "true"),
+    "backup.schedule": Key(
+        "The snapshot schedule, as a cron expression: minute, hour, day of month, month, weekday."
+    ),
+    "backup.timezone": Key("The IANA time zone of the snapshot and restore test schedules."),
+    "backup.jitter": Key(
+        "The maximum delay of a scheduled snapshot, in seconds. Each cluster gets its own delay."
+    ),
+    "backup.retention_days": Key(
+        "The number of days to keep snapshots. Older ones are deleted unless another rule keeps "
+        "them."
+    ),
+    "backup.keep_at_least": Key("The minimum number of snapshots to keep, regardless of age."),
+    "backup.keep": Key("Snapshots to keep in addition to those within `backup.retention_days`."),
+    "backup.keep.daily": Key(
+        "The number of days for which to keep the last snapshot of each.", "7"
+    ),
+    "backup.keep.weekly": Key(
+        "The number of weeks for which to keep the last snapshot of each.", "4"
+    ),
+    "backup.keep.monthly": Key(
+        "The number of months for which to keep the last snapshot of each.", "12"
+    ),
+    "backup.keep.yearly": Key(
+        "The number of years for which to keep the last snapshot of each.", "3"
+    ),
+    "backup.max_age_hours": Key(
+        "The time in hours without a verified snapshot after which `backup_overdue` fires.",
+        "26",
+        "two intervals of `backup.schedule`",
+    ),
+    "backup.storage": Key("The backup destination, or a list of destinations."),
+    "backup.storage.type": Key(
+        "The type of destination: `s3` for an S3-compatible bucket, `local` for a directory.", "s3"
+    ),
+    "backup.storage.name": Key(
+        "The name of the destination in commands, status output and alerts.",
+        "near",
+        "its type and position, such as `s3-1`",
+    ),
+    "backup.storage.bucket": Key("The name of the bucket. Required for `s3`.", "heroctl-backups"),
+    "backup.storage.region": Key("The region of the S3 bucket.", "us-east-2"),
+    "backup.storage.prefix": Key("The prefix of every object key in the bucket.", "cluster-prod/"),
+    "backup.storage.access_key_id": Key(
+        "The S3 access key ID.", "AKIAEXAMPLE", "the credentials that the AWS tools would find"
+    ),
+    "backup.storage.access_key_id_file": Key(
+        "A file with the access key ID, as an alternative to `access_key_id`.", "/etc/heroctl/s3.id"
+    ),
+    "backup.storage.secret_access_key": Key(
+        "The S3 secret access key. If it is written here, other users must have no access to "
+        "server.yaml.",
+        "example-only",
+    ),
     "backup.storage.secret_access_key_file": Key(
-        "instead of secret_access_key", "/etc/heroctl/s3.secret"
+        "A file with the secret access key, as an alternative to `secret_access_key`.",
+        "/etc/heroctl/s3.secret",
     ),
-    "backup.storage.endpoint_url": Key("of another provider", "https://s3.example.org"),
-    "backup.storage.ca_file": Key("of that endpoint", "/etc/ssl/certs/ca-certificates.crt"),
-    "backup.storage.addressing_style": Key("auto, path, virtual"),
-    "backup.storage.provider": Key("aws, r2, b2, wasabi, minio", "aws"),
-    "backup.storage.proxy_url": Key("default: HTTPS_PROXY", "http://proxy.example.org:3128"),
-    "backup.storage.timeout_s": Key("of s3: silence that ends a try"),
-    "backup.storage.connections": Key("of s3: parts sent at a time; default: 4, r2: 2", "4"),
-    "backup.storage.server_side_encryption": Key("AES256, aws:kms; if the bucket asks", "aws:kms"),
-    "backup.storage.kms_key_id": Key("of aws:kms", "alias/backups"),
-    "backup.storage.path": Key("of local: the folder", "/srv/backups"),
-    "backup.storage.offsite": Key("another provider than the cluster's", "true"),
-    "backup.storage.medium": Key("disk, object store, tape: for the rule 3-2-1", "object store"),
+    "backup.storage.endpoint_url": Key(
+        "The URL of the S3 service. Required for the providers `r2` and `minio`.",
+        "https://s3.example.org",
+        "derived from `provider` and `region`",
+    ),
+    "backup.storage.ca_file": Key(
+        "The file with the CA certificates that verify the S3 endpoint.",
+        "/etc/ssl/certs/ca-certificates.crt",
+    ),
+    "backup.storage.addressing_style": Key(
+        "Selects whether requests name the bucket in the URL path or in the host name (`virtual`)."
+    ),
+    "backup.storage.provider": Key(
+        "The S3 provider, which sets the defaults for endpoint, region and connections.",
+        "aws",
+        "`aws`, or `minio` if `endpoint_url` is set",
+    ),
+    "backup.storage.proxy_url": Key(
+        "The URL of the proxy for S3 requests.",
+        "http://proxy.example.org:3128",
+        "the environment variable `HTTPS_PROXY`",
+    ),
+    "backup.storage.timeout_s": Key(
+        "The time in seconds without any data transferred after which an S3 request fails."
+    ),
+    "backup.storage.connections": Key(
+        "The number of parts of one S3 upload that are sent concurrently.", "4", "4, or 2 for `r2`"
+    ),
+    "backup.storage.server_side_encryption": Key(
+        "The server-side encryption to request, for a bucket that requires it.", "aws:kms"
+    ),
+    "backup.storage.kms_key_id": Key(
+        "The KMS key to use with `server_side_encryption: aws:kms`.", "alias/backups"
+    ),
+    "backup.storage.path": Key(
+        "The directory in which backups are stored. Required for `local`.", "/srv/backups"
+    ),
+    "backup.storage.offsite": Key(
+        "Set this to true if the destination survives the loss of the cluster's data center, for "
+        "example because it is at another provider.",
+        "true",
+    ),
+    "backup.storage.medium": Key(
+        "The storage medium, such as `tape`. It is used to check the 3-2-1 backup rule.",
+        "object store",
+        "`object store` for `s3`, `disk` for `local`",
+    ),
     "backup.encryption_key_file": Key(
-        "or a list: the first encrypts, all decrypt", "/etc/heroctl/backup.key"
+        "The file with the backup key, or a list of files. The first key encrypts new backups; all "
+        "keys can decrypt.",
+        "/etc/heroctl/backup.key",
     ),
-    "backup.encryption_recipients": Key("who can decrypt too; of heroctl key recipient"),
-    "backup.test_restore": Key("restores a snapshot elsewhere, and compares"),
-    "backup.test_restore.enabled": Key("by the leader; see heroctl backup test", "true"),
-    "backup.test_restore.schedule": Key("day 1 of each month, 4h"),
-    "backup.test_restore.target": Key("a name of clusters:", "staging-cluster"),
-    "backup.test_restore.max_age_days": Key("alert when none passed; default: 2 intervals", "35"),
-    "backup.continuous": Key("changes go there too; default: off"),
-    "backup.continuous.every_s": Key("seconds that a change waits at most"),
-    "backup.continuous.keep_days": Key("in which a restore finds any moment"),
-    "alerts": Key("who hears of failures; the same on every node"),
-    "alerts.type": Key("webhook, slack, smtp, apprise", "webhook"),
-    "alerts.name": Key("as you like", "chat"),
-    "alerts.url": Key("of all but smtp", "https://hooks.example.org/T000"),
-    "alerts.url_file": Key("instead of url", "/etc/heroctl/hook.url"),
-    "alerts.signing_key_file": Key("of a webhook", "/etc/heroctl/hook.key"),
-    "alerts.server": Key("of smtp; port 465 is TLS at once", "mail.example.org:587"),
-    "alerts.sender": Key("of smtp: from whom", "heroctl@example.org"),
-    "alerts.to": Key("of smtp", "[ops@example.org]"),
-    "alerts.user": Key("of smtp", "heroctl"),
-    "alerts.password_file": Key("of smtp", "/etc/heroctl/mail.password"),
-    "clusters": Key("other clusters, by name: where restores are tested"),
-    "clusters.addr": Key("of its API; https but on this machine", "https://10.1.0.1:7100"),
-    "clusters.token_file": Key("the token of its drill.token_file", "/etc/heroctl/staging.token"),
+    "backup.encryption_recipients": Key(
+        "Public keys, as printed by `heroctl key recipient`, whose owners can also decrypt backups."
+    ),
+    "backup.test_restore": Key(
+        "Restore tests, which restore a snapshot outside this cluster and verify the result."
+    ),
+    "backup.test_restore.enabled": Key(
+        "If true, the leader runs restore tests on schedule. See `heroctl backup test`.", "true"
+    ),
+    "backup.test_restore.schedule": Key("The restore test schedule, as a cron expression."),
+    "backup.test_restore.target": Key(
+        "The name of the cluster under `clusters` to restore into. Each test wipes that cluster.",
+        "staging-cluster",
+        "a temporary node on the same machine",
+    ),
+    "backup.test_restore.max_age_days": Key(
+        "The time in days without a passed test after which `restore_test_overdue` fires.",
+        "35",
+        "two intervals of `backup.test_restore.schedule`",
+    ),
+    "backup.continuous": Key(
+        "Continuous backup, which uploads changes between snapshots for point-in-time recovery.",
+        default="off",
+    ),
+    "backup.continuous.every_s": Key(
+        "The maximum time in seconds that a change waits before it is uploaded."
+    ),
+    "backup.continuous.keep_days": Key("The point-in-time recovery window, in days."),
+    "alerts": Key("The channels that receive alerts. Use the same list on every node."),
+    "alerts.type": Key("The type of the channel.", "webhook"),
+    "alerts.name": Key("The name of the channel in status output and metrics.", "chat"),
+    "alerts.url": Key(
+        "The URL that receives the alerts. Every type except `smtp` requires it or `url_file`.",
+        "https://hooks.example.org/T000",
+    ),
+    "alerts.url_file": Key(
+        "A file with the URL, as an alternative to `url`.", "/etc/heroctl/hook.url"
+    ),
+    "alerts.signing_key_file": Key(
+        "A file with the key that signs the requests of a `webhook`.", "/etc/heroctl/hook.key"
+    ),
+    "alerts.server": Key(
+        "The HOST:PORT of the mail server. Port 465 uses implicit TLS. Required for `smtp`.",
+        "mail.example.org:587",
+    ),
+    "alerts.sender": Key("The sender's email address. Required for `smtp`.", "heroctl@example.org"),
+    "alerts.to": Key("The recipients' email addresses. Required for `smtp`.", "[ops@example.org]"),
+    "alerts.user": Key("The SMTP user name. It requires `password_file`.", "heroctl"),
+    "alerts.password_file": Key("A file with the SMTP password.", "/etc/heroctl/mail.password"),
+    "clusters": Key("Other clusters that restore tests can restore into, by name."),
+    "clusters.addr": Key(
+        "The API address of the cluster. It must use https unless it is a loopback address.",
+        "https://10.1.0.1:7100",
+    ),
+    "clusters.token_file": Key(
+        "A file with the same token as that cluster's `drill.token_file`.",
+        "/etc/heroctl/staging.token",
+    ),
     "clusters.ca_file": Key(
-        "who signed its certificates; default: tls.ca_file", "/etc/heroctl/staging-ca.crt"
+        "The file with the CA certificates that verify that cluster.",
+        "/etc/heroctl/staging-ca.crt",
+        "`tls.ca_file`",
     ),
-    "drill": Key("for the restore tests of others, who wipe this cluster"),
-    "drill.may_be_wiped": Key("this cluster's state is worth nothing"),
-    "drill.token_file": Key("what they have to show", "/etc/heroctl/drill.token"),
+    "drill": Key("Use of this cluster as the target of other clusters' restore tests."),
+    "drill.may_be_wiped": Key(
+        "If true, other clusters may run restore tests here. Each test erases this cluster's state."
+    ),
+    "drill.token_file": Key(
+        "A file with the token that other clusters must present to run a restore test here.",
+        "/etc/heroctl/drill.token",
+    ),
 }
 
 
 def json_schema() -> dict[str, Any]:
-    """The schema, with what each key means. What no schema can say – a cron line, a key file that
-    exists – is for `heroctl config check`."""
+    """Return the JSON Schema of server.yaml, with a description for each key.
+
+    A schema cannot check everything, such as cron expressions or whether a key file exists.
+    `heroctl config check` does that.
+    """
     document = schema.Config.model_json_schema()
     for key, node in keys_in(document, document["$defs"]):
-        node.pop("title", None)  # it only repeats the key
-        node["description"] = KEYS[key].meaning
-    return {"$schema": _DIALECT, **document, "title": "server.yaml of HeroCtl"}
+        node.pop("title", None)  # The title only repeats the key.
+        node["description"] = KEYS[key].description
+    return {"$schema": _SCHEMA_DIALECT, **document, "title": "HeroCtl server.yaml"}
 
 
 def keys_in(
     block: dict[str, Any], definitions: dict[str, Any], prefix: str = ""
 ) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Every key with its schema, as KEYS has it: a block before what is in it."""
+    """Yield each dotted key with its schema, a block before its keys, in `KEYS` order."""
     for name, node in block["properties"].items():
         yield prefix + name, node
         inner = block_of(node, definitions)
@@ -151,13 +322,13 @@ def keys_in(
 
 
 def block_of(node: Any, definitions: dict[str, Any]) -> dict[str, Any] | None:
-    """The block that a value is, or that its items are; None for a plain value."""
+    """Return the block schema that describes a value or its items, or None for a scalar."""
     if isinstance(node, list):
-        return next((found for item in node if (found := block_of(item, definitions))), None)
+        return next((match for item in node if (match := block_of(item, definitions))), None)
     if not isinstance(node, dict):
         return None
     if "$ref" in node:
         block: dict[str, Any] = definitions[node["$ref"].rpartition("/")[2]]
         return block
-    inside = [node.get(word) for word in ("anyOf", "items", "additionalProperties")]
-    return block_of(inside, definitions)
+    candidates = [node.get(keyword) for keyword in ("anyOf", "items", "additionalProperties")]
+    return block_of(candidates, definitions)

@@ -1,6 +1,7 @@
-"""server.yaml as a checked Config: every mistake at once, each with file, line, column and key.
+"""Load and validate server.yaml, reporting all errors with file, line, column and key.
 
-The door of pydantic (with schema.py). Must not know what the values are used for.
+This module, schema.py and explain.py are the pydantic adapter. They do not know how the values are
+used.
 """
 
 from __future__ import annotations
@@ -36,92 +37,102 @@ _PUBLIC_FILES: Final = frozenset({"ca_file", "cert_file"})
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """A configuration, what to tell the operator about it, and where each given key stands."""
+    """A loaded configuration, its warnings, and the origin of each key that was set."""
 
     config: model.Config
     warnings: tuple[str, ...]
-    # Key as in raft.listen: file:line, behind the variable that it names; not here: default.
+    # Maps a key such as raft.listen to file:line, preceded by any environment variables that it
+    # uses. A key that is absent has its default.
     origins: Mapping[str, str]
 
 
 def load(path: str | os.PathLike[str]) -> model.Config:
-    """The configuration in the file `path`; ConfigError with one line for every mistake."""
+    """Load the configuration file at `path`, raising ConfigError with one line per error."""
     return load_with_origins(path).config
 
 
 def load_with_origins(path: str | os.PathLike[str]) -> Loaded:
-    """The same, with warnings and origins, for `heroctl config`."""
+    """Load a configuration file and return it with its warnings and key origins."""
     name = os.fspath(path)
     try:
         text = text_of(path)
     except ConfigError as error:
         if isinstance(error.__cause__, FileNotFoundError):
-            error.hint = "name it with --config FILE or HEROCTL_CONFIG"
+            error.hint = "set its path with --config FILE or HEROCTL_CONFIG"
         raise
-    if not text.strip():  # with the defaults it would found another cluster, without backups
+    if not text.strip():  # With the defaults, the node would create a new cluster without backups.
         raise ConfigError(
-            f"{name} is empty, as a full disk leaves it",
-            hint="put a copy of it back; who wants the defaults writes a comment into it",
+            f"{name} is empty, possibly because the disk was full when it was written",
+            hint="restore it from a copy; to use the defaults, write a comment in the file",
         )
     mode = Path(path).stat().st_mode
-    document = _one_document(text, name)
-    substituted = _substitute(document)
+    document = _parse_single_document(text, name)
+    substituted = _substitute_variables(document)
     _check_inline_secrets(document, substituted, name, mode)
-    block = _validate(document, substituted, name)
-    config = _build(block, document, name)
+    block = _validate_document(document, substituted, name)
+    config = _build_config(block, document, name)
     origins = {
-        key_of(path): f"{_by_environment(substituted.get(path))}{name}:{document.place(path)[0]}"
+        key_of(
+            path
+        ): f"{_describe_environment_origin(substituted.get(path))}{name}:{document.place(path)[0]}"
         for path, _ in leaves(document.value)
         if path
     }
-    warnings = [*_other_port(block, config), *_check_api_listen(block, config), *_warnings(config)]
+    warnings = [
+        *_check_advertised_port(block, config),
+        *_check_api_listen(block, config),
+        *_collect_warnings(config),
+    ]
     return Loaded(config, tuple(warnings), origins)
 
 
-def _one_document(text: str, name: str) -> Document:
+def _parse_single_document(text: str, name: str) -> Document:
     documents = read_documents(text, name=name)
     if len(documents) > 1:
         line = documents[1].place(())[0]
-        raise ConfigError(f"{name}:{line}:1: a second document; allowed: one")
+        raise ConfigError(f"{name}:{line}:1: found a second document; allowed: one")
     document = documents[0] if documents else Document(value={})
     if not isinstance(document.value, dict):
         allowed = ", ".join(explain.keys_of(schema.Config))
-        found = describe_non_mapping(document.value)
-        raise ConfigError(f"{name}:1:1: must be a mapping of {allowed}; {found}")
+        description = describe_non_mapping(document.value)
+        raise ConfigError(f"{name}:1:1: must be a mapping of {allowed}; {description}")
     return document
 
 
-def _by_environment(variables: str | None) -> str:
+def _describe_environment_origin(variables: str | None) -> str:
     return f"environment {variables} by " if variables else ""
 
 
-def _substitute(document: Document) -> dict[KeyPath, str]:
-    """Puts the environment's values in for ${NAME}; where that was done, and by which variables."""
-    done: dict[KeyPath, str] = {}
+def _substitute_variables(document: Document) -> dict[KeyPath, str]:
+    """Replace each ${NAME} with its environment value; return the variables used, by path."""
+    variables: dict[KeyPath, str] = {}
     for path, value in list(leaves(document.value)):
         if not isinstance(value, str) or "${" not in value:
             continue
         names = _VARIABLE.findall(value)
         missing = [n for n in names if n not in os.environ]
         for name in missing:
-            what = _describe_missing_variable(name, path)
-            document.problems.append((document.place(path), path, what))
+            message = _describe_missing_variable(name, path)
+            document.problems.append((document.place(path), path, message))
         if not missing:
-            text = _VARIABLE.sub(lambda found: os.environ[found[1]], value)
-            _put(document.value, path, text)
-        done[path] = ", ".join(names)
-    return done
+            text = _VARIABLE.sub(lambda match: os.environ[match[1]], value)
+            _set_at_path(document.value, path, text)
+        variables[path] = ", ".join(names)
+    return variables
 
 
 def _describe_missing_variable(name: str, path: KeyPath) -> str:
-    """Name the variable, unless the text in the braces may be a secret, as in ${NAME:-default}."""
+    """Describe an unset variable without quoting text that may be a secret.
+
+    The braces can hold a secret in a form such as ${NAME:-default}.
+    """
     if not name.isidentifier():
         return "only the name of an environment variable is allowed in ${...}, without a default"
-    shown = HIDDEN if is_secret_path(path) and not name.isupper() else repr(name)
-    return f"the environment has no variable {shown}"
+    label = HIDDEN if is_secret_path(path) and not name.isupper() else repr(name)
+    return f"the environment has no variable {label}"
 
 
-def _put(tree: Any, path: KeyPath, value: Value) -> None:
+def _set_at_path(tree: Any, path: KeyPath, value: Value) -> None:
     for part in path[:-1]:
         tree = tree[part]
     tree[path[-1]] = value
@@ -130,65 +141,69 @@ def _put(tree: Any, path: KeyPath, value: Value) -> None:
 def _check_inline_secrets(
     document: Document, substituted: Container[KeyPath], name: str, mode: int
 ) -> None:
-    """A secret that stands in the file itself, while others may read the file, is a mistake."""
+    """Report each secret written directly in a file that other users can read."""
     if not mode & 0o007:
         return
     for path, value in leaves(document.value):
         is_secret = path and path[-1] in SECRET_KEYS and path not in substituted
         if is_secret and value not in (None, HIDDEN):
-            what = (
-                "a secret stands here, and others can read this file; allowed: ${VARIABLE}, or the "
+            message = (
+                "this is a secret, and others can read this file; allowed: ${VARIABLE}, or the "
                 f"key {path[-1]}_file, or chmod o= {in_command(Path(name))}"
             )
-            document.problems.append((document.place(path), path, what))
+            document.problems.append((document.place(path), path, message))
 
 
-def _validate(document: Document, substituted: Mapping[KeyPath, str], name: str) -> schema.Config:
-    """The checked blocks; ConfigError with every mistake of the text, its types and its values."""
-    # A key without a value counts as left out, so that a block may be commented away.
+def _validate_document(
+    document: Document, substituted: Mapping[KeyPath, str], name: str
+) -> schema.Config:
+    """Validate a document against the schema, raising ConfigError that lists every error."""
+    # A key without a value counts as omitted, so a block's contents can be commented out.
     tree = {k: v for k, v in document.value.items() if v is not None}  # type: ignore[union-attr]
     problems = list(document.problems)
     block = None
     try:
         block = schema.Config.model_validate(tree)
     except ValidationError as error:
-        if _read_as_needed(error, document, substituted):
-            return _validate(document, substituted, name)
-        told = {path for _, path, _ in problems}
-        for place, path, what in explain.problems(error, document, schema.Config):
+        if _coerce_substituted_values(error, document, substituted):
+            return _validate_document(document, substituted, name)
+        reported_paths = {path for _, path, _ in problems}
+        for place, path, message in explain.problems(error, document, schema.Config):
             source = (
-                f" (from {substituted[path]} of the environment)" if path in substituted else ""
+                f" (from environment variable {substituted[path]})" if path in substituted else ""
             )
-            if path not in told:
-                problems.append((place, path, what + source))
-    problems += _open_files(document)
-    told = {path for _, path, _ in problems}
-    problems += [p for p in _beyond_loopback(document) if p[1] not in told]
+            if path not in reported_paths:
+                problems.append((place, path, message + source))
+    problems += _find_exposed_files(document)
+    reported_paths = {path for _, path, _ in problems}
+    problems += [p for p in _find_non_loopback_addresses(document) if p[1] not in reported_paths]
     if problems or block is None:
         lines = [complaint(name, *problem) for problem in sorted(problems, key=lambda p: p[0])]
         raise ConfigError("\n".join(lines))
     return block
 
 
-def _read_as_needed(
+def _coerce_substituted_values(
     error: ValidationError, document: Document, substituted: Container[KeyPath]
 ) -> bool:
-    """Makes a number, or true or false, of what the environment gave where one is needed; True when
-    it did so."""
+    """Convert substituted strings to integers or booleans where the schema requires them.
+
+    Return whether any value was converted.
+    """
     is_changed = False
     for path, text in explain.plain_values_needed(error, document):
         if path in substituted:
             value = plain_value(text.strip())
             if value is not None:
-                _put(document.value, path, value)
+                _set_at_path(document.value, path, value)
                 is_changed = True
     return is_changed
 
 
-def _beyond_loopback(document: Document) -> list[tuple[tuple[int, int], KeyPath, str]]:
-    """Addresses that other machines can reach, without TLS."""
+def _find_non_loopback_addresses(document: Document) -> list[tuple[tuple[int, int], KeyPath, str]]:
+    """Report each address that other machines can reach although TLS is not configured."""
     values = dict(leaves(document.value))
-    found: list[tuple[tuple[int, int], KeyPath, str]] = []
+    problems: list[tuple[tuple[int, int], KeyPath, str]] = []
     paths: tuple[KeyPath, ...] = (("raft", "listen"), ("raft", "advertise"), ("api", "listen"))
     for path in paths:
         address = values.get(path)
@@ -197,41 +212,46 @@ def _beyond_loopback(document: Document) -> list[tuple[tuple[int, int], KeyPath,
         try:
             model.check_loopback(address)
         except ValueError as error:
-            found.append((document.place(path), path, f"{error}, or {model.TLS_RULE}"))
-    return found
+            problems.append((document.place(path), path, f"{error}, or {model.TLS_RULE}"))
+    return problems
 
 
-def _open_files(document: Document) -> list[tuple[tuple[int, int], KeyPath, str]]:
-    """Files that hold a secret and that others than their owner can read."""
-    found = []
+def _find_exposed_files(document: Document) -> list[tuple[tuple[int, int], KeyPath, str]]:
+    """Report each key or secret file that users other than its owner can read."""
+    problems = []
     for path, value in leaves(document.value):
         key = next((p for p in reversed(path) if isinstance(p, str)), "")
         if not key.endswith("_file") or key in _PUBLIC_FILES or not isinstance(value, str):
             continue
         if is_exposed(value):
-            what = f"{value} can be read by others; allowed: chmod 600 {in_command(Path(value))}"
-            found.append((document.place(path), path, what))
-    return found
+            message = f"{value} can be read by others; allowed: chmod 600 {in_command(Path(value))}"
+            problems.append((document.place(path), path, message))
+    return problems
 
 
-def _build(block: schema.Config, document: Document, name: str) -> model.Config:
-    """The values of the checked blocks; ConfigError for values that do not go together."""
-    own = block.node.name if "name" in block.node.model_fields_set else _host_name()
+def _build_config(block: schema.Config, document: Document, name: str) -> model.Config:
+    """Build the frozen configuration, raising ConfigError if its values conflict."""
+    node_name = (
+        block.node.name if "name" in block.node.model_fields_set else _get_default_node_name()
+    )
     peers = dict(block.raft.peers)
-    listed = peers.pop(own, None)  # the same list may be used on every node
-    advertise = block.raft.advertise or listed
+    # Every node may use the same list, which then includes the node itself.
+    listed_address = peers.pop(node_name, None)
+    advertise = block.raft.advertise or listed_address
     try:
-        if listed is not None and listed != advertise:
-            raise ConfigError(f"raft.peers: {own} is at {listed}, raft.advertise says {advertise}")
+        if listed_address is not None and listed_address != advertise:
+            raise ConfigError(
+                f"raft.peers: {node_name} is at {listed_address}, but raft.advertise is {advertise}"
+            )
         raft = block.raft.model_copy(update={"peers": peers, "advertise": advertise})
-        node = block.node.model_copy(update={"name": own})
-        named = [
+        node = block.node.model_copy(update={"name": node_name})
+        destinations = [
             s if s.name else s.model_copy(update={"name": f"{s.type}-{i}"})
             for i, s in enumerate(block.backup.storage, 1)
         ]
-        backup = block.backup.model_copy(update={"storage": named})
+        backup = block.backup.model_copy(update={"storage": destinations})
         update = {"raft": raft, "node": node, "backup": backup}
-        config: model.Config = _freeze(model.Config, block.model_copy(update=update))
+        config: model.Config = _freeze_block(model.Config, block.model_copy(update=update))
         return config
     except (ConfigError, ValueError) as error:
         key = tuple(str(error).split(":", 1)[0].split("."))
@@ -239,38 +259,45 @@ def _build(block: schema.Config, document: Document, name: str) -> model.Config:
         raise ConfigError(f"{name}:{line}:{column}: {error}") from error
 
 
-def _host_name() -> str:
+def _get_default_node_name() -> str:
     try:
         return check_name(socket.gethostname().split(".")[0])
     except ValueError:
         return model.Node().name
 
 
-def _freeze(kind: type[Any], block: Any) -> Any:
-    """The frozen value of class `kind` with the fields of `block`, all the way down."""
+def _freeze_block(kind: type[Any], block: Any) -> Any:
+    """Convert a pydantic block recursively to the frozen dataclass `kind`."""
     hints = get_type_hints(kind)
-    return kind(**{f.name: _frozen(hints[f.name], getattr(block, f.name)) for f in fields(kind)})
+    return kind(
+        **{f.name: _freeze_value(hints[f.name], getattr(block, f.name)) for f in fields(kind)}
+    )
 
 
-def _frozen(hint: Any, value: Any) -> Any:
+def _freeze_value(hint: Any, value: Any) -> Any:
     inner = next((a for a in get_args(hint) if is_dataclass(a)), hint)
     if is_dataclass(inner) and isinstance(value, schema.Block):
-        return _freeze(inner, value)  # type: ignore[arg-type]
+        return _freeze_block(inner, value)  # type: ignore[arg-type]
     if isinstance(value, list):
-        return tuple(_frozen(inner, item) for item in value)
+        return tuple(_freeze_value(inner, item) for item in value)
     if isinstance(value, dict):
-        return {key: _frozen(inner, item) for key, item in value.items()}
+        return {key: _freeze_value(inner, item) for key, item in value.items()}
     return value
 
 
-def _other_port(block: schema.Config, config: model.Config) -> Iterator[str]:
-    """An own entry in raft.peers that does not lead to raft.listen, unless a port is mapped."""
-    listens, told = (a.rpartition(":")[2] for a in (config.raft.listen, config.raft.advertised))
-    if block.raft.advertise is None and listens != told:
+def _check_advertised_port(block: schema.Config, config: model.Config) -> Iterator[str]:
+    """Warn if this node's entry in raft.peers has a different port from raft.listen.
+
+    Setting raft.advertise declares that the port is mapped and suppresses the warning.
+    """
+    listen_port, advertised_port = (
+        a.rpartition(":")[2] for a in (config.raft.listen, config.raft.advertised)
+    )
+    if block.raft.advertise is None and listen_port != advertised_port:
         yield (
-            f"raft.listen has port {listens}, but this node's own entry in raft.peers, where the "
-            f"others look for it, is {config.raft.advertised}: correct one of them, or say with "
-            "raft.advertise that the port is mapped"
+            f"raft.listen has port {listen_port}, but peers use this node's entry in raft.peers, "
+            f"{config.raft.advertised}: correct one of them, or set raft.advertise if the port is "
+            "mapped"
         )
 
 
@@ -280,34 +307,41 @@ def _check_api_listen(block: schema.Config, config: model.Config) -> Iterator[st
         host = config.raft.advertised.rpartition(":")[0]
         yield (
             "api.listen is not set, so clients on other machines cannot connect: set it to "
-            f"{host}:{model.API_PORT}, or to {config.api.listen} if only local clients should"
+            f"{host}:{model.API_PORT}, or to {config.api.listen} for local clients only"
         )
 
 
-def _warnings(config: model.Config) -> list[str]:
-    """What is allowed, but will not do what the operator expects."""
-    found = [
-        f"{key} is {HIDDEN}, as heroctl config show prints it: put the secret there"
+def _collect_warnings(config: model.Config) -> list[str]:
+    """Return warnings for settings that are valid but unlikely to work as intended."""
+    warnings = [
+        f"{key} is {HIDDEN}, the placeholder from heroctl config show: set the real secret"
         for key, value in values.leaves(config)
         if value == model.Secret(HIDDEN)
     ]
     backup = config.backup
     if backup.enabled and not (backup.encryption_key_file or backup.encryption_recipients):
-        found.append("backup.enabled is true without backup.encryption_key_file: no snapshot")
+        warnings.append(
+            "backup.enabled is true without backup.encryption_key_file: no snapshot can be taken"
+        )
     if backup.enabled and not backup.storage:
-        found.append("backup.enabled is true without backup.storage: copies stay on this machine")
+        warnings.append(
+            "backup.enabled is true without backup.storage: copies stay on this machine"
+        )
     if backup.continuous and not backup.enabled:
-        found.append("backup.continuous does nothing without backup.enabled: true")
+        warnings.append("backup.continuous does nothing without backup.enabled: true")
     schedule = Schedule(backup.schedule, backup.timezone)
     gap_days = schedule.longest_gap_ms() / _DAY_MS if backup.enabled else 0
     if backup.retention_days < 2 * gap_days:
-        found.append(
-            f"backup.retention_days is {backup.retention_days}, and up to {gap_days:.0f} days lie "
-            f"between two snapshots: only backup.keep_at_least ({backup.keep_at_least}) keeps them"
+        warnings.append(
+            f"backup.retention_days is {backup.retention_days}, but snapshots are up to "
+            f"{gap_days:.0f} days apart: only backup.keep_at_least ({backup.keep_at_least}) keeps "
+            "them"
         )
     target = backup.test_restore.target
     if backup.test_restore.enabled and target and target not in config.clusters:
-        found.append(f"backup.test_restore.target is {target}, which clusters: does not name")
+        warnings.append(
+            f"backup.test_restore.target is {target}, which is not defined in clusters"
+        )
     if len(config.raft.peers) == 1:
-        found.append("two nodes have no majority when one is lost; use one, three or five")
-    return found
+        warnings.append("two nodes have no majority when one is lost; use one, three or five")
+    return warnings

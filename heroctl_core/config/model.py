@@ -1,7 +1,8 @@
-"""The configuration as plain values: what server.yaml says once it has been checked.
+"""The validated contents of server.yaml, as frozen dataclasses.
 
-Must not know YAML, files or the environment: an embedded node builds these values itself and
-loads none of the libraries that read them from a file (config/load.py).
+This module must not depend on YAML, files or the environment. An embedded node builds these values
+directly and imports none of the libraries that config/load.py needs. config/keys.py describes each
+field.
 """
 
 from __future__ import annotations
@@ -23,14 +24,15 @@ DEFAULT_CONFIG_FILE: Final = Path("/etc/heroctl/server.yaml")
 DEFAULT_DATA_DIR: Final = Path("/var/lib/heroctl")
 RUN_SOCKET: Final = Path("/run/heroctl/heroctl.sock")
 SOCKET_NAME: Final = "heroctl.sock"
-ELECTION_TIMEOUT_MS: Final = (100, 60_000)  # below, a busy machine is taken for a dead one
+# The allowed range. Below it, a busy machine is mistaken for a dead one.
+ELECTION_TIMEOUT_MS: Final = (100, 60_000)
 
 TLS_RULE: Final = "any address with tls: ca_file, cert_file and key_file"
 
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Secret:
-    """A text that never shows in a repr, a message or a log; `.value` is the text."""
+    """A string that is hidden in reprs, messages and logs. `value` holds the text."""
 
     value: str
 
@@ -40,15 +42,15 @@ class Secret:
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """`cluster:` – the name that operators type, and how many nodes make the first start."""
+    """The `cluster:` block: the cluster name and the number of nodes that bootstrap it."""
 
     name: str = "heroctl"
-    bootstrap_expect: int | None = None  # None: this node and all its peers
+    bootstrap_expect: int | None = None  # None means this node and all its peers.
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """`node:` – this node's name and its data folder."""
+    """The `node:` block: this node's name and data directory."""
 
     name: str = "node-1"
     data_dir: Path = DEFAULT_DATA_DIR
@@ -56,22 +58,22 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class Raft:
-    """`raft:` – where the nodes talk to each other. `peers` are the others: name to address."""
+    """The `raft:` block. `peers` maps the name of each other node to its address."""
 
     listen: str = f"127.0.0.1:{RAFT_PORT}"
-    advertise: str | None = None  # None: the same as listen
+    advertise: str | None = None  # None means the same as `listen`.
     peers: Mapping[str, str] = field(default_factory=dict)
     election_timeout_ms: int = 1000
 
     @property
     def advertised(self) -> str:
-        """The address under which the peers reach this node."""
+        """The address that peers use to reach this node."""
         return self.advertise or self.listen
 
 
 @dataclass(frozen=True, slots=True)
 class Api:
-    """`api:` – where clients talk to this node. `socket` None: see Config.socket_path()."""
+    """The `api:` block: client listeners. `Config.socket_path` gives the default socket."""
 
     listen: str = f"127.0.0.1:{API_PORT}"
     socket: Path | None = None
@@ -80,7 +82,7 @@ class Api:
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """`tls:` – certificates of this node, for the other nodes and for clients. All or none."""
+    """The `tls:` block: certificate files for peers and clients. Set all three or none."""
 
     ca_file: Path | None = None
     cert_file: Path | None = None
@@ -89,27 +91,30 @@ class Tls:
 
 @dataclass(frozen=True, slots=True)
 class Secrets:
-    """`secrets:` – the key file that wraps the keyring; None: the first backup key."""
+    """The `secrets:` block: the key that wraps the keyring, or None for the first backup key."""
 
     key_file: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """`limits:` – maxima that may differ from node to node. What the replicated state allows is
-    the same everywhere (limits.py) and cannot be configured."""
+    """The `limits:` block: limits that may differ between nodes.
+
+    Limits on the replicated state (limits.py) are the same everywhere and cannot be configured.
+    """
 
     api_body_bytes: int = limits.API_BODY_BYTES
     api_threads: int = 16
     api_connections: int = limits.API_CONNECTIONS
     api_requests_per_s: int = limits.API_REQUESTS_PER_S
     api_strangers_per_s: int = limits.API_STRANGERS_PER_S
-    node_silence_s: int = 60  # a catalogued node whose heartbeats end is lost after it
+    # A catalog node is marked as lost after this long without a heartbeat.
+    node_silence_s: int = 60
 
 
 @dataclass(frozen=True, slots=True)
 class Log:
-    """`log:` – how much a server says of itself, and in which form."""
+    """The `log:` block: the level and format of the server log."""
 
     level: str = "info"  # debug | info | warning | error
     format: str = "text"  # text | json
@@ -117,7 +122,7 @@ class Log:
 
 @dataclass(frozen=True, slots=True)
 class Storage:
-    """One entry of `backup.storage:`, a destination for copies of snapshots."""
+    """One entry of `backup.storage:`, a backup destination."""
 
     type: str  # s3 | local
     name: str
@@ -133,29 +138,35 @@ class Storage:
     addressing_style: str = "auto"  # auto | path | virtual
     provider: str | None = None  # aws | r2 | b2 | wasabi | minio
     proxy_url: str | None = None
-    timeout_s: int = 120  # without a byte: what buffers on the way hold may take long
-    connections: int | None = None  # for one upload; None: what suits the provider
+    timeout_s: int = 120  # This is an idle timeout. Buffers along the way can take long to drain.
+    connections: int | None = None  # Connections per upload. None uses the provider's default.
     server_side_encryption: str | None = None  # AES256 | aws:kms
     kms_key_id: str | None = None
-    path: Path | None = None  # folder of a local destination
+    path: Path | None = None  # The directory of a local destination.
     offsite: bool = False
     medium: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class RestoreTest:
-    """`backup.test_restore:` – the drill."""
+    """The `backup.test_restore:` block: scheduled restore tests."""
 
     enabled: bool = False
     schedule: str = "0 4 1 * *"
-    target: str | None = None  # a name of `clusters:`; None: a scratch node on this machine
-    max_age_days: int | None = None  # None: two intervals of the schedule
+    target: str | None = None  # A name under `clusters:`, or None for a local scratch node.
+    max_age_days: int | None = None  # None means two intervals of the schedule.
 
 
 @dataclass(frozen=True, slots=True)
 class Keep:
-    """`backup.keep:` – of how many days, weeks, months and years the last snapshot stays, beside
-    those of `retention_days`."""
+    """The `backup.keep:` block: snapshots kept in addition to those of `retention_days`.
+
+    Attributes:
+        daily: The number of days for which the last snapshot of each is kept.
+        weekly: The number of weeks for which the last snapshot of each is kept.
+        monthly: The number of months for which the last snapshot of each is kept.
+        yearly: The number of years for which the last snapshot of each is kept.
+    """
 
     daily: int = 0
     weekly: int = 0
@@ -165,15 +176,15 @@ class Keep:
 
 @dataclass(frozen=True, slots=True)
 class Continuous:
-    """`backup.continuous:` – changes go to the destinations between two snapshots."""
+    """The `backup.continuous:` block: uploading changes between snapshots."""
 
-    every_s: int = 60  # a change waits so long at most before it is sent
-    keep_days: int = 7  # in which a restore finds any moment
+    every_s: int = 60  # The longest that a change waits before it is uploaded.
+    keep_days: int = 7  # The point-in-time recovery window.
 
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """`backup:` – when, where to, under which keys, and what is kept."""
+    """The `backup:` block: schedule, destinations, encryption keys and retention."""
 
     enabled: bool = False
     schedule: str = "0 3 * * *"
@@ -182,17 +193,17 @@ class Backup:
     retention_days: int = 30
     keep_at_least: int = 3
     keep: Keep = field(default_factory=Keep)
-    max_age_hours: int | None = None  # None: two intervals of the schedule
+    max_age_hours: int | None = None  # None means two intervals of the schedule.
     storage: tuple[Storage, ...] = ()
-    encryption_key_file: tuple[Path, ...] = ()  # the first encrypts, all decrypt
-    encryption_recipients: tuple[str, ...] = ()  # can decrypt too; their keys are elsewhere
+    encryption_key_file: tuple[Path, ...] = ()  # The first key encrypts; all keys decrypt.
+    encryption_recipients: tuple[str, ...] = ()  # Public keys whose owners can also decrypt.
     test_restore: RestoreTest = field(default_factory=RestoreTest)
-    continuous: Continuous | None = None  # None: snapshots alone
+    continuous: Continuous | None = None  # None turns continuous backup off.
 
 
 @dataclass(frozen=True, slots=True)
 class AlertChannel:
-    """One entry of `alerts:`, a channel that hears about failures."""
+    """One entry of `alerts:`, a channel that receives alert notifications."""
 
     type: str  # webhook | slack | smtp | apprise
     name: str
@@ -208,16 +219,16 @@ class AlertChannel:
 
 @dataclass(frozen=True, slots=True)
 class NamedCluster:
-    """One entry of `clusters:`, a cluster that a drill may use."""
+    """One entry of `clusters:`, a cluster that restore tests can restore into."""
 
-    addr: str  # https://HOST:PORT, or on this machine HOST:PORT
+    addr: str  # https://HOST:PORT, or HOST:PORT for a loopback address.
     token_file: Path | None = None
-    ca_file: Path | None = None  # None: that of `tls:`
+    ca_file: Path | None = None  # None means `tls.ca_file`.
 
 
 @dataclass(frozen=True, slots=True)
 class Drill:
-    """`drill:` – whether this cluster lends itself to the drills of another one."""
+    """The `drill:` block: whether other clusters may run restore tests on this cluster."""
 
     may_be_wiped: bool = False
     token_file: Path | None = None
@@ -225,7 +236,25 @@ class Drill:
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """Everything that server.yaml says. An impossible combination cannot be built: ConfigError."""
+    """The complete configuration of a node, with one attribute per block of server.yaml.
+
+    Attributes:
+        cluster: The cluster name and the number of nodes that bootstrap it.
+        node: This node's name and data directory.
+        raft: The Raft addresses, peers and election timeout.
+        api: The addresses on which clients connect.
+        tls: The certificate files for peers and clients.
+        secrets: The key file that protects stored secrets.
+        limits: The limits of this node.
+        log: The level and format of the server log.
+        backup: The backup schedule, destinations, keys and retention.
+        alerts: The channels that receive alerts.
+        clusters: Other clusters that restore tests can restore into, by name.
+        drill: Whether other clusters may run restore tests on this cluster.
+
+    Raises:
+        ConfigError: A name or address is invalid, or two values conflict.
+    """
 
     cluster: Cluster = field(default_factory=Cluster)
     node: Node = field(default_factory=Node)
@@ -251,25 +280,27 @@ class Config:
                 split_address(address)
         except ValueError as error:
             raise ConfigError(str(error)) from error
-        found = contradiction(self)
-        if found:
-            raise ConfigError(": ".join(found))
+        conflict = contradiction(self)
+        if conflict:
+            raise ConfigError(": ".join(conflict))
 
     @property
     def has_tls(self) -> bool:
-        """Whether the nodes talk to each other over TLS."""
+        """Whether the nodes communicate over TLS."""
         return self.tls.cert_file is not None
 
     @property
     def expected_voters(self) -> int:
-        """How many nodes must have answered before the first start makes a cluster."""
+        """The number of nodes that must respond at first start before a cluster is formed."""
         return self.cluster.bootstrap_expect or len(self.raft.peers) + 1
 
     def socket_path(self) -> Path:
-        """Where this node's unix socket is: as configured, else in the data folder.
+        """Return the path of this node's Unix socket.
 
-        A server with the default data folder uses /run/heroctl when that folder exists: the unit
-        makes it. Any other node must not take that name away from it.
+        Returns:
+            `api.socket` if it is set. Otherwise a node with the default data directory uses
+            /run/heroctl if the systemd unit has created it. Any other node uses its own data
+            directory, so that it cannot take over the system server's socket.
         """
         if self.api.socket is not None:
             return self.api.socket
@@ -279,62 +310,63 @@ class Config:
 
 
 def contradiction(config: Config) -> tuple[str, str] | None:
-    """The key and the reason of the first two values that do not go together, or None."""
+    """Return the key and reason of the first conflict between settings, or None."""
     nodes = len(config.raft.peers) + 1
     if config.node.name in config.raft.peers:
         return "raft.peers", f"{config.node.name!r} is this node; allowed: the other nodes"
     shortest, longest = ELECTION_TIMEOUT_MS
     if not shortest <= config.raft.election_timeout_ms <= longest:
-        told = f"is {config.raft.election_timeout_ms}; allowed: {shortest} to {longest}"
-        return "raft.election_timeout_ms", told
+        reason = f"is {config.raft.election_timeout_ms}; allowed: {shortest} to {longest}"
+        return "raft.election_timeout_ms", reason
     if (config.cluster.bootstrap_expect or 1) > nodes:
         return (
             "cluster.bootstrap_expect",
-            f"is {config.cluster.bootstrap_expect}, but this node and raft.peers are {nodes}",
+            f"is {config.cluster.bootstrap_expect}, but the node count is only {nodes}",
         )
-    taken = {config.raft.advertised: config.node.name}
+    names_by_address = {config.raft.advertised: config.node.name}
     for name, address in config.raft.peers.items():
-        if (first := taken.setdefault(address, name)) != name:
+        if (first := names_by_address.setdefault(address, name)) != name:
             return "raft.peers", f"{address} is the address of two nodes, {first} and {name}"
-    if found := _transport_fault(config):
-        return found
+    if conflict := _find_transport_conflict(config):
+        return conflict
     backup = config.backup
-    is_sealed = bool(config.secrets.key_file or backup.encryption_key_file)
-    if backup.encryption_recipients and not is_sealed:
-        told = "a recipient's key is not here, and stored secrets need one that is; "
-        return "backup.encryption_recipients", told + "allowed: together with secrets.key_file"
+    has_secrets_key = bool(config.secrets.key_file or backup.encryption_key_file)
+    if backup.encryption_recipients and not has_secrets_key:
+        reason = "stored secrets need a key file on this node, and a recipient has none; "
+        return "backup.encryption_recipients", reason + "allowed: together with secrets.key_file"
     if config.raft.listen == config.api.listen:
-        return "api.listen", f"{config.api.listen} is the address of raft.listen too"
-    return _storage_fault(config)
+        return "api.listen", f"{config.api.listen} is also the address of raft.listen"
+    return _find_storage_conflict(config)
 
 
-def _storage_fault(config: Config) -> tuple[str, str] | None:
-    """Two destinations that would be taken for each other, or wrongly count as two copies."""
+def _find_storage_conflict(config: Config) -> tuple[str, str] | None:
+    """Report two destinations that share a name, or a location that would count twice."""
     names = set[str]()
-    own = config.node.data_dir / "backups"  # where each node keeps what it made
-    places: dict[tuple[object, ...], str] = {(own, None, None, ""): "the data folder"}
+    local_dir = config.node.data_dir / "backups"  # Each node keeps the snapshots that it took here.
+    locations: dict[tuple[object, ...], str] = {(local_dir, None, None, ""): "the data directory"}
     for storage in config.backup.storage:
         if storage.name in names:
             return "backup.storage", f"{storage.name} is the name of two destinations"
-        place = (storage.path, storage.endpoint_url, storage.bucket, storage.prefix)
-        if place in places:
-            told = f"{places[place]} and {storage.name} are the same place: that is one copy"
-            return "backup.storage", told
+        location = (storage.path, storage.endpoint_url, storage.bucket, storage.prefix)
+        if location in locations:
+            pair = f"{locations[location]} and {storage.name}"
+            reason = f"{pair} are the same location, so they count as one copy"
+            return "backup.storage", reason
         names.add(storage.name)
-        places[place] = storage.name
+        locations[location] = storage.name
     return None
 
 
-def _transport_fault(config: Config) -> tuple[str, str] | None:
-    """What is wrong with how nodes and clients reach this one."""
-    given = [path is not None for path in (config.tls.ca_file, config.tls.cert_file,
+def _find_transport_conflict(config: Config) -> tuple[str, str] | None:
+    """Report an incomplete TLS setup, or an address that is unreachable or needs TLS."""
+    is_set = [path is not None for path in (config.tls.ca_file, config.tls.cert_file,
                                            config.tls.key_file)]  # fmt: skip
-    if any(given) and not all(given):
-        return "tls", "ca_file, cert_file and key_file belong together; allowed: all or none"
+    if any(is_set) and not all(is_set):
+        return "tls", "ca_file, cert_file and key_file must be set together; allowed: all or none"
     if config.has_tls:
         host, _ = split_address(config.raft.advertised)
-        nowhere = f"no peer can reach {host}; allowed: this node's own address"
-        return ("raft.advertise", nowhere) if host in ("0.0.0.0", "::") else None  # noqa: S104
+        reason = f"no peer can reach {host}; allowed: this node's own address"
+        return ("raft.advertise", reason) if host in ("0.0.0.0", "::") else None  # noqa: S104
     for key, address in (
         ("raft.listen", config.raft.listen),
         ("raft.advertise", config.raft.advertised),

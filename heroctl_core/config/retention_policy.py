@@ -12,8 +12,13 @@ from .model import Backup, Keep
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """Which backups to keep. `changes_days` is the window of point-in-time recovery, 0 without
-    continuous backup.
+    """The rules that decide which backups are kept.
+
+    Attributes:
+        retention_days: The number of days for which every snapshot is kept.
+        keep_at_least: The minimum number of snapshots to keep, regardless of age.
+        keep: The daily, weekly, monthly and yearly snapshots that are also kept.
+        changes_days: The point-in-time recovery window in days, or 0 without continuous backup.
 
     Raises:
         ConfigError: The policy would keep nothing.
@@ -33,13 +38,20 @@ class Policy:
 
     @classmethod
     def of(cls, block: Backup) -> Policy:
-        """Return the policy that `backup:` configures."""
+        """Return the policy that a `backup:` block configures.
+
+        Args:
+            block: The `backup` attribute of a `Config`.
+        """
         days = block.continuous.keep_days if block.continuous else 0
         return cls(block.retention_days, block.keep_at_least, block.keep, days)
 
     @classmethod
     def parse(cls, stored: object) -> Policy:
-        """Read the form that `dataclasses.asdict` gives a policy, ignoring unknown keys.
+        """Build a policy from its `dataclasses.asdict` form, ignoring unknown keys.
+
+        Args:
+            stored: The mapping to read.
 
         Raises:
             ValueError: A key is missing or has an invalid value.
@@ -47,20 +59,27 @@ class Policy:
         if not isinstance(stored, Mapping) or not isinstance(stored.get("keep"), Mapping):
             raise ValueError("retention is not a policy")
         return cls(
-            _read_count(stored, "retention_days", least=1),
-            _read_count(stored, "keep_at_least", least=1),
+            _read_count(stored, "retention_days", minimum=1),
+            _read_count(stored, "keep_at_least", minimum=1),
             Keep(*(_read_count(stored["keep"], period.name) for period in fields(Keep))),
             _read_count(stored, "changes_days"),
         )
 
     @property
     def days(self) -> int:
-        """How long every snapshot is kept. This covers the window of point-in-time recovery, or a
-        restore would have to replay the changes of the whole window."""
+        """The number of days for which every snapshot is kept.
+
+        This covers the point-in-time recovery window. Otherwise a restore would have to replay the
+        changes of the whole window.
+        """
         return max(self.retention_days, self.changes_days)
 
     def union(self, other: Policy) -> Policy:
-        """Return the policy that keeps whatever either policy keeps."""
+        """Return the policy that keeps every backup that either policy keeps.
+
+        Args:
+            other: The policy to combine with this one.
+        """
         return Policy(
             max(self.retention_days, other.retention_days),
             max(self.keep_at_least, other.keep_at_least),
@@ -69,8 +88,8 @@ class Policy:
         )
 
 
-def _read_count(stored: Mapping[str, Any], key: str, least: int = 0) -> int:
+def _read_count(stored: Mapping[str, Any], key: str, minimum: int = 0) -> int:
     value = stored.get(key)
-    if type(value) is not int or not least <= value < 2**63:
-        raise ValueError(f"{key} of retention is not a number of at least {least}")
+    if type(value) is not int or not minimum <= value < 2**63:
+        raise ValueError(f"{key} of retention is not a number of at least {minimum}")
     return value

@@ -1,7 +1,8 @@
-"""What may stand in server.yaml: one pydantic class for each block. Used by config/load.py only.
+"""The schema of server.yaml, with one pydantic class for each block.
 
-The classes mirror the values of config/model.py name by name (a test compares them); here are the
-ranges and words that are allowed. Strict: a number in quotes is no number.
+The classes mirror those in config/model.py name by name, which a test checks, and add the allowed
+ranges and values. Their names are also the `$defs` keys of the JSON Schema. Validation is strict: a
+quoted number is not a number.
 """
 
 from __future__ import annotations
@@ -24,18 +25,18 @@ from .s3_providers import check_bucket, endpoint_of
 
 
 class Block(BaseModel):
-    """A mapping whose keys are all known."""
+    """A mapping in server.yaml that rejects unknown keys."""
 
     model_config = ConfigDict(extra="forbid", strict=True, frozen=True, hide_input_in_errors=True)
 
 
-def _address(text: str) -> str:
+def _validate_address(text: str) -> str:
     model.split_address(text)
     return text
 
 
-def _api_address(text: str) -> str:
-    """As a client takes it, but for unix sockets: no token goes over them."""
+def _validate_api_address(text: str) -> str:
+    """Validate an API address as clients do, but reject Unix sockets, which carry no token."""
     url = parse_api_url(text)
     try:
         if not text.startswith("https://"):
@@ -45,43 +46,43 @@ def _api_address(text: str) -> str:
     return text
 
 
-def _cron(line: str) -> str:
-    wrong = schedule.complaint(line)
-    if wrong:
-        raise ValueError(f"{line!r} {wrong}")
+def _validate_cron(line: str) -> str:
+    problem = schedule.complaint(line)
+    if problem:
+        raise ValueError(f"{line!r} {problem}")
     return line
 
 
-def _zone(name: str) -> str:
-    wrong = schedule.zone_complaint(name)
-    if wrong:
-        raise ValueError(f"{name!r} {wrong}")
+def _validate_time_zone(name: str) -> str:
+    problem = schedule.zone_complaint(name)
+    if problem:
+        raise ValueError(f"{name!r} {problem}")
     return name
 
 
-def _recipient(text: str) -> str:
+def _normalize_recipient(text: str) -> str:
     return str(recipients.Recipient.parse(text))
 
 
-def _path(text: object) -> object:
+def _parse_absolute_path(text: object) -> object:
     if isinstance(text, str):
         if not text.startswith("/"):
-            raise ValueError(f"{text!r} is no absolute path; allowed: a path from /")
+            raise ValueError(f"{text!r} is not an absolute path; it must start with /")
         return Path(text)
     return text
 
 
-def _listed(value: object) -> object:
+def _wrap_in_list(value: object) -> object:
     return value if isinstance(value, list) else [value]
 
 
 Name = Annotated[str, AfterValidator(check_name)]
-Address = Annotated[str, AfterValidator(_address)]
-ApiAddress = Annotated[str, AfterValidator(_api_address)]
-Cron = Annotated[str, AfterValidator(_cron)]
-Zone = Annotated[str, AfterValidator(_zone)]
-Recipient = Annotated[str, AfterValidator(_recipient)]
-AbsolutePath = Annotated[Path, BeforeValidator(_path, json_schema_input_type=str)]
+Address = Annotated[str, AfterValidator(_validate_address)]
+ApiAddress = Annotated[str, AfterValidator(_validate_api_address)]
+Cron = Annotated[str, AfterValidator(_validate_cron)]
+Zone = Annotated[str, AfterValidator(_validate_time_zone)]
+Recipient = Annotated[str, AfterValidator(_normalize_recipient)]
+AbsolutePath = Annotated[Path, BeforeValidator(_parse_absolute_path, json_schema_input_type=str)]
 Bucket = Annotated[str, Field(min_length=3, max_length=63), AfterValidator(check_bucket)]
 Periods = Annotated[int, Field(ge=0, le=10_000)]
 SecretText = Annotated[str, AfterValidator(model.Secret)]
@@ -138,7 +139,7 @@ class Log(Block):
 
 class Storage(Block):
     type: Literal["s3", "local"]
-    name: Name | None = None  # load.py makes the default
+    name: Name | None = None  # load.py generates the default.
     bucket: Bucket | None = None
     region: Annotated[str, Field(pattern="^[A-Za-z0-9-]{1,63}$")] | None = None
     prefix: str = ""
@@ -160,33 +161,40 @@ class Storage(Block):
     medium: str | None = None
 
     @model_validator(mode="after")
-    def _complete(self) -> Self:
-        needed = "bucket" if self.type == "s3" else "path"
-        if getattr(self, needed) is None:
-            raise ValueError(f"a storage of type {self.type} needs the key {needed}")
-        if self.type == "local" and (others := sorted(filter(self._says, _OF_S3))):
-            raise ValueError(f"a storage of type local has no {', '.join(others)}")
+    def _check_key_combinations(self) -> Self:
+        required_key = "bucket" if self.type == "s3" else "path"
+        if getattr(self, required_key) is None:
+            raise ValueError(f"a destination of type {self.type} needs the key {required_key}")
+        if self.type == "local" and (s3_keys := sorted(filter(self._is_set, _S3_ONLY_KEYS))):
+            raise ValueError(f"a destination of type local does not accept {', '.join(s3_keys)}")
         for key in ("access_key_id", "secret_access_key"):
             if getattr(self, key) is not None and getattr(self, key + "_file") is not None:
                 raise ValueError(f"{key} and {key}_file are both given; allowed: one of them")
         if bool(self.access_key_id or self.access_key_id_file) != bool(
             self.secret_access_key or self.secret_access_key_file
         ):
-            raise ValueError("access_key_id and secret_access_key belong together")
+            raise ValueError("access_key_id and secret_access_key must be set together")
         if self.kms_key_id and self.server_side_encryption != "aws:kms":
             raise ValueError("kms_key_id needs server_side_encryption: aws:kms")
-        # As R2 shows it; then objects lie a folder deeper, and no list finds them.
+        # R2 displays the endpoint with the bucket appended. Objects would then be stored one level
+        # deeper, where no listing finds them.
         if urlsplit(self.endpoint_url or "").path.rstrip("/").endswith(f"/{self.bucket}"):
-            raise ValueError(f"endpoint_url ends with the bucket; leave /{self.bucket} out")
+            raise ValueError(f"endpoint_url ends with the bucket name; remove /{self.bucket}")
         endpoint_of(self.provider, self.endpoint_url, self.region)
         return self
 
-    def _says(self, key: str) -> bool:
-        """True for a key with another value than its default, which `config show` prints too."""
+    def _is_set(self, key: str) -> bool:
+        """Return whether `key` differs from its default, which `config show` also prints."""
         return bool(getattr(self, key) != type(self).model_fields[key].default)
 
 
-_OF_S3: Final = frozenset(Storage.model_fields) - {"type", "name", "path", "offsite", "medium"}
+_S3_ONLY_KEYS: Final = frozenset(Storage.model_fields) - {
+    "type",
+    "name",
+    "path",
+    "offsite",
+    "medium",
+}
 
 
 class RestoreTest(Block):
@@ -218,17 +226,20 @@ class Backup(Block):
     keep: Keep = Keep()
     max_age_hours: Annotated[int, Field(ge=1, le=87_600)] | None = None
     storage: Annotated[
-        list[Storage], BeforeValidator(_listed, json_schema_input_type=Storage | list[Storage])
+        list[Storage],
+        BeforeValidator(_wrap_in_list, json_schema_input_type=Storage | list[Storage]),
     ] = []
     encryption_key_file: Annotated[
-        list[AbsolutePath], BeforeValidator(_listed, json_schema_input_type=str | list[str])
+        list[AbsolutePath], BeforeValidator(_wrap_in_list, json_schema_input_type=str | list[str])
     ] = []
     encryption_recipients: Annotated[list[Recipient], Field(max_length=16)] = []
     test_restore: RestoreTest = RestoreTest()
     continuous: Continuous | None = None
 
 
-_NEEDED = {"smtp": ("server", "sender", "to")}  # other channels need url or url_file
+_REQUIRED_CHANNEL_KEYS = {
+    "smtp": ("server", "sender", "to")
+}  # Other channel types need url or url_file.
 _WEB_URL: Final = re.compile(r"https?://[^/?#\s]")
 _ANY_URL: Final = re.compile(r"[\w.+-]+://")
 
@@ -246,22 +257,23 @@ class AlertChannel(Block):
     password_file: AbsolutePath | None = None
 
     @model_validator(mode="after")
-    def _complete(self) -> Self:
+    def _check_key_combinations(self) -> Self:
         if self.url is not None and self.url_file is not None:
             raise ValueError("url and url_file are both given; allowed: one of them")
-        for key in _NEEDED.get(self.type, () if self.url_file else ("url",)):
+        for key in _REQUIRED_CHANNEL_KEYS.get(self.type, () if self.url_file else ("url",)):
             if not getattr(self, key):
                 raise ValueError(f"a channel of type {self.type} needs the key {key}")
-        # Never shown: it may be a secret. One that config show has hidden is told as a warning.
+        # The URL may be a secret, so it is never quoted. The placeholder that `config show` prints
+        # is reported later, as a warning.
         url = cast("model.Secret | None", self.url)
         if url is not None and url.value != HIDDEN:
-            form, rule = _WEB_URL, "https:// or http://, and then a host"
+            pattern, rule = _WEB_URL, "https:// or http://, and then a host"
             if self.type == "apprise":
-                form, rule = _ANY_URL, "as in ntfy://TOPIC"
-            if not form.match(url.value):
-                raise ValueError(f"the url of {self.name} leads nowhere; allowed: {rule}")
+                pattern, rule = _ANY_URL, "as in ntfy://TOPIC"
+            if not pattern.match(url.value):
+                raise ValueError(f"the url of {self.name} is not valid; allowed: {rule}")
         if (self.user is None) != (self.password_file is None):
-            raise ValueError("user and password_file belong together; allowed: both or none")
+            raise ValueError("user and password_file must be set together; allowed: both or none")
         return self
 
 

@@ -1,6 +1,6 @@
-"""A configuration as a list of keys with their values, and how two of them differ. Pure.
+"""Flatten, serialize and compare configurations.
 
-For people: keys as server.yaml has them, secrets hidden.
+The output is meant for operators: keys are spelled as in server.yaml, and secrets are hidden.
 """
 
 from __future__ import annotations
@@ -16,12 +16,15 @@ from ..base.redaction import redact
 from .model import Config, Secret
 
 _KEYS_WITHOUT_UNIT: Final = {"jitter_s": "jitter"}
-_UNKNOWN: Final = ("continuous", None)
+_UNSET_CONTINUOUS: Final = ("continuous", None)
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One key whose value is another one now. `is_taken`: a running server can use the new one."""
+    """A key whose value differs between two configurations.
+
+    `is_reloadable` is true if a running server can apply the new value without a restart.
+    """
 
     key: str
     before: str
@@ -30,7 +33,10 @@ class Change:
 
 
 def leaves(value: object, key: str = "") -> Iterator[tuple[str, object]]:
-    """Every value with its key, as in backup.storage[0].bucket. An empty list is a value."""
+    """Yield each value with its dotted key, such as backup.storage[0].bucket.
+
+    An empty list or mapping counts as a value.
+    """
     if is_dataclass(value) and not isinstance(value, Secret):
         for field in fields(value):
             name = f"{key}.{_KEYS_WITHOUT_UNIT.get(field.name, field.name)}"
@@ -46,7 +52,7 @@ def leaves(value: object, key: str = "") -> Iterator[tuple[str, object]]:
 
 
 def tree(value: object) -> Any:
-    """A block as server.yaml can have it, defaults included; a secret is only said to be there."""
+    """Convert a block to nested JSON values, with defaults included and secrets hidden."""
     if is_dataclass(value) and not isinstance(value, Secret):
         names = (field.name for field in fields(value))
         return {_KEYS_WITHOUT_UNIT.get(name, name): tree(getattr(value, name)) for name in names}
@@ -58,7 +64,7 @@ def tree(value: object) -> Any:
 
 
 def shown(value: object) -> bool | int | str | list[object] | dict[str, object] | None:
-    """A value of `leaves` as JSON has it."""
+    """Convert a single configuration value to JSON, hiding any secret."""
     if isinstance(value, str) and "://" in value:  # An endpoint may contain a password.
         return redact(value)
     if value is None or isinstance(value, bool | int | str):
@@ -69,9 +75,11 @@ def shown(value: object) -> bool | int | str | list[object] | dict[str, object] 
 
 
 def reloaded(running: Config, file: Config) -> Config:
-    """What a server that runs with `running` can go on with when it is told to read `file`: logs,
-    limits, channels, backups but for their keys, the clusters of restore tests, and other TLS
-    files, but not TLS where there was none."""
+    """Return `running` updated with the settings from `file` that need no restart.
+
+    These are logging, limits, alert channels, backups except for their keys, restore test clusters,
+    and TLS files. TLS itself cannot be turned on or off.
+    """
     tls = file.tls if running.has_tls and file.has_tls else running.tls
     backup = replace(
         file.backup,
@@ -91,37 +99,39 @@ def reloaded(running: Config, file: Config) -> Config:
 
 
 def digest(block: object) -> str:
-    """Equal for equal blocks, whatever secrets they have; also in 0.2.0, which does not know
-    `continuous`."""
-    known = {
+    """Return a hash of a block that does not depend on its secrets.
+
+    An unset `continuous` is omitted, so that the hash matches release 0.2.0, which lacks that key.
+    """
+    flattened = {
         key: value if isinstance(value, str) else shown(value)  # Other releases redact no text.
         for key, value in leaves(block)
-        if (key, value) != _UNKNOWN
+        if (key, value) != _UNSET_CONTINUOUS
     }
-    text = json.dumps(known, sort_keys=True)
+    text = json.dumps(flattened, sort_keys=True)
     return sha256(text.encode()).hexdigest()[:16]
 
 
 def changes(running: Config, file: Config) -> list[Change]:
-    """What is different in `file`, key by key, in the order of the keys."""
-    before, after, taken = map(_given, (running, file, reloaded(running, file)))
+    """Return the keys whose values differ between `running` and `file`, in key order."""
+    before, after, applied = map(_collect_set_values, (running, file, reloaded(running, file)))
     return [
         Change(
             key,
-            _text(before.get(key)),
-            _text(after.get(key)),
-            is_taken=taken.get(key) == after.get(key),
+            _format_value(before.get(key)),
+            _format_value(after.get(key)),
+            is_taken=applied.get(key) == after.get(key),
         )
         for key in {**before, **after}
         if before.get(key) != after.get(key)
     ]
 
 
-def _given(config: Config) -> dict[str, object]:
-    """Every value but those that say nothing: an empty list is the same as none."""
+def _collect_set_values(config: Config) -> dict[str, object]:
+    """Return the values that are set, by key. An empty list or mapping counts as unset."""
     return {key: value for key, value in leaves(config) if value not in (None, (), {})}
 
 
-def _text(value: object) -> str:
+def _format_value(value: object) -> str:
     plain = shown(value)
     return "not set" if plain in (None, [], {}) else str(plain)

@@ -1,8 +1,9 @@
-"""YAML as plain values with their places, and back. The door of PyYAML.
+"""The PyYAML adapter: parse YAML into plain values with positions, and write it back.
 
-Stricter than YAML on purpose. What YAML 1.1 would silently turn into something else – `NO` into
-false, `1:30` into 90, `2026-01-01` into a date – is refused with "quote this"; so are duplicate
-keys, anchors and tags. Must not know what the values mean. No message shows a value.
+The parser is deliberately stricter than YAML. Values that YAML 1.1 would silently convert (`NO` to
+false, `1:30` to 90, `2026-01-01` to a date) are rejected with "quote this". Duplicate keys, anchors
+and tags are rejected too. This module does not interpret the values, and no message quotes a value
+that may be a secret.
 """
 
 from __future__ import annotations
@@ -22,23 +23,26 @@ from ..state.names import has_hidden
 from .secret_paths import is_secret_path
 from .yaml_hints import LINE_BREAK, mistake
 
-_INT: Final = re.compile(r"[-+]?(0|[1-9](_?[0-9]){0,99})")  # int() refuses thousands of digits
+_INT: Final = re.compile(r"[-+]?(0|[1-9](_?[0-9]){0,99})")  # int() rejects very long numbers.
 _FLOAT: Final = re.compile(r"[-+]?([0-9]+\.[0-9]*|\.[0-9]+|[0-9]+)([eE][-+]?[0-9]+)?")
 # JSON and YAML 1.2 read these as numbers, YAML 1.1 as text. A commit id like 1234e56 stays text.
 _EXPONENT: Final = re.compile(r"-?[0-9](?:\.[0-9]+)?[eE][-+]?[0-9]{1,2}")
 _TAG: Final = "tag:yaml.org,2002:"
-_LONE_SURROGATE: Final = re.compile("[\ud800-\udfff]")  # UTF-8 cannot say it
-_NO_YAML: Final = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
-_SHOWN_CHARACTERS: Final = 100
-_OFTEN_CHARACTERS: Final = 100
-_NUMBER: Final = "another number"
-_TIME_KEYS: Final = frozenset({"expires", "start", "samples"})  # at the top of a document
+_LONE_SURROGATE: Final = re.compile("[\ud800-\udfff]")  # UTF-8 cannot encode these.
+_FORBIDDEN_CHARACTER: Final = re.compile(
+    "[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]"
+)
+_MAX_QUOTED_LENGTH: Final = 100
+_MAX_CACHED_LENGTH: Final = 100
+_OTHER_NUMBER: Final = "another number"
+# Top-level keys that may hold timestamps.
+_TIME_KEYS: Final = frozenset({"expires", "start", "samples"})
 
-_BEYOND: Final = "\\U000"  # how an escape of a character beyond U+FFFF begins
-_PARSER: Final = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # libyaml's, six times as fast
+_NON_BMP_ESCAPE: Final = "\\U000"  # The start of an escape for a character beyond U+FFFF.
+_PARSER: Final = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # libyaml is six times as fast.
 _RESOLVER: Final = yaml.resolver.Resolver()
-# libyaml's has characters beyond U+FFFF as escapes only, and cannot write half of one.
-_QUICK_DUMPER: Final = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+# libyaml's dumper always escapes characters beyond U+FFFF and cannot write a lone surrogate.
+_FAST_DUMPER: Final = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 _REPRESENTER: Final = yaml.representer.SafeRepresenter()
 _MAP: Final = yaml.MappingStartEvent(None, None, implicit=True, flow_style=False)
 _MAP_END: Final = yaml.MappingEndEvent()
@@ -63,11 +67,16 @@ _KEY_WITHOUT_COLON: Final = (
 
 @dataclass(slots=True)
 class Document:
-    """One document: its value, where each value and each key stands, and what was wrong.
+    """A parsed YAML or JSON document, with source positions and problems.
 
-    `problems` are (place, path, complaint); a value that has a problem is left as its text.
-    `warnings` have the same form, for values that are accepted but may be a mistake.
-    `typed` has the numbers that would be written otherwise than they were typed, as 3.10 and 1_000.
+    Attributes:
+        value: The parsed value. A value that has a problem is left as its text.
+        places: The line and column of each value, by path.
+        keys: The line and column of each key, by path.
+        problems: The errors, as (position, path, message).
+        number_spellings: The source text of numbers that would be written back differently, such as
+            3.10 and 1_000.
+        warnings: Values that are accepted but may be a mistake, in the same form as `problems`.
     """
 
     value: Value = None
@@ -78,20 +87,20 @@ class Document:
     warnings: list[tuple[Place, Path, str]] = field(default_factory=list)
 
     def place(self, path: Path) -> Place:
-        """Where the value at `path` stands, or the nearest thing around it."""
+        """Return the line and column of the value at `path`, or of its nearest ancestor."""
         while path and path not in self.places:
             path = path[:-1]
         return self.places.get(path, (1, 1))
 
 
-def complaint(name: str, place: Place, path: Path, what: str) -> str:
-    """One line for a mistake: file:line:column: key: what is wrong."""
+def complaint(name: str, place: Place, path: Path, message: str) -> str:
+    """Format a problem as `file:line:column: key: message`."""
     key = key_of(path)
-    return f"{name}:{place[0]}:{place[1]}: {key + ': ' if key else ''}{what}"
+    return f"{name}:{place[0]}:{place[1]}: {key + ': ' if key else ''}{message}"
 
 
 def key_of(path: Path) -> str:
-    """A path as people write it: backup.storage[0].bucket."""
+    """Format a path as a dotted key, such as backup.storage[0].bucket."""
     text = ""
     for part in path:
         text += f"[{part}]" if isinstance(part, int) else f".{part}"
@@ -99,7 +108,7 @@ def key_of(path: Path) -> str:
 
 
 def leaves(value: Value, path: Path = ()) -> Iterator[tuple[Path, Value]]:
-    """Every scalar in `value` with its path."""
+    """Yield each scalar in `value` with its path."""
     if isinstance(value, Mapping):
         for key, item in value.items():
             yield from leaves(item, (*path, key))
@@ -111,162 +120,186 @@ def leaves(value: Value, path: Path = ()) -> Iterator[tuple[Path, Value]]:
 
 
 def dump(value: Value) -> str:
-    """`value` as a YAML document, keys in the order given; read() gives it back."""
+    """Serialize `value` as YAML that parses back to the same value, keeping key order."""
     try:
-        text = _dump(value, _QUICK_DUMPER)
+        text = _dump_with(value, _FAST_DUMPER)
     except UnicodeEncodeError:
-        text = _dump(value, yaml.SafeDumper)
-    if _BEYOND in text:
-        text = _dump(value, yaml.SafeDumper)
-    if has_hidden(text.replace("\n", "")):  # it escapes controls, not what turns the reading
-        text = _dump(value, yaml.SafeDumper, allow_unicode=False)
+        text = _dump_with(value, yaml.SafeDumper)
+    if _NON_BMP_ESCAPE in text:
+        text = _dump_with(value, yaml.SafeDumper)
+    # The dumper escapes control characters, but not those that change the text direction.
+    if has_hidden(text.replace("\n", "")):
+        text = _dump_with(value, yaml.SafeDumper, allow_unicode=False)
     return text
 
 
-def _dump(value: Value, dumper: Any, *, allow_unicode: bool = True) -> str:
+def _dump_with(value: Value, dumper: Any, *, allow_unicode: bool = True) -> str:
     events = [yaml.StreamStartEvent(), yaml.DocumentStartEvent(explicit=False)]
-    _tell(value, events.append)
+    _emit_events(value, events.append)
     events += [yaml.DocumentEndEvent(explicit=False), yaml.StreamEndEvent()]
     text: str = yaml.emit(events, Dumper=dumper, allow_unicode=allow_unicode, width=100)
     return text
 
 
-def _tell(value: Value, event: Callable[[Any], None]) -> None:
-    """Calls `event` with all that a value is made of. yaml.dump, which comes to the same events by
-    way of nodes, takes five times as long."""
+def _emit_events(value: Value, emit: Callable[[Any], None]) -> None:
+    """Pass the YAML events that represent `value` to `emit`.
+
+    yaml.dump builds the same events through a node tree and takes five times as long.
+    """
     if isinstance(value, dict):
-        event(_MAP)
+        emit(_MAP)
         for key, item in value.items():
-            event(_often_told(key))
-            _tell(item, event)
-        event(_MAP_END)
+            emit(_build_string_event_cached(key))
+            _emit_events(item, emit)
+        emit(_MAP_END)
     elif isinstance(value, list | tuple):
-        event(_LIST)
+        emit(_LIST)
         for item in value:
-            _tell(item, event)
-        event(_LIST_END)
+            _emit_events(item, emit)
+        emit(_LIST_END)
     elif isinstance(value, str):
-        event((_often_told if len(value) < _OFTEN_CHARACTERS else _text_event)(value))
+        emit(
+            (
+                _build_string_event_cached
+                if len(value) < _MAX_CACHED_LENGTH
+                else _build_string_event
+            )(value)
+        )
     else:
-        event(yaml.ScalarEvent(None, None, (True, False), _REPRESENTER.represent_data(value).value))
+        emit(yaml.ScalarEvent(None, None, (True, False), _REPRESENTER.represent_data(value).value))
 
 
-def _text_event(text: str) -> yaml.ScalarEvent:
-    """Text of several lines stands there as lines: people edit it."""
+def _build_string_event(text: str) -> yaml.ScalarEvent:
+    """Return the YAML event for a string, using block style so multi-line text is editable."""
     style = "|" if "\n" in text.strip("\n") else '"' if stray_unquoted(text) else None
     event = yaml.ScalarEvent(None, None, (True, False), text, style=style)
-    event.implicit = (
-        _kind(event) == "str" and not _EXPONENT.fullmatch(text),
-        True,
-    )  # else it needs quotes
+    can_be_unquoted = _resolve_scalar_type(event) == "str" and not _EXPONENT.fullmatch(text)
+    event.implicit = (can_be_unquoted, True)
     return event
 
 
-_often_told: Final = lru_cache(maxsize=4096)(_text_event)  # keys come again and again
+_build_string_event_cached: Final = lru_cache(maxsize=4096)(
+    _build_string_event
+)  # Keys repeat often.
 
 
 def read(text: str, *, has_secrets: bool = False) -> Iterator[Document]:
-    """The documents of a text, empty ones left out. Unreadable when it is no YAML; lesser mistakes
-    are in `Document.problems`. With `has_secrets`, no problem quotes a value."""
+    """Yield the non-empty documents of a YAML text.
+
+    Errors that do not prevent parsing are collected in each document's `problems`. If `has_secrets`
+    is set, no problem quotes a value.
+
+    Raises:
+        Unreadable: The text is not valid YAML.
+    """
     lines = LINE_BREAK.split(text)
-    if found := _NO_YAML.search(text):
-        what = f"{called(found[0])}: remove it, or write an escape in double quotes"
-        raise Unreadable(what, *place(text[: found.start()]))
+    if match := _FORBIDDEN_CHARACTER.search(text):
+        message = f"{called(match[0])}: remove it, or write an escape in double quotes"
+        raise Unreadable(message, *place(text[: match.start()]))
     try:
         events = yaml.parse(text, Loader=_PARSER)
         for event in events:
             if isinstance(event, yaml.DocumentStartEvent):
                 document = Document()
                 composer = _Composer(events, document, lines, has_secrets=has_secrets)
-                document.value = composer.value(next(events), ())
+                document.value = composer.build_value(next(events), ())
                 if document.value is not None or document.problems:
                     yield document
     except yaml.MarkedYAMLError as error:
-        at = error.problem_mark or error.context_mark
-        told = f"{error.context or ''}: {error.problem or ''}"
-        raise mistake(text, told, _place(at), _place(error.context_mark)) from None
+        mark = error.problem_mark or error.context_mark
+        parser_message = f"{error.context or ''}: {error.problem or ''}"
+        raise mistake(
+            text, parser_message, _mark_to_position(mark), _mark_to_position(error.context_mark)
+        ) from None
 
 
 def plain_value(text: str) -> bool | int | None:
-    """The whole number, or true or false, that a text without quotes is; None for anything else."""
+    """Parse unquoted text as an integer or boolean, or return None if it is neither."""
     if text.lower() in ("true", "false"):
         return text.lower() == "true"
     return int(text) if _INT.fullmatch(text) else None
 
 
-def _place(mark: Any) -> Any:
+def _mark_to_position(mark: Any) -> Any:
     return mark and (mark.line + 1, mark.column + 1)
 
 
-class _Unclear(Exception):
-    """Something has to be told about a text, or may have to be."""
+class _NeedsFullParse(Exception):
+    """The text may have a problem to report, so the fast parser cannot handle it."""
 
 
 def plain_values(text: str) -> list[Value] | None:
-    """The values of the documents of a text, in a third of the time that `read` takes; None where
-    `read` would have anything to tell about it, or may have."""
-    if _NO_YAML.search(text):
+    """Parse a YAML text without positions, or return None if it may have a problem.
+
+    This takes a third of the time of `parse_documents`, to which the caller falls back.
+    """
+    if _FORBIDDEN_CHARACTER.search(text):
         return None
     parser = _PARSER(text)
-    found: list[Value] = []
+    values: list[Value] = []
     try:
         while not isinstance(event := parser.get_event(), yaml.StreamEndEvent):
             if isinstance(event, yaml.DocumentStartEvent):
-                value = _plain_value(parser.get_event, parser.get_event(), 0)
+                value = _fast_parse_value(parser.get_event, parser.get_event(), 0)
                 if value is not None:
-                    found.append(value)
-    except (_Unclear, yaml.MarkedYAMLError):
+                    values.append(value)
+    except (_NeedsFullParse, yaml.MarkedYAMLError):
         return None
-    return found
+    return values
 
 
-def _plain_value(following: Callable[[], Any], event: Any, depth: int) -> Value:
-    """The value that begins with this event; _Unclear for all that is not as most people write."""
+def _fast_parse_value(next_event: Callable[[], Any], event: Any, depth: int) -> Value:
+    """Parse the value that starts at `event`; raise _NeedsFullParse for unusual syntax."""
     if event.anchor is not None or event.tag is not None or depth > limits.NESTING:
-        raise _Unclear
+        raise _NeedsFullParse
     kind = event.__class__
     if kind is yaml.ScalarEvent:
         text = event.value
         if event.style:
             if _LONE_SURROGATE.search(text):
-                raise _Unclear
+                raise _NeedsFullParse
             return str(text)
         if event.start_mark.line != event.end_mark.line:
-            raise _Unclear
-        return (_often if len(text) < _OFTEN_CHARACTERS else _unquoted)(text)
+            raise _NeedsFullParse
+        return (_parse_unquoted_cached if len(text) < _MAX_CACHED_LENGTH else _parse_unquoted)(text)
     depth += 1
     if kind is yaml.SequenceStartEvent:
         items: list[Value] = []
-        while (event := following()).__class__ is not yaml.SequenceEndEvent:
-            items.append(_plain_value(following, event, depth))
+        while (event := next_event()).__class__ is not yaml.SequenceEndEvent:
+            items.append(_fast_parse_value(next_event, event, depth))
         return items
     result: dict[str, Value] = {}
-    while (event := following()).__class__ is not yaml.MappingEndEvent:
-        key = _plain_value(following, event, depth)
+    while (event := next_event()).__class__ is not yaml.MappingEndEvent:
+        key = _fast_parse_value(next_event, event, depth)
         if not isinstance(key, str) or key in result:
-            raise _Unclear
-        result[key] = _plain_value(following, event := following(), depth)
+            raise _NeedsFullParse
+        result[key] = _fast_parse_value(next_event, event := next_event(), depth)
         if result[key] is None and not event.value:  # The key may lack its colon.
-            raise _Unclear
+            raise _NeedsFullParse
     return result
 
 
-def _unquoted(text: str) -> Value:
-    """The value of a text without quotes."""
-    value, wrong = _value(yaml.ScalarEvent(None, None, (True, False), text), ())
-    if wrong or (isinstance(value, int | float) and text not in _written(value)):
-        raise _Unclear
+def _parse_unquoted(text: str) -> Value:
+    """Parse an unquoted scalar; raise _NeedsFullParse if it is ambiguous."""
+    value, problem = _parse_scalar(yaml.ScalarEvent(None, None, (True, False), text), ())
+    if problem or (isinstance(value, int | float) and text not in _list_canonical_spellings(value)):
+        raise _NeedsFullParse
     if isinstance(value, str) and _EXPONENT.fullmatch(value):
-        raise _Unclear
+        raise _NeedsFullParse
     return value
 
 
-_often: Final = lru_cache(maxsize=4096)(_unquoted)  # keys come again and again, and many values
+_parse_unquoted_cached: Final = lru_cache(maxsize=4096)(
+    _parse_unquoted
+)  # Keys and many values repeat often.
 
 
 class _Composer:
-    """Makes the value of one document from a parser's events. A small text stays a small value, as
-    there are no aliases, and a hostile one does not use up the stack."""
+    """A builder of one document's value from parser events.
+
+    Aliases are rejected, so a small text cannot expand into a large value. Nesting is limited, so a
+    hostile text cannot exhaust the stack.
+    """
 
     def __init__(
         self, events: Iterator[Any], document: Document, lines: list[str], *, has_secrets: bool
@@ -276,68 +309,68 @@ class _Composer:
         self._events = events
         self._document = document
 
-    def value(self, event: Any, path: Path) -> Value:
-        """The value that begins with this event."""
-        place = _place(event.start_mark)
-        self._check(event, place, path)
+    def build_value(self, event: Any, path: Path) -> Value:
+        """Build the value that starts at `event`."""
+        place = _mark_to_position(event.start_mark)
+        self._check_event(event, place, path)
         self._document.places[path] = place
         if isinstance(event, yaml.ScalarEvent):
-            return self._scalar(event, place, path)
+            return self._build_scalar(event, place, path)
         is_map = isinstance(event, yaml.MappingStartEvent)
         kind = (event.tag or "").removeprefix(_TAG)
         if kind not in ("", "!", "map" if is_map else "seq"):
-            self._complain(place, path, _quote_this("", kind))
-        return self._mapping(path) if is_map else self._sequence(path)
+            self._add_problem(place, path, _describe_ambiguous_value("", kind))
+        return self._build_mapping(path) if is_map else self._build_sequence(path)
 
-    def _check(self, event: Any, place: Place, path: Path) -> None:
+    def _check_event(self, event: Any, place: Place, path: Path) -> None:
         if len(path) > limits.NESTING:
             raise Unreadable(f"nested deeper than {limits.NESTING} levels", *place)
         if event.anchor is not None:
-            what = "anchors and aliases are not supported: write the value out, or quote it"
-            raise Unreadable(what, *place)
+            message = "anchors and aliases are not supported: write the value out, or quote it"
+            raise Unreadable(message, *place)
         if isinstance(event, yaml.ScalarEvent) and _LONE_SURROGATE.search(event.value):
-            raise Unreadable("an escape is half a character: write the character itself", *place)
+            raise Unreadable("an escape is a lone surrogate: write the character itself", *place)
 
-    def _complain(self, place: Place, path: Path, what: str) -> None:
-        self._document.problems.append((place, path, what))
+    def _add_problem(self, place: Place, path: Path, message: str) -> None:
+        self._document.problems.append((place, path, message))
 
-    def _sequence(self, path: Path) -> list[Value]:
+    def _build_sequence(self, path: Path) -> list[Value]:
         result: list[Value] = []
         while not isinstance(event := next(self._events), yaml.SequenceEndEvent):
-            result.append(self.value(event, (*path, len(result))))
+            result.append(self.build_value(event, (*path, len(result))))
         return result
 
-    def _mapping(self, path: Path) -> dict[str, Value]:
+    def _build_mapping(self, path: Path) -> dict[str, Value]:
         result: dict[str, Value] = {}
         while not isinstance(event := next(self._events), yaml.MappingEndEvent):
-            place = _place(event.start_mark)
+            place = _mark_to_position(event.start_mark)
             if not isinstance(event, yaml.ScalarEvent):
-                self._complain(
-                    place, path, "a key must be text; a template must be filled in first"
+                self._add_problem(
+                    place, path, "a key must be text; if this is a template, render it first"
                 )
-                self._skip(event, path)
-                self._skip(next(self._events), path)
+                self._skip_value(event, path)
+                self._skip_value(next(self._events), path)
                 continue
-            self._check(event, place, path)
+            self._check_event(event, place, path)
             key, value_event = event.value, next(self._events)
             if self._lacks_colon(event, value_event):  # Such a key is often part of a secret.
-                self._complain(place, path, _KEY_WITHOUT_COLON)
+                self._add_problem(place, path, _KEY_WITHOUT_COLON)
                 continue
-            here = (*path, key)
-            if _kind(event) != "str":
-                shown = "" if self._has_secrets else f" {key}"
-                self._complain(place, here, f"the key{shown} is no text: quote this")
-            elif wrong := _stray(event):
-                self._complain(place, here, f"the key {wrong}")
+            key_path = (*path, key)
+            if _resolve_scalar_type(event) != "str":
+                key_label = "" if self._has_secrets else f" {key}"
+                self._add_problem(place, key_path, f"the key{key_label} is not text: quote this")
+            elif problem := _describe_stray_character(event):
+                self._add_problem(place, key_path, f"the key {problem}")
             if key in result:
-                line = self._document.keys[here][0]
-                is_row = here in (("kind",), ("name",))  # server.yaml has neither
-                more = "; --- in a line of its own begins another document" if is_row else ""
-                self._complain(place, here, f"duplicate key, first in line {line}{more}")
-                self._skip(value_event, path)
+                line = self._document.keys[key_path][0]
+                is_resource_key = key_path in (("kind",), ("name",))  # server.yaml has neither key.
+                hint = "; separate documents with a --- line" if is_resource_key else ""
+                self._add_problem(place, key_path, f"duplicate key, first in line {line}{hint}")
+                self._skip_value(value_event, path)
                 continue
-            self._document.keys[here] = place
-            result[key] = self.value(value_event, here)
+            self._document.keys[key_path] = place
+            result[key] = self.build_value(value_event, key_path)
         return result
 
     def _lacks_colon(self, key: Any, value: Any) -> bool:
@@ -355,17 +388,17 @@ class _Composer:
         begins_line = not self._lines[start.line][: start.column].strip()
         return begins_line and _MISTYPED_BLOCK.fullmatch(event.value) is not None
 
-    def _skip(self, event: Any, path: Path) -> None:
-        """Passes over a value that has no place in the result."""
-        _Composer(self._events, Document(), self._lines, has_secrets=True).value(event, path)
+    def _skip_value(self, event: Any, path: Path) -> None:
+        """Consume the events of a value that is left out of the result."""
+        _Composer(self._events, Document(), self._lines, has_secrets=True).build_value(event, path)
 
-    def _scalar(self, event: Any, place: Place, path: Path) -> Value:
-        value, wrong = _value(event, path, has_secrets=self._has_secrets)
-        if wrong:
-            self._complain(place, path, wrong)
+    def _build_scalar(self, event: Any, place: Place, path: Path) -> Value:
+        value, problem = _parse_scalar(event, path, has_secrets=self._has_secrets)
+        if problem:
+            self._add_problem(place, path, problem)
         elif path and self._is_folded_by_mistake(event):
-            self._complain(place, path, _FOLDED_LINES)
-        elif isinstance(value, int | float) and event.value not in _written(value):
+            self._add_problem(place, path, _FOLDED_LINES)
+        elif isinstance(value, int | float) and event.value not in _list_canonical_spellings(value):
             self._document.typed[path] = event.value
         elif (
             isinstance(value, str) and _EXPONENT.fullmatch(value) and not (event.style or event.tag)
@@ -374,19 +407,19 @@ class _Composer:
         return value
 
 
-def _kind(event: Any) -> str:
-    """What YAML takes a scalar for: str, int, bool ..."""
+def _resolve_scalar_type(event: Any) -> str:
+    """Return the type that YAML resolves a scalar to, such as str, int or bool."""
     tag = event.tag
     if tag in (None, "!"):
         tag = _RESOLVER.resolve(yaml.ScalarNode, event.value, event.implicit)  # type: ignore[no-untyped-call]
     return str(tag).removeprefix(_TAG)
 
 
-def _value(event: Any, path: Path, *, has_secrets: bool = False) -> tuple[Value, str | None]:
-    """The value of a scalar, and what is wrong with it."""
-    text, kind = event.value, _kind(event)
+def _parse_scalar(event: Any, path: Path, *, has_secrets: bool = False) -> tuple[Value, str | None]:
+    """Return a scalar's value and an error message, or None as the message if it is valid."""
+    text, kind = event.value, _resolve_scalar_type(event)
     if kind == "str":
-        return text, _stray(event)
+        return text, _describe_stray_character(event)
     if kind == "null":
         return None, None
     if kind in ("bool", "int") and (plain := plain_value(text)) is not None:
@@ -397,28 +430,32 @@ def _value(event: Any, path: Path, *, has_secrets: bool = False) -> tuple[Value,
     if kind == "timestamp" and field in _TIME_KEYS:
         return text, None
     is_secret = has_secrets or is_secret_path(path)
-    return text, _quote_this(text[:_SHOWN_CHARACTERS], kind, is_secret=is_secret)
+    return text, _describe_ambiguous_value(text[:_MAX_QUOTED_LENGTH], kind, is_secret=is_secret)
 
 
-def _written(value: bool | float) -> tuple[str, ...]:
-    """How a number is written: by most programs, and by YAML's."""
+def _list_canonical_spellings(value: bool | float) -> tuple[str, ...]:
+    """Return the spellings that most programs and YAML libraries use for a number or bool."""
     if isinstance(value, bool):
         return "true", "True", "TRUE", "false", "False", "FALSE"
     text = repr(value)
     return text, text if "." in text else text.replace("e", ".0e")
 
 
-def _stray(event: Any) -> str | None:
-    """What to do about a character that nobody meant; what stands in quotes is meant."""
+def _describe_stray_character(event: Any) -> str | None:
+    """Return an error message if an unquoted scalar has a character that is likely a slip."""
     # A line feed in an unquoted value is a blank line between its lines, not a stray character.
     stray = None if event.style else stray_unquoted(event.value.replace("\n", " "))
-    return None if stray is None else f"has {called(stray)} in it: quote this, or remove that"
+    return (
+        None if stray is None else f"contains {called(stray)}: quote this, or remove the character"
+    )
 
 
-def _quote_this(text: str, kind: str, *, is_secret: bool = False) -> str:
-    """What to do about a value that YAML would twist."""
-    word = "true" if text.lower() in ("yes", "on") else "false"
-    readings = {"bool": word, "timestamp": "a date"} | dict.fromkeys(("int", "float"), _NUMBER)
+def _describe_ambiguous_value(text: str, kind: str, *, is_secret: bool = False) -> str:
+    """Return the error message for a value that YAML would convert unexpectedly."""
+    boolean = "true" if text.lower() in ("yes", "on") else "false"
+    readings = {"bool": boolean, "timestamp": "a date"} | dict.fromkeys(
+        ("int", "float"), _OTHER_NUMBER
+    )
     if kind not in readings and not is_secret and _STANDARD_TAG.fullmatch(kind):
         return f"has the tag {kind}; allowed: plain values without tags"
     if kind not in readings:  # The tag may be a password that begins with an exclamation mark.
@@ -426,5 +463,5 @@ def _quote_this(text: str, kind: str, *, is_secret: bool = False) -> str:
     reading = f"is ambiguous, YAML reads it as {readings[kind]}:"
     if is_secret:
         return f"the value {reading} quote this"
-    way = f"write {word}, or " if kind == "bool" else ""
-    return f'{text} {reading} {way}quote this, as in "{text}"'
+    alternative = f"write {boolean}, or " if kind == "bool" else ""
+    return f'{text} {reading} {alternative}quote this, as in "{text}"'

@@ -76,3 +76,13 @@ def test_every_line_of_the_sample_can_be_used(tmp_path: Path, others: str) -> No
     assert not loaded.warnings
     assert loaded.config.backup.storage[0].bucket == "heroctl-backups"
     assert loaded.config.clusters.keys() == {"staging-cluster"}
+
+
+def test_reference_gives_a_sentence_and_a_default_for_every_key() -> None:
+    page = (ROOT / "docs" / "reference" / "configuration.md").read_text(encoding="utf-8")
+    defaults = dict(re.findall(r"^\| `(\S+)` \|([^|]*)\|", page, flags=re.MULTILINE))
+    for key, entry in KEYS.items():
+        assert re.fullmatch(r"[A-Z].+\.", entry.meaning), key
+        is_block = any(other.startswith(f"{key}.") for other in KEYS)
+        assert is_block or defaults[key].strip(), key
+    assert defaults["backup.enabled"] == " `false` "

@@ -51,7 +51,7 @@ def test_an_address_without_an_object_is_refused(text: str) -> None:
 
 def test_an_address_whose_bucket_is_none_is_refused() -> None:
     """In our words; the library would print a regular expression."""
-    with pytest.raises(UsageError, match="'my backups' is no bucket"):
+    with pytest.raises(UsageError, match="'my backups' is not a bucket name"):
         source_of("s3://my backups/a.tar.gz", [FAR])
 
 

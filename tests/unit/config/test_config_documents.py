@@ -47,12 +47,12 @@ def test_a_document_has_nothing_that_turns_the_direction_of_reading() -> None:
 @pytest.mark.parametrize(
     ("text", "told"),
     [
-        ("name: pay-*\xa0", r"f:1:7: name: has U\+00A0 \(no-break space\) in it: quote this, or"),
-        ("name: \u201cpay-*\u201d", r"f:1:7: name: has U\+201C"),
-        ("spec: {args: [\u2013verbose]}", r"f:1:15: spec.args\[0\]: has U\+2013 \(en dash\)"),
-        ("image: shop/\u200bweb", r"has U\+200B"),
-        ("spec: {image\xa0: web}", r"spec.image\xa0: the key has U\+00A0"),
-        ("value: geheim\xa0", r"value: has U\+00A0"),
+        ("name: pay-*\xa0", r"f:1:7: name: contains U\+00A0 \(no-break space\): quote this, or"),
+        ("name: \u201cpay-*\u201d", r"f:1:7: name: contains U\+201C"),
+        ("spec: {args: [\u2013verbose]}", r"f:1:15: spec.args\[0\]: contains U\+2013 \(en dash\)"),
+        ("image: shop/\u200bweb", r"contains U\+200B"),
+        ("spec: {image\xa0: web}", r"spec.image\xa0: the key contains U\+00A0"),
+        ("value: geheim\xa0", r"value: contains U\+00A0"),
     ],
 )
 def test_what_nobody_means_is_refused_without_quotes(text: str, told: str) -> None:
@@ -168,7 +168,7 @@ def test_what_is_no_text_is_refused() -> None:
     [
         ("a: " + "9" * 5000, r"f:1:4: a: 9{100} is ambiguous"),  # more digits than int() takes
         ('{"a": ' + "9" * 5000 + "}", r"f:1:7: a number of too many digits: quote this"),
-        (r'a: "\ud800"', r"f:1:4: .*half a character"),
+        (r'a: "\ud800"', r"f:1:4: .*lone surrogate"),
         (r'{"\ud800": 1}', r"f:1:2: .*half a character"),
         ('a: !!python/object/apply:os.system ["id"]', r"f:1:4: a: has the tag python/"),
         ("!!set {a, b}", r"f:1:1: has the tag set"),

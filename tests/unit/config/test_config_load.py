@@ -112,7 +112,7 @@ def test_every_mistake_is_listed_in_the_order_of_the_file(tmp_path: Path) -> Non
         ('{"node": {"name": "a"},}', "1:23", "a comma behind the last item"),
         ("node: {name: a b}", "1:14", "is no name; allowed: 1 to 63 letters"),
         ("node: {name: a, name: b}", "1:17", "duplicate key, first in line 1"),
-        ("node: {data_dir: state}", "1:18", "is no absolute path; allowed: a path from /"),
+        ("node: {data_dir: state}", "1:18", "is not an absolute path; it must start with /"),
         ("node: 3", "1:7", "is 3; allowed: a mapping"),
         ("backup: {enabled: yes}", "1:19", "write true, or quote this"),
         ("backup: {enabled: 'true'}", "1:19", "allowed: true or false, without quotes"),
@@ -123,12 +123,12 @@ def test_every_mistake_is_listed_in_the_order_of_the_file(tmp_path: Path) -> Non
         ("backup: {schedule: 0 3 * * r(1-5)}", "1:20", "random or hashed field"),
         ("backup: {schedule: 61 3 * * *}", "1:20", "is no cron line"),
         ("backup: {storage: {type: ftp}}", "1:26", "is 'ftp'; allowed: 's3' or 'local'"),
-        ("backup: {storage: {type: s3}}", "1:19", "a storage of type s3 needs the key bucket"),
+        ("backup: {storage: {type: s3}}", "1:19", "a destination of type s3 needs the key bucket"),
         ("backup: {storage: [{type: local}]}", "1:20", "needs the key path"),
         (
             "backup: {storage: {type: s3, bucket: abc, endpoint_url: 'https://x.example/abc'}}",
             "1:19",
-            "endpoint_url ends with the bucket; leave /abc out",
+            "endpoint_url ends with the bucket name; remove /abc",
         ),
         (
             "backup: {storage: {type: s3, bucket: abc, kms_key_id: x}}",
@@ -143,7 +143,7 @@ def test_every_mistake_is_listed_in_the_order_of_the_file(tmp_path: Path) -> Non
         ("api: {listen: '127.0.0.1:65536'}", "1:15", "is no address"),
         ("node: &a {name: x}", "1:7", "anchors and aliases are not supported"),
         ("node: {name: !!python/name:os.system x}", "1:14", "has the tag"),
-        ("a: [", "1:5", "the text ends here, within brackets"),
+        ("a: [", "1:5", "the text ends here, inside unclosed brackets"),
         ("---\n{}\n---\nnode: {}", "4:1", "a second document; allowed: one"),
         ("- a", "1:1", "must be a mapping of cluster, node"),
     ],
@@ -207,7 +207,7 @@ def test_a_variable_that_does_not_fit_is_named(
     ):
         monkeypatch.setenv("HERO_TEST", value)
         (line,) = mistakes(tmp_path, "backup:\n  retention_days: ${HERO_TEST}")
-        assert line == f"2:19: backup.retention_days: {said} (from HERO_TEST of the environment)"
+        assert line == f"2:19: backup.retention_days: {said} (from environment variable HERO_TEST)"
 
 
 def test_a_missing_file_says_how_to_name_one(tmp_path: Path) -> None:
