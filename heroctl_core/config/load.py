@@ -339,9 +339,7 @@ def _collect_warnings(config: model.Config) -> list[str]:
         )
     target = backup.test_restore.target
     if backup.test_restore.enabled and target and target not in config.clusters:
-        warnings.append(
-            f"backup.test_restore.target is {target}, which is not defined in clusters"
-        )
+        warnings.append(f"backup.test_restore.target is {target}, which is not defined in clusters")
     if len(config.raft.peers) == 1:
         warnings.append("two nodes have no majority when one is lost; use one, three or five")
     return warnings

@@ -1,1 +1,1 @@
-"""What puts one running node together, and opens it without a cluster."""
+"""Assembly of a running node from its components, and offline access to a stopped node."""

@@ -1,4 +1,4 @@
-"""The alerts of one node, with the channels of its configuration."""
+"""Build a node's alert service and its notification channels from the configuration."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from ..raft.interface import Replicator
 from ..raft.network.credentials import Credentials
 from .backups import NodeBackups
 
-_KEY_PREFIX: Final = "whsec_"  # other senders of signed webhooks hand their keys out with it
+_KEY_PREFIX: Final = "whsec_"  # Other senders of signed webhooks issue their keys with this prefix.
 
 
 def open_alerts(
@@ -31,88 +31,100 @@ def open_alerts(
     replicator: Replicator,
     records: Backups,
     tasks: Tasks,
-    backing_up: NodeBackups,
+    node_backups: NodeBackups,
     folder: DataFolder,
     credentials: Credentials | None,
     clock: Clock,
 ) -> Alerts:
-    """Not started yet. The channels are those of now, the rest is as `config` then says."""
+    """Build the alert service without starting it.
 
-    def since_ms() -> int | None:
+    The channels come from the current configuration. Other settings are read from `config` each
+    time they are needed.
+    """
+
+    def get_created_ms() -> int | None:
         return None if folder.header is None else folder.header.created_ms
 
-    def certificates() -> Mapping[str, int]:
+    def get_certificate_expiry_ms() -> Mapping[str, int]:
         if credentials is None:
             return {}
         tls, contexts = config().tls, credentials.contexts
-        ends = {tls.cert_file: contexts.node_expires_s, tls.ca_file: contexts.authority_expires_s}
-        return {str(path): int(end_s * 1000) for path, end_s in ends.items()}
+        expiries = {
+            tls.cert_file: contexts.node_expires_s,
+            tls.ca_file: contexts.authority_expires_s,
+        }
+        return {str(path): int(expires_s * 1000) for path, expires_s in expiries.items()}
 
-    now, began_s = config(), clock.monotonic_s()
+    current, started_s = config(), clock.monotonic_s()
     observer = Observer(
-        now.node.name,
+        current.node.name,
         folder.path,
         replicator,
-        since_ms,
-        certificates,
+        get_created_ms,
+        get_certificate_expiry_ms,
         lambda: config().backup,
         records,
-        lambda: backing_up.uncopied_key,
-        lambda: clock.monotonic_s() - began_s,
-        backing_up.exposed,
+        lambda: node_backups.uncopied_key,
+        lambda: clock.monotonic_s() - started_s,
+        node_backups.exposed,
         tasks,
     )
     return Alerts(
         replicator,
         observer.facts,
-        Acknowledgements(records, now.node.name),
-        [open_channel(entry) for entry in now.alerts],
+        Acknowledgements(records, current.node.name),
+        [open_channel(entry) for entry in current.alerts],
         folder.path / "alerts",
         clock,
-        cluster=now.cluster.name,
-        node=now.node.name,
+        cluster=current.cluster.name,
+        node=current.node.name,
     )
 
 
 def open_channel(entry: AlertChannel) -> Channel:
-    """It reads its files for each message: a new password counts at once, and a missing one is a
-    failure that people see, not a server that does not start."""
-    from ..alerts.channels import Apprise, Mail, Webhook, slack  # only where there are some
+    """Build the notification channel for one entry of `alerts:`.
+
+    The channel reads its files for each message. A new password therefore applies immediately, and
+    a missing file causes a visible delivery failure instead of preventing the server from starting.
+    """
+    from ..alerts.channels import Apprise, Mail, Webhook, slack  # Import only when needed.
 
     if entry.type == "smtp":
         server, sender = entry.server or "", entry.sender or ""
         path = entry.password_file
-        password = str if path is None else lambda: _read(path, has_any_text=True)
+        password = str if path is None else lambda: _read_channel_secret(path, has_any_text=True)
         return Mail(entry.name, server, sender, entry.to, entry.user, password)
-    url = _text_of(entry.url, entry.url_file)
+    url = _make_secret_reader(entry.url, entry.url_file)
     if entry.type == "apprise":
         return Apprise(entry.name, url)
     if entry.type == "slack":
         return Webhook(entry.name, url, slack)
     key_file = entry.signing_key_file
-    return Webhook(entry.name, url, key=None if key_file is None else lambda: _key_in(key_file))
+    return Webhook(
+        entry.name, url, key=None if key_file is None else lambda: _read_signing_key(key_file)
+    )
 
 
-def _text_of(value: Secret | None, path: Path | None) -> Callable[[], str]:
-    """Gives the secret, or what the file says at that moment."""
+def _make_secret_reader(value: Secret | None, path: Path | None) -> Callable[[], str]:
+    """Return a function that gives the inline secret, or reads it from `path` on each call."""
     if value is not None:
         return lambda: value.value
-    return lambda: "" if path is None else _read(path)
+    return lambda: "" if path is None else _read_channel_secret(path)
 
 
-def _read(path: Path, *, has_any_text: bool = False) -> str:
+def _read_channel_secret(path: Path, *, has_any_text: bool = False) -> str:
     try:
         text = read_secret(path, has_any_text=has_any_text)
     except FileFault as error:
         raise ChannelError(error.message, hint=error.hint) from error
     if not text.isascii():
-        raise ChannelError(f"{path} is no line of ASCII")
+        raise ChannelError(f"{path} must contain one line of ASCII text")
     return text
 
 
-def _key_in(path: Path) -> bytes:
+def _read_signing_key(path: Path) -> bytes:
     try:
-        return from_base64(_read(path).removeprefix(_KEY_PREFIX))
+        return from_base64(_read_channel_secret(path).removeprefix(_KEY_PREFIX))
     except ValueError:
-        hint = f"make one with: heroctl key generate {in_command(path)}"
+        hint = f"generate a key with: heroctl key generate {in_command(path)}"
         raise ChannelError(f"{path} is not base64", hint=hint) from None

@@ -1,4 +1,4 @@
-"""What makes the backups of one node, put together: the only place that picks destinations."""
+"""Build a node's backup scheduler, continuous backup and restore tests."""
 
 from __future__ import annotations
 
@@ -52,12 +52,12 @@ def open_scheduler(
     clock: Clock,
     advance: Advance,
 ) -> Scheduler:
-    """What makes the backups that `config` describes, not started yet."""
+    """Build the backup scheduler that `config` describes, without starting it."""
     block, node, closing, tally = config.backup, config.node.name, threading.Event(), Tally()
     with faults(folder.backups):
         folder.backups.mkdir(mode=0o700, exist_ok=True)
     local = own_folder(config, folder)
-    storages = [open_storage(each) for each in block.storage]
+    storages = [open_storage(entry) for entry in block.storage]
     locations = [Location(local)]
     locations += map(Location, storages, map(open_changes, block.storage))
     monitor = TimelineMonitor(
@@ -72,7 +72,7 @@ def open_scheduler(
         node=node,
         spool_dir=folder.spool,
         local=local,
-        destinations=[each.name for each in storages],
+        destinations=[entry.name for entry in storages],
         prepare=monitor.prepare_snapshot,
     )
     schedule = Schedule(block.schedule, block.timezone)
@@ -82,7 +82,7 @@ def open_scheduler(
         monitor.check_due()
         retention.prune_due()
 
-    def destination(storage: Storage) -> Destination:
+    def build_destination(storage: Storage) -> Destination:
         uploads = Uploads(
             replicator,
             backups,
@@ -96,16 +96,19 @@ def open_scheduler(
             is_closing=closing.is_set,
         )
         retention = open_retention(config, replicator, backups, storage)
-        duties: list[Callable[[], object]] = [
+        periodic_tasks: list[Callable[[], object]] = [
             uploads.store_due,
             partial(prune_after_check, retention),
         ]
-        if any(each.name == storage.name and each.type == "local" for each in block.storage):
-            duties.append(partial(publish_visibility, replicator, backups, storage, node))
-        return Destination(storage.name, duties)
+        if any(entry.name == storage.name and entry.type == "local" for entry in block.storage):
+            periodic_tasks.append(partial(publish_visibility, replicator, backups, storage, node))
+        return Destination(storage.name, periodic_tasks)
 
-    # The node's own folder, too: what was found there after a restore has to be read once.
-    return Scheduler(planner, [destination(each) for each in (local, *storages)], closing, tally)
+    # The local backup directory is included because archives found there after a restore must be
+    # read once.
+    return Scheduler(
+        planner, [build_destination(entry) for entry in (local, *storages)], closing, tally
+    )
 
 
 def open_continuous(
@@ -117,15 +120,15 @@ def open_continuous(
     folder: DataFolder,
     clock: Clock,
 ) -> Continuous:
-    """What sends changes as `config` asks for it, not started yet."""
-    plan = config.backup.continuous
-    assert plan is not None
+    """Build the continuous backup service that `config` describes, without starting it."""
+    settings = config.backup.continuous
+    assert settings is not None
     spool = Spool(folder.backups / "unsent")
     senders = [
-        Sender(replicator, backups, open_changes(each), spool, clock)
-        for each in config.backup.storage
+        Sender(replicator, backups, open_changes(entry), spool, clock)
+        for entry in config.backup.storage
     ]
-    cutter = Cutter(
+    segment_writer = Cutter(
         replicator,
         backups,
         keyring,
@@ -134,22 +137,22 @@ def open_continuous(
         senders,
         clock,
         node=config.node.name,
-        every_s=plan.every_s,
+        every_s=settings.every_s,
     )
-    return Continuous(cutter, senders)
+    return Continuous(segment_writer, senders)
 
 
 def open_restore_tests(
     config: Config, replicator: Replicator, backups: Backups, folder: DataFolder, clock: Clock
 ) -> RestoreTests:
-    """The restore tests that `config` describes."""
+    """Build the restore test service that `config` describes."""
     block = config.backup
 
-    def open_drills() -> Drills:
-        offsite_first = sorted(block.storage, key=lambda each: not each.offsite)
-        storages = [open_storage(each) for each in offsite_first]
+    def open_test_runner() -> Drills:
+        offsite_first = sorted(block.storage, key=lambda entry: not entry.offsite)
+        storages = [open_storage(entry) for entry in offsite_first]
         keys = block.encryption_key_file
-        target = _target(config, folder) if keys else None
+        target = _build_test_target(config, folder) if keys else None
         node = config.node.name
         return Drills(
             replicator,
@@ -159,20 +162,20 @@ def open_restore_tests(
             folder.spool,
             clock,
             node,
-            kept,
-            [open_changes(each) for each in block.storage],
+            store_test_report,
+            [open_changes(entry) for entry in block.storage],
             ScratchRebuild(keys) if keys else None,
         )
 
-    def kept(test: RestoreTest) -> Path:
+    def store_test_report(test: RestoreTest) -> Path:
         evidence = of_test(test, config.cluster.name)
         return store_report(folder.reports / "restore-tests", rfc3339(test.started_ms), evidence)
 
-    return RestoreTests(replicator, backups, block, open_drills)
+    return RestoreTests(replicator, backups, block, open_test_runner)
 
 
-def _target(config: Config, folder: DataFolder) -> DrillTarget:
-    """Where restore tests restore: the named cluster, or a node of their own on this machine."""
+def _build_test_target(config: Config, folder: DataFolder) -> DrillTarget:
+    """Return the restore test target: the configured cluster, or a local scratch node."""
     block = config.backup
     name = block.test_restore.target
     if name is None:

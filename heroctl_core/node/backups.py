@@ -1,4 +1,4 @@
-"""The backups of one node, as its configuration asks for them: on and off while it runs."""
+"""Run a node's backup services, and restart them when the configuration changes."""
 
 from __future__ import annotations
 
@@ -32,12 +32,14 @@ if TYPE_CHECKING:
     from ..recovery.restore_tests import RestoreTests
 
 
-BLOCKS: Final = "block/"  # prefix of the records, before the name of the node
+BLOCKS: Final = "block/"  # The name of a node's digest record is this prefix plus the node name.
 
 
 class NodeBackups:
-    """Does what the newest configuration says. One thread; `warnings` and `restore_tests` are for
-    any."""
+    """The backup services of one node, kept in line with the latest configuration.
+
+    Use it from one thread. Only `warnings` and `restore_tests` are thread-safe.
+    """
 
     def __init__(
         self,
@@ -51,8 +53,10 @@ class NodeBackups:
         clock: Clock,
         advance: Advance,
     ) -> None:
-        """To be made before the engine's thread starts: what it takes out of the log then may still
-        have to be sent."""
+        """Create the services before the engine thread starts.
+
+        The entries that the engine replays from the log at startup may still need to be uploaded.
+        """
         self._replicator = replicator
         self._backups = backups
         self._snapshots = snapshots
@@ -64,24 +68,24 @@ class NodeBackups:
         self._scheduler: Scheduler | None = None
         self._continuous: Continuous | None = None
         self._restore_tests: RestoreTests | None = None
-        self._lock = threading.Lock()  # for who asks for them first
-        self._archives: Sequence[Archive] | None = None  # see look
-        self.tested_ms: int | None = None  # the same: see Status
+        self._lock = threading.Lock()  # Guards the lazy creation of `_restore_tests`.
+        self._archives: Sequence[Archive] | None = None  # Cached by `refresh_cache`.
+        self.tested_ms: int | None = None  # Cached by `refresh_cache` for the node status.
         self._config = config
-        self._agreement = self._new_agreement()
-        if self._sends_changes:
+        self._config_check = self._create_config_check()
+        if self._is_continuous_enabled:
             replicator.machine.keep_journal()
 
     @property
-    def _sends_changes(self) -> bool:
+    def _is_continuous_enabled(self) -> bool:
         block = self._config.backup
         return bool(block.enabled and block.continuous and block.storage and self._keys.wrappers)
 
     def start(self) -> None:
-        """Makes backups from now on, if there are any to make."""
+        """Start scheduled and continuous backup, if they are enabled."""
         if not self._config.backup.enabled:
             return
-        # Archives and croniter, only where they are needed.
+        # Import the archive code and croniter only when backups are enabled.
         from .backup_threads import open_continuous, open_scheduler
 
         self._scheduler = open_scheduler(
@@ -95,7 +99,7 @@ class NodeBackups:
             self._advance,
         )
         self._scheduler.start()
-        if self._sends_changes:
+        if self._is_continuous_enabled:
             self._continuous = open_continuous(
                 self._config,
                 self._replicator,
@@ -108,22 +112,22 @@ class NodeBackups:
             self._continuous.start()
 
     def use(self, config: Config) -> None:
-        """Goes on with another configuration."""
-        could_not_begin = self._config.backup.enabled and self._scheduler is None
-        if could_not_begin or _used(config) != _used(self._config):
+        """Apply a new configuration, restarting the backup services if it affects them."""
+        failed_to_start = self._config.backup.enabled and self._scheduler is None
+        if failed_to_start or _get_backup_settings(config) != _get_backup_settings(self._config):
             self.close()
             self._config = config
-            self._agreement = self._new_agreement()
-            if not self._sends_changes:
-                self._replicator.call(self._end_journal)
+            self._config_check = self._create_config_check()
+            if not self._is_continuous_enabled:
+                self._replicator.call(self._stop_change_journal)
             self.start()
 
-    def _end_journal(self) -> None:
+    def _stop_change_journal(self) -> None:
         self._replicator.machine.journal = None
 
     @property
     def restore_tests(self) -> RestoreTests:
-        """The restore tests as the newest configuration has them."""
+        """The restore test service for the latest configuration."""
         from .backup_threads import open_restore_tests
 
         with self._lock:
@@ -134,7 +138,7 @@ class NodeBackups:
             return self._restore_tests
 
     def open_continuous_backup(self) -> ContinuousBackup:
-        """Return the interface for flushing, which follows changes of the configuration."""
+        """Return the interface for flushing changes, which follows configuration reloads."""
         from ..backup.continuous.flush import ContinuousBackup
 
         return ContinuousBackup(
@@ -142,7 +146,7 @@ class NodeBackups:
         )
 
     def begin_restore_test(self) -> None:
-        """Begins the restore test that is due; a duty of the leader."""
+        """Start a restore test if one is due. The leader calls this periodically."""
         block = self._config.backup
         if self._replicator.machine.is_rehearsal:  # A test would wipe the real staging cluster.
             return
@@ -156,20 +160,22 @@ class NodeBackups:
             return None
         from ..backup.retention import policy_in_force
 
-        destinations = [each.name for each in block.storage] or [LOCAL + self._config.node.name]
+        destinations = [storage.name for storage in block.storage] or [
+            LOCAL + self._config.node.name
+        ]
         return policy_in_force(Policy.of(block), self._backups.retention_hold(), destinations)
 
     def publish(self) -> None:
-        """Tells the other nodes what this one would do; see Agreement."""
-        self._agreement.publish()
+        """Record a digest of this node's backup settings for other nodes to compare."""
+        self._config_check.publish()
 
     def warnings(self) -> tuple[str, ...]:
-        """Where the nodes do not agree."""
-        return self._agreement.warnings()
+        """Return a warning if other nodes have different backup settings."""
+        return self._config_check.warnings()
 
     @property
     def uncopied_key(self) -> str | None:
-        """The id of the key that backups need when nobody has shown a copy of it."""
+        """The id of the backup key if no operator has confirmed a copy of it, else None."""
         block = self._config.backup
         if not (block.enabled and self._keys.backup) or block.encryption_recipients:
             return None
@@ -178,54 +184,61 @@ class NodeBackups:
 
     @property
     def failures(self) -> Mapping[tuple[str, ...], int]:
-        """How many runs and copies failed here since the start, by destination and reason."""
+        """The number of failed runs and uploads since startup, by destination and reason."""
         return {} if self._scheduler is None else {**self._scheduler.tally.failures}
 
     @property
     def seconds(self) -> Mapping[str, float]:
-        """How long the parts of the newest backup took here."""
+        """The duration in seconds of each phase of this node's latest backup."""
         return {} if self._scheduler is None else {**self._scheduler.tally.seconds}
 
     @property
     def sent(self) -> Mapping[str, int]:
-        """How many bytes of a copy are at a destination, for those that this node stores now."""
+        """The bytes uploaded so far for each upload in progress, by destination."""
         return {} if self._scheduler is None else {**self._scheduler.tally.sent}
 
     def exposed(self) -> Mapping[str, float]:
-        """By destination the age of the oldest change that it lacks; nothing without continuous
-        backup."""
+        """Return the age in seconds of the oldest change that each destination is missing.
+
+        The result is empty without continuous backup.
+        """
         return {} if (outlook := self.outlook) is None else outlook.seconds
 
     def look(self) -> None:
-        """Keeps what `recovery_point` and `tested_ms` need: a status must come at once, also when
-        the engine hangs, which the records have to be asked of."""
+        """Cache the backup records that `recovery_point` and `tested_ms` need.
+
+        Reading the records requires the engine, but a status request must return immediately even
+        if the engine hangs.
+        """
         self._archives, self.tested_ms = self._backups.archives(), self._backups.tested_ms()
 
     @property
     def recovery_point(self) -> RecoveryPoint | None:
-        """What would be lost if everything burned now, with or without continuous backup; None in
-        the first seconds."""
+        """The data that a site loss would cost now, or None in the first seconds.
+
+        It is available with or without continuous backup.
+        """
         if self._archives is None:
             return None
         storages = self._config.backup.storage
         return recovery_point_of(
             self.outlook,
             self._archives,
-            [each.name for each in storages],
-            [each.name for each in storages if each.offsite],
+            [storage.name for storage in storages],
+            [storage.name for storage in storages if storage.offsite],
             self._replicator.clock_ms(),
             find_conditions(storages, self._archives),
         )
 
     @property
     def outlook(self) -> Outlook | None:
-        """What would be lost if every node burned now; None where no changes are sent."""
+        """The continuous backup lag of all destinations, or None if no changes are uploaded."""
         if self._continuous is None:
             return None
         raft = self._replicator.status()
         return Outlook(
             self._continuous.exposures,
-            frozenset(each.name for each in self._config.backup.storage if each.offsite),
+            frozenset(storage.name for storage in self._config.backup.storage if storage.offsite),
             self._replicator.time_ms(),
             leads=raft.role == "leader",
             has_leader=raft.leader_id is not None,
@@ -233,7 +246,7 @@ class NodeBackups:
         )
 
     def close(self) -> None:
-        """Returns when nothing is done any more, or soon; see Scheduler."""
+        """Stop the backup services and wait for them as `Scheduler.close` describes."""
         if self._continuous is not None:
             self._continuous.close()
             self._continuous = None
@@ -244,7 +257,7 @@ class NodeBackups:
             self._restore_tests.close()
             self._restore_tests = None
 
-    def _new_agreement(self) -> Agreement:
+    def _create_config_check(self) -> Agreement:
         block = self._config.backup
         name, is_default = self._config.node.name, block == Backup()
         return Agreement(
@@ -252,19 +265,24 @@ class NodeBackups:
         )
 
 
-def _used(config: Config) -> tuple[object, ...]:
-    """What backups and restore tests read of it."""
+def _get_backup_settings(config: Config) -> tuple[object, ...]:
+    """Return the parts of the configuration that backups and restore tests depend on."""
     return config.backup, config.clusters, config.tls
 
 
 class Agreement:
-    """That of one node with the others. `publish` belongs to one thread, `warnings` to any."""
+    """A check that all nodes have the same `backup:` block.
+
+    Call `publish` from one thread only. `warnings` is thread-safe.
+    """
 
     def __init__(
         self, replicator: Replicator, backups: Backups, node: str, digest: str, *, is_default: bool
     ) -> None:
-        """`digest` is that of the block `backup:` here; one that says nothing is told only when the
-        cluster has backups all the same."""
+        """Store `digest`, the hash of this node's `backup:` block.
+
+        The digest of a default block is published only if the cluster has backup records anyway.
+        """
         self._replicator = replicator
         self._backups = backups
         self._node = node
@@ -272,7 +290,7 @@ class Agreement:
         self._is_default = is_default
 
     def publish(self) -> None:
-        """Writes this node's digest when the cluster knows another one, or none."""
+        """Write this node's digest if the cluster has a different one on record, or none."""
         machine = self._replicator.machine
         left_by_restore = sum(
             machine.get(BACKUPS, name) is not None for name in (HOLD, ORIGIN, REHEARSAL)
@@ -281,19 +299,19 @@ class Agreement:
             return
         name = BLOCKS + self._node
         if self._replicator.status().leader_id and self._backups.record(name) != self._block:
-            with suppress(NotApplied):  # as long as an older release is in the cluster
+            with suppress(NotApplied):  # The write fails while an older release is in the cluster.
                 self._backups.change(name, lambda _: self._block)
 
     def warnings(self) -> tuple[str, ...]:
-        """One sentence when nodes differ: the next leader would do something else."""
+        """Return a warning if another node would run backups differently as leader."""
         members = self._replicator.status().members
         names = sorted(member.name for member in members if member.name != self._node)
-        known = {name: self._backups.record(BLOCKS + name) for name in names}
-        others = [name for name, block in known.items() if block and block != self._block]
-        if not others:
+        digests = {name: self._backups.record(BLOCKS + name) for name in names}
+        differing = [name for name, block in digests.items() if block and block != self._block]
+        if not differing:
             return ()
-        told = (
-            f"the backup block in server.yaml of {', '.join(others)} differs from that of "
-            f"{self._node}, and the leader's counts: make them equal, then reload the servers"
+        warning = (
+            f"the backup block in server.yaml of {', '.join(differing)} differs from that of "
+            f"{self._node}, and the leader's applies: make them identical, then reload the servers"
         )
-        return (told,)
+        return (warning,)

@@ -1,4 +1,4 @@
-"""What one process at a time does, of all that carry a node: locks, elections, scheduled tasks."""
+"""Locks, leader elections and scheduled tasks for a process that embeds a node."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Coordination(Coordinated, CatalogueParts):
-    """The part of a control plane for that."""
+    """The part of `ControlPlane` that provides locks, elections and scheduled tasks."""
 
     def __init__(self, catalogue: Catalogue, node: str) -> None:
         super().__init__(catalogue)

@@ -1,4 +1,4 @@
-"""Puts together what looks after stored backups: picks the adapters of the destinations."""
+"""Build the services that list and prune stored backups, with their storage adapters."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ def open_retention(
     storage: Storage,
     keys: Sequence[BackupKey] = (),
 ) -> Retention:
-    """Retention at one destination, as this node is configured. `keys` open what is there."""
+    """Build the retention service for one destination. `keys` decrypt its archives."""
     policy, node = Policy.of(config.backup), config.node.name
-    changes = {each.name: open_changes(each) for each in config.backup.storage}.get(storage.name)
+    changes = {entry.name: open_changes(entry) for entry in config.backup.storage}.get(storage.name)
     return Retention(
         replicator,
         backups,
@@ -38,12 +38,12 @@ def open_retention(
         node=node,
         keys=keys,
         changes=changes,
-        destinations=[each.name for each in config.backup.storage],
+        destinations=[entry.name for entry in config.backup.storage],
     )
 
 
 def own_folder(config: Config, folder: DataFolder) -> Storage:
-    """The archives that this node keeps in its data folder."""
+    """Return the storage for the archives that this node keeps in its data directory."""
     return DirectoryStorage(LOCAL + config.node.name, folder.backups)
 
 
@@ -54,7 +54,7 @@ def open_stored(
     folder: DataFolder,
     keys: Sequence[BackupKey] = (),
 ) -> StoredBackups:
-    """The backups that this node can reach: at its destinations and in its data folder."""
+    """Build the service for the backups at this node's destinations and on its own disk."""
     storages = [own_folder(config, folder), *map(open_storage, config.backup.storage)]
     return StoredBackups(
         replicator,
@@ -65,6 +65,6 @@ def open_stored(
 
 
 def list_archives(storages: Sequence[Storage]) -> Listing:
-    """The archives at these destinations, of any cluster: for a machine where no node answers."""
-    looked, warnings = seen(ask_all({s.name: partial(archives_at, s) for s in storages}))
-    return Listing(merged((), looked), warnings)
+    """List the archives of all clusters at these destinations, without a running node."""
+    listings, warnings = seen(ask_all({s.name: partial(archives_at, s) for s in storages}))
+    return Listing(merged((), listings), warnings)

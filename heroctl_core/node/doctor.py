@@ -1,7 +1,7 @@
-"""Examines all that the backups of this machine's node depend on: keys, destinations, disk, plan.
+"""Check everything that a node's backups depend on: keys, destinations, disk and schedule.
 
-Works from the configuration, so also where no node runs; a running one knows besides whether
-somebody has shown a copy of its key.
+The checks use the configuration, so they work without a running node. A running node also knows
+whether an operator has confirmed a copy of its key.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from ..crypto.keys import load_key_file
 from ..crypto.recipients import Recipient
 from ..errors import HeroctlError, WrongKey
 
-_PATIENCE = Patience(silence_s=10.0, waits_s=())  # an operator waits for the answer
+_RETRY_POLICY = Patience(silence_s=10.0, waits_s=())  # No retries: an operator is waiting.
 
 
 def examine(
@@ -49,87 +49,108 @@ def examine(
     failing: Mapping[str, str] | None = None,
     cluster_id: str | None = None,
 ) -> list[Finding]:
-    """Everything that was found. Of a running node: `copied` are the ids of keys with the time when
-    a copy was shown, `used` those of the keys that it read at its start, `next_ms` is when its next
-    backup begins, `failing` are the channels that took no message, and why, `cluster_id` is that of
-    its cluster."""
+    """Run all backup checks and return the findings.
+
+    Only a running node can supply the arguments after `clock`.
+
+    Args:
+        config: The node's configuration.
+        clock: The clock to use, by default the system clock.
+        copied: The time at which a copy of each key was confirmed, by key id.
+        used: The ids of the keys that the node loaded at startup.
+        next_ms: The start time of the next scheduled backup.
+        failing: The latest delivery error of each failing alert channel, by name.
+        cluster_id: The id of the node's cluster.
+    """
     clock, backup, node = clock or SystemClock(), config.backup, config.node
-    own, found = _own_keys(backup)
-    elsewhere = [Recipient.parse(text).key_id for text in backup.encryption_recipients]
-    if used is not None and own and own[0] not in used:
-        text = f"{backup.encryption_key_file[0]} has key {own[0]}, the node runs with another one"
-        action = "put the old file back, or restart the node if it shall use this one"
-        found.append(Finding(Level.WARN, "key", text, action))
-    if own or not found:
-        found += check_keys(own, [key_id for key_id in elsewhere if key_id not in own], copied)
-    found += check_schedule(backup, node.name, clock.time_ms(), next_ms)
+    key_ids, findings = _load_key_ids(backup)
+    recipient_ids = [Recipient.parse(text).key_id for text in backup.encryption_recipients]
+    if used is not None and key_ids and key_ids[0] not in used:
+        path = backup.encryption_key_file[0]
+        text = f"{path} has key {key_ids[0]}, but the node is running with a different key"
+        action = "put the old file back, or restart the node to use the new key"
+        findings.append(Finding(Level.WARN, "key", text, action))
+    if key_ids or not findings:
+        findings += check_keys(
+            key_ids, [key_id for key_id in recipient_ids if key_id not in key_ids], copied
+        )
+    findings += check_schedule(backup, node.name, clock.time_ms(), next_ms)
     if backup.enabled:
-        found.append(_check_channels(config, failing or {}))
+        findings.append(_check_channels(config, failing or {}))
     if node.data_dir.is_dir():
-        found.append(check_space(node.data_dir, backup))
-    return found + _check_destinations(config, [*own, *elsewhere], clock, cluster_id)
+        findings.append(check_space(node.data_dir, backup))
+    return findings + _check_destinations(config, [*key_ids, *recipient_ids], clock, cluster_id)
 
 
 def _check_channels(config: Config, failing: Mapping[str, str]) -> Finding:
-    """Whether anybody hears of a backup that fails."""
+    """Check that a working alert channel will report backup failures."""
     if failing:
-        told = "; ".join(f"{name} took nothing: {why}" for name, why in failing.items())
-        return Finding(Level.WARN, "alerts", told, "correct it, then heroctl alert test")
+        text = "; ".join(f"delivery to {name} failed: {error}" for name, error in failing.items())
+        return Finding(Level.WARN, "alerts", text, "fix the channel, then run heroctl alert test")
     if config.alerts:
-        return ok("alerts", f"{', '.join(c.name for c in config.alerts)} will tell of failures")
+        return ok("alerts", f"failures are reported to {', '.join(c.name for c in config.alerts)}")
     action = (
-        "write a channel into server.yaml, and try it with heroctl alert test; for example "
+        "add a channel to server.yaml and test it with heroctl alert test; for example "
         "alerts: [{type: slack, name: chat, url_file: /etc/heroctl/chat.url}]"
     )
-    return Finding(Level.WARN, "alerts", "nobody is told when backups fail", action)
+    return Finding(Level.WARN, "alerts", "no alert channel reports backup failures", action)
 
 
-def _own_keys(backup: Backup) -> tuple[list[str], list[Finding]]:
-    """The ids of the key files, and what is wrong with the others."""
-    key_ids, found = [], []
+def _load_key_ids(backup: Backup) -> tuple[list[str], list[Finding]]:
+    """Return the ids of the usable key files, and a finding for each unusable one."""
+    key_ids, findings = [], []
     for path in backup.encryption_key_file:
         try:
             key_ids.append(load_key_file(path).key_id)
         except HeroctlError as error:
-            found.append(refused("key", error))
-    return key_ids, found
+            findings.append(refused("key", error))
+    return key_ids, findings
 
 
 def _check_destinations(
     config: Config, key_ids: Sequence[str], clock: Clock, cluster_id: str | None
 ) -> list[Finding]:
-    """Every destination at a time, the node's own folder too once there is one."""
+    """Check all destinations concurrently, and the local backup directory if it exists."""
 
-    def is_ours(archive: NamedArchive) -> bool:
+    def is_from_this_cluster(archive: NamedArchive) -> bool:
         if cluster_id is None:
             return archive.cluster == config.cluster.name
         return archive.cluster_id == cluster_id[:12]
 
-    def examined(place: Storage) -> list[Finding]:
-        rule = lifecycle_rule(place.prefix, config.backup.retention_days)
-        advice = f"they take room until a lifecycle rule ends them, as this one: {rule}"
+    def check_one_destination(destination: Storage) -> list[Finding]:
+        rule = lifecycle_rule(destination.prefix, config.backup.retention_days)
+        advice = f"they use space until a lifecycle rule expires them, for example: {rule}"
         try:
-            storage = open_storage(place, _PATIENCE)
-            found = check_destination(storage, key_ids, clock, is_ours, advice)
-            is_well = all(finding.level is not Level.FAIL for finding in found)
-            if config.backup.continuous and is_well and not place.name.startswith(LOCAL):
-                changes = open_changes(place, _PATIENCE)
-                found.append(check_changes(changes, config.backup))
+            storage = open_storage(destination, _RETRY_POLICY)
+            findings = check_destination(storage, key_ids, clock, is_from_this_cluster, advice)
+            is_healthy = all(finding.level is not Level.FAIL for finding in findings)
+            if config.backup.continuous and is_healthy and not destination.name.startswith(LOCAL):
+                changes = open_changes(destination, _RETRY_POLICY)
+                findings.append(check_changes(changes, config.backup))
                 if key_ids:
-                    found += check_former_key(storage, changes, is_ours, key_ids, config.backup)
-            return found
+                    findings += check_former_key(
+                        storage, changes, is_from_this_cluster, key_ids, config.backup
+                    )
+            return findings
         except HeroctlError as error:
-            return [refused(place.name, error)]
+            return [refused(destination.name, error)]
 
-    folder, places = config.node.data_dir / "backups", list(config.backup.storage)
-    if folder.is_dir():
-        places.insert(0, Storage("local", LOCAL + config.node.name, path=folder))
-    with ThreadPoolExecutor(len(places) or 1) as threads:
-        return [finding for findings in threads.map(examined, places) for finding in findings]
+    local_dir, destinations = config.node.data_dir / "backups", list(config.backup.storage)
+    if local_dir.is_dir():
+        destinations.insert(0, Storage("local", LOCAL + config.node.name, path=local_dir))
+    with ThreadPoolExecutor(len(destinations) or 1) as threads:
+        return [
+            finding
+            for findings in threads.map(check_one_destination, destinations)
+            for finding in findings
+        ]
 
 
 class Doctor:
-    """The same for a running node, and what it was told of its key. Any thread."""
+    """Backup health checks for a running node, and the record of backup key copies.
+
+    All methods are thread-safe.
+    """
 
     def __init__(
         self,
@@ -143,10 +164,19 @@ class Doctor:
         members: Callable[[], Sequence[str]] = tuple,
         check_may_write: Callable[[], None] = lambda: None,
     ) -> None:
-        """`key_ids`: of which one opens a new backup; `next_ms`: when the next one begins;
-        `failing`: channels that took no message, and why; `cluster_id`: that of its cluster;
-        `members`: the names of the cluster's nodes; `check_may_write` raises if this cluster must
-        not store the probe objects."""
+        """Create the doctor of a running node.
+
+        Args:
+            config: Returns the latest configuration.
+            backups: The cluster's backup records.
+            key_ids: The ids of the keys that can decrypt a new backup.
+            clock: The node's clock.
+            next_ms: Returns the start time of the next scheduled backup.
+            failing: Returns the latest delivery error of each failing alert channel, by name.
+            cluster_id: Returns the id of the node's cluster.
+            members: Returns the names of the cluster's members.
+            check_may_write: Raises if this cluster must not store probe objects.
+        """
         self._check_may_write = check_may_write
         self._members = members
         self._config = config
@@ -158,20 +188,35 @@ class Doctor:
         self._cluster_id = cluster_id
 
     def examine(self, *, actor: Actor) -> list[Finding]:
-        """Stores and deletes an object at each destination."""
+        """Check the keys, schedule, alert channels, disk space and destinations.
+
+        This stores and deletes a probe object at each destination, and blocks until all are
+        checked.
+
+        Args:
+            actor: The caller, who needs `write` permission on `backup`.
+
+        Returns:
+            One finding for each check.
+
+        Raises:
+            CommandRejected: The caller lacks permission.
+        """
         check_right(actor, "write", "backup", "*")
         self._check_may_write()
-        kept = self._backups.records(KEYS).items()
-        copied = {name.removeprefix(KEYS): str(record["copied_at"]) for name, record in kept}
+        records = self._backups.records(KEYS).items()
+        copied = {name.removeprefix(KEYS): str(record["copied_at"]) for name, record in records}
         next_ms, failing = self._next_ms(), self._failing()
         used, cluster_id = self._key_ids, self._cluster_id()
         config = self._config()
-        found = examine(config, self._clock, copied, used, next_ms, failing, cluster_id)
-        for place in config.backup.storage:
-            if place.type == "local":
-                storage = open_storage(place)
-                found += check_visibility(self._backups, storage, config.node.name, self._members())
-        return found
+        findings = examine(config, self._clock, copied, used, next_ms, failing, cluster_id)
+        for destination in config.backup.storage:
+            if destination.type == "local":
+                storage = open_storage(destination)
+                findings += check_visibility(
+                    self._backups, storage, config.node.name, self._members()
+                )
+        return findings
 
     def look(self, *, actor: Actor) -> list[Finding]:
         """Call `examine`. This name is deprecated."""
@@ -179,22 +224,37 @@ class Doctor:
         return self.examine(actor=actor)
 
     def keys(self) -> list[dict[str, Any]]:
-        """The keys that open new backups, and who last showed a copy of each, and when."""
-        found = {key_id: self._backups.record(KEYS + key_id) or {} for key_id in self._key_ids}
+        """List the keys that can decrypt new backups.
+
+        Returns:
+            For each key, its `key_id` and when (`copied_at`) and by whom (`by`) a copy was last
+            confirmed. Both are None if no copy was confirmed.
+        """
+        records = {key_id: self._backups.record(KEYS + key_id) or {} for key_id in self._key_ids}
         return [
-            {"key_id": key_id, "copied_at": kept.get("copied_at"), "by": kept.get("by")}
-            for key_id, kept in found.items()
+            {"key_id": key_id, "copied_at": record.get("copied_at"), "by": record.get("by")}
+            for key_id, record in records.items()
         ]
 
     def confirm(self, key_id: str, *, actor: Actor) -> None:
-        """Notes that somebody has a copy of the key; WrongKey when no new backup needs that one.
-        Fails as calls that write."""
+        """Record that an operator holds a copy of a backup key.
+
+        This blocks until the record is committed, and can fail like any other write.
+
+        Args:
+            key_id: The id of the copied key.
+            actor: The caller, who needs `write` permission on `backup`.
+
+        Raises:
+            WrongKey: New backups do not use this key.
+            CommandRejected: The caller lacks permission.
+        """
         check_right(actor, "write", "backup", "*")
         if key_id not in self._key_ids:
             needed = " or ".join(self._key_ids) or "no key"
             raise WrongKey(
-                f"new backups need key {needed}, the copy is of key {key_id}",
-                hint="look for another copy, or make one of the key file that nodes have",
+                f"new backups need key {needed}, but the copy is of key {key_id}",
+                hint="find the right copy, or copy the key file from a node",
             )
         record = {"copied_at": rfc3339(self._clock.time_ms()), "by": actor.name}
         self._backups.change(KEYS + key_id, lambda _: record, actor)

@@ -1,5 +1,7 @@
-"""Whether an empty data folder may become a new cluster. A lost disk looks like a first start, but
-its backups are still at the destinations."""
+"""Decide whether an empty data directory may start a new cluster.
+
+A lost disk looks like a first start, but the old cluster's backups are still at the destinations.
+"""
 
 from __future__ import annotations
 
@@ -20,16 +22,22 @@ log = logging.getLogger("heroctl.config")
 
 
 def check_first_start(config: Config, folder: DataFolder, *, alone: bool, bootstrap: bool) -> str:
-    """What an operator has to know if this node makes a new cluster beside the backups of an old
-    one; empty when there are none. UsageError for a server without peers that was not told to make
-    one. `alone`: an embedded node, which does it by itself."""
+    """Check that an empty node may create a cluster, and return any warning to show.
+
+    The warning says that backups of an earlier cluster exist; it is empty if there are none.
+    `alone` marks an embedded node, which creates its cluster automatically.
+
+    Raises:
+        UsageError: The node is a server without peers and `bootstrap` is not set.
+    """
     joins = folder.mark("join") is not None or promise(folder) is not None
     if folder.header is not None or alone or joins:
         return ""
     if config.expected_voters == 1 and not bootstrap:
-        newest = _newest_backup(config)
+        newest = _find_newest_backup(config)
+        backups = f", but {_describe_existing_backups(newest)}" if newest else ""
         raise UsageError(
-            f"{folder.path} is empty{f', but {_there_are(newest)}' if newest else ''}",
+            f"{folder.path} is empty{backups}",
             hint="for a new cluster: heroctl cluster bootstrap, or start with --bootstrap, from "
             "Python open(..., bootstrap=True); to join one: heroctl cluster join ADDR; after a "
             "loss: heroctl snapshot restore FILE, or --latest",
@@ -38,38 +46,41 @@ def check_first_start(config: Config, folder: DataFolder, *, alone: bool, bootst
 
 
 def old_backups(config: Config, *, is_running: bool) -> str:
-    """The warning for a new cluster beside the backups of an old one; empty when there are none."""
-    if (newest := _newest_backup(config)) is None:
+    """Return a warning if backups of an earlier cluster exist, or an empty string."""
+    if (newest := _find_newest_backup(config)) is None:
         return ""
-    stored, old = f"{next(iter(newest.copies))}/{newest.name}", newest.says.cluster_id
-    # A server would put a backup of the empty cluster beside the others.
-    way = (
-        f": heroctl snapshot restore {in_command(stored)} --online"
+    location, old_cluster_id = f"{next(iter(newest.copies))}/{newest.name}", newest.says.cluster_id
+    # Starting a server would store a backup of the empty cluster next to the existing ones.
+    instruction = (
+        f": heroctl snapshot restore {in_command(location)} --online"
         if is_running
-        else " before any start: heroctl snapshot restore --latest"
+        else " before starting any node: heroctl snapshot restore --latest"
     )
     return (
-        f"this cluster is a new, empty one, but {_there_are(newest)}. If that was lost, bring it "
-        f"back{way} --confirm-cluster {in_command(old)}"
+        f"this is a new, empty cluster, but {_describe_existing_backups(newest)}. "
+        f"If that cluster was lost, restore it{instruction} "
+        f"--confirm-cluster{in_command(old_cluster_id)}"
     )
 
 
-def _there_are(newest: Found) -> str:
+def _describe_existing_backups(newest: Found) -> str:
     when = rfc3339(newest.says.created_ms)
-    return f"there are backups of cluster {newest.says.cluster}, the newest of {when}"
+    return f"there are backups of cluster {newest.says.cluster}, the newest from {when}"
 
 
-def _newest_backup(config: Config) -> Found | None:
-    """That of a cluster of this name at the destinations. One that cannot be asked stops no first
-    start, but the log has it."""
+def _find_newest_backup(config: Config) -> Found | None:
+    """Return the newest stored archive of a cluster with this name, if there is one.
+
+    An unreachable destination is logged but does not block the first start.
+    """
     if not config.backup.storage:
         return None
-    from ..backup.storage.factory import open_storage  # the adapters of destinations
+    from ..backup.storage.factory import open_storage  # Import the adapters only when needed.
     from .destinations import list_archives
 
     name = config.cluster.name
-    listing = list_archives([open_storage(each) for each in config.backup.storage])
+    listing = list_archives([open_storage(entry) for entry in config.backup.storage])
     for warning in listing.warnings:
-        log.warning("%s: nobody knows whether it has backups of cluster %s", warning, name)
-    found = [archive for archive in listing.archives if archive.says.cluster == name]
-    return max(found, key=lambda archive: archive.says.created_ms, default=None)
+        log.warning("%s: cannot check whether it has backups of cluster %s", warning, name)
+    archives = [archive for archive in listing.archives if archive.says.cluster == name]
+    return max(archives, key=lambda archive: archive.says.created_ms, default=None)

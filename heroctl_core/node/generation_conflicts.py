@@ -1,4 +1,4 @@
-"""What an operator decides where generations contest each other, on a node that runs."""
+"""Operator commands that resolve a split-brain conflict between generations."""
 
 from __future__ import annotations
 
@@ -14,18 +14,21 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_SERVES_S: Final = 20.0
-_ANSWERS_S: Final = 3.0  # a machine that is off never refuses a connection
+_DECISION_TIMEOUT_S: Final = 20.0
+_PROBE_TIMEOUT_S: Final = 3.0  # A machine that is switched off never refuses a connection.
 
 
 class OnEngine(Protocol):
-    """Runs a function on the engine's thread; Busy or OutcomeUnknown when that has no time."""
+    """A callable that runs a function on the engine thread and returns its result.
+
+    It raises Busy or OutcomeUnknown if the engine does not finish in time.
+    """
 
     def __call__(self, function: Callable[[], T], /) -> T: ...
 
 
 class Contests:
-    """Those of one node. Any thread."""
+    """A resolver of generation conflicts on one running node. It is thread-safe."""
 
     def __init__(self, runtime: Runtime, on_engine: OnEngine, cluster: str, clock: Clock) -> None:
         self._runtime = runtime
@@ -34,34 +37,41 @@ class Contests:
         self._clock = clock
 
     def end(self, *, others_destroyed: bool) -> None:
-        """See resume of server.node_interface.Lifecycle."""
+        """Resume service after a generation conflict, or raise RecoveryError if it persists.
+
+        With `others_destroyed`, this node's generation counts as confirmed.
+        """
         from ..raft.generations import operator_decisions
 
         runtime, clock = self._runtime, self._clock
-        self._ask_rivals()
+        self._probe_conflicting_nodes()
         self._on_engine(
             lambda: operator_decisions.resume(
                 runtime.generations, clock.monotonic_s(), others_destroyed=others_destroyed
             )
         )
-        until = time.monotonic() + _SERVES_S
+        deadline_s = time.monotonic() + _DECISION_TIMEOUT_S
         while not self._on_engine(lambda: runtime.generations.has_decided):
-            if time.monotonic() > until:
+            if time.monotonic() > deadline_s:
                 raise RecoveryError(
-                    "; ".join(runtime.status().warnings) or "other nodes are still asked",
-                    hint="start those nodes or switch them off; if they are destroyed for good: "
+                    "; ".join(runtime.status().warnings)
+                    or "still waiting for other nodes to respond",
+                    hint="start those nodes or switch them off; if they are permanently lost: "
                     "heroctl cluster resume --others-destroyed",
                 )
             time.sleep(0.02)
         if contested := self._on_engine(lambda: runtime.generations.contested):
             raise RecoveryError(
-                f"contested: {contested}", hint="do what it says, then resume once more"
+                f"contested: {contested}",
+                hint="resolve the conflict, then run heroctl cluster resume again",
             )
-        self._on_engine(runtime.publish)  # the answer is the status
+        self._on_engine(runtime.publish)  # The response contains the status, so refresh it.
 
-    def _ask_rivals(self) -> None:
-        """Returns when it is known whether those who contest this node are still there: what they
-        said counts for a while, and the operator may have stopped them at this moment."""
+    def _probe_conflicting_nodes(self) -> None:
+        """Probe the nodes of conflicting generations and wait briefly for their responses.
+
+        Their last responses stay valid for a while, but the operator may have just stopped them.
+        """
         from ..raft.generations import operator_decisions
 
         generations, clock = self._runtime.generations, self._clock
@@ -69,8 +79,8 @@ class Contests:
             lambda: operator_decisions.ask_rivals(generations, clock.monotonic_s())
         ):
             return
-        until = time.monotonic() + _ANSWERS_S
-        while time.monotonic() < until:
+        deadline_s = time.monotonic() + _PROBE_TIMEOUT_S
+        while time.monotonic() < deadline_s:
             if self._on_engine(
                 lambda: operator_decisions.rivals_answered(generations, clock.monotonic_s())
             ):
@@ -78,12 +88,12 @@ class Contests:
             time.sleep(0.02)
 
     def yield_to(self, name: str, *, confirm_cluster: str) -> str:
-        """See server.node_interface.Lifecycle."""
+        """Give up this node's generation for that of node `name`, and describe the result."""
         from ..raft.generations import operator_decisions
 
         if confirm_cluster != self._cluster:
             raise RecoveryError(
-                f"{confirm_cluster!r} was confirmed, this is cluster {self._cluster}",
+                f"{confirm_cluster!r} was confirmed, but this is cluster {self._cluster}",
                 hint="check that you are on the right machine",
             )
         runtime, now_s = self._runtime, self._clock.monotonic_s()

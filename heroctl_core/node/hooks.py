@@ -1,4 +1,4 @@
-"""Tells extensions what happens to this node: its mode changed, its state was restored."""
+"""Call extension hooks when the node's mode changes or its state is restored."""
 
 from __future__ import annotations
 
@@ -16,79 +16,91 @@ from ..state.extensions import Extension
 if TYPE_CHECKING:
     from ..raft.runtime import Runtime
 
-_INTERVAL_S: Final = 0.1
-_DUMP_S: Final = 5.0
+_POLL_INTERVAL_S: Final = 0.1
+_DUMP_TIMEOUT_S: Final = 5.0
 
 log = logging.getLogger("heroctl.extensions")
 
 
 class Hooks:
-    """A thread that looks ten times a second; there is none without extensions."""
+    """A thread that polls the node ten times a second and calls extension hooks.
+
+    The thread is not started if there are no extensions.
+    """
 
     def __init__(self, runtime: Runtime, extensions: Sequence[Extension]) -> None:
-        """Before the runtime is started: a state that comes later is another one."""
+        """Record the initial epoch. Call this before the runtime starts and can change it."""
         self._runtime = runtime
         self._extensions = extensions
-        self._epoch = 0 if _is_restored(runtime) else runtime.machine.epoch
+        self._epoch = 0 if _is_first_start_after_restore(runtime) else runtime.machine.epoch
         self._mode: Mode | None = None
         self._stopped = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="heroctl-hooks", daemon=True)
+        self._thread = threading.Thread(
+            target=self._poll_until_stopped, name="heroctl-hooks", daemon=True
+        )
 
     def start(self) -> None:
+        """Start the polling thread if there are extensions."""
         if self._extensions:
             self._thread.start()
 
     def close(self) -> None:
-        """Returns when no hook is under way any more, before the runtime is closed."""
+        """Stop polling and wait for any running hook. Call this before closing the runtime."""
         self._stopped.set()
         if self._thread.is_alive() and self._thread is not threading.current_thread():
             self._thread.join()
         if self._extensions:
-            self._leave_readable()
+            self._write_final_dump()
 
-    def _leave_readable(self) -> None:
-        """Dumps the state, so that no call is left that only this service could apply: the offline
-        commands read the folder of a stopped node."""
-        runtime, until = self._runtime, time.monotonic() + _DUMP_S
+    def _write_final_dump(self) -> None:
+        """Write a Raft snapshot that covers every applied entry.
+
+        Offline commands read a stopped node's data directory without its extensions, so they could
+        not replay extension calls that remain in the log.
+        """
+        runtime, deadline_s = self._runtime, time.monotonic() + _DUMP_TIMEOUT_S
 
         def is_dumped(index: int) -> bool:
             node = runtime.node
             if node is None:
                 return True
-            node.begin_dump()  # nothing while one is under way, or when there is nothing new
+            node.begin_dump()  # This does nothing if a dump is running or there is nothing new.
             return node.log.dump is not None and node.log.dump.index >= index
 
-        def applied_index() -> int:
+        def get_applied_index() -> int:
             return runtime.node.core.applied_index if runtime.node is not None else 0
 
         try:
-            applied = runtime.call(applied_index).result(_DUMP_S)
-            while not runtime.call(lambda: is_dumped(applied)).result(_DUMP_S):
-                if time.monotonic() > until:
+            applied = runtime.call(get_applied_index).result(_DUMP_TIMEOUT_S)
+            while not runtime.call(lambda: is_dumped(applied)).result(_DUMP_TIMEOUT_S):
+                if time.monotonic() > deadline_s:
                     return
                 time.sleep(0.005)
         except (HeroctlError, TimeoutError):
-            return  # it is stopped already, or cannot: then the log has all of it
+            return  # The engine has stopped or cannot write a dump. The log still has every entry.
 
     def call_due(self) -> None:
-        """Calls the hooks of what has changed since the last call."""
+        """Call the hooks for any restore or mode change since the previous call."""
         epoch, mode = self._runtime.machine.epoch, self._runtime.status().mode
         if epoch != self._epoch:
             self._epoch = epoch
             for extension in self._extensions:
-                _call(extension, extension.after_restore)
+                _call_hook(extension, extension.after_restore)
         if mode is not self._mode:
             self._mode = mode
             for extension in self._extensions:
-                _call(extension, partial(extension.on_mode_change, mode))
+                _call_hook(extension, partial(extension.on_mode_change, mode))
 
-    def _run(self) -> None:
-        while not self._stopped.wait(_INTERVAL_S):
+    def _poll_until_stopped(self) -> None:
+        while not self._stopped.wait(_POLL_INTERVAL_S):
             self.call_due()
 
 
-def _is_restored(runtime: Runtime) -> bool:
-    """Whether this is the first start after a restore: the first act of a node is a log entry."""
+def _is_first_start_after_restore(runtime: Runtime) -> bool:
+    """Return whether this is the first start after a restore.
+
+    Every start appends a log entry, so the log of a restored node that never ran has not grown.
+    """
     header, node = runtime.header, runtime.node
     if header is None or node is None or header.origin != "restore":
         return False
@@ -97,8 +109,8 @@ def _is_restored(runtime: Runtime) -> bool:
     return node.log.entries[-1][1] == FIRST_INDEX
 
 
-def _call(extension: Extension, hook: Callable[[], None]) -> None:
+def _call_hook(extension: Extension, hook: Callable[[], None]) -> None:
     try:
         hook()
-    except Exception:  # of somebody's code: this node and the other extensions go on
+    except Exception:  # A faulty extension must not stop the node or other extensions.
         log.exception("a hook of extension %s failed", extension.name)

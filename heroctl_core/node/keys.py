@@ -1,5 +1,4 @@
-"""The keys and certificates of one node: what encrypts its snapshots, what wraps the keyring of its
-secrets, and what it shows to the other nodes."""
+"""Load a node's backup keys, the key that wraps its keyring, and its TLS certificates."""
 
 from __future__ import annotations
 
@@ -25,12 +24,12 @@ CLUSTER_KEY: Final = "cluster.key"
 
 
 def proof_key(key: BackupKey) -> bytes:
-    """The key by which nodes prove to each other that they have `key`."""
+    """Derive the key with which nodes prove to each other that they hold `key`."""
     return key.derive(PROOF_LABEL)
 
 
 def tls_files(config: Config) -> TlsFiles | None:
-    """The certificates that the configuration names and whose they must be, None without any."""
+    """Return the configured TLS files and their expected owner, or None without TLS."""
     tls = config.tls
     if tls.ca_file is None or tls.cert_file is None or tls.key_file is None:
         return None
@@ -39,13 +38,17 @@ def tls_files(config: Config) -> TlsFiles | None:
 
 
 def read_credentials(config: Config, clock: Clock) -> Credentials | None:
-    """The certificates of the configuration, read; None without any. ConfigError."""
+    """Load the configured certificates, or return None without TLS.
+
+    Raises:
+        ConfigError: A TLS file cannot be used.
+    """
     files = tls_files(config)
     return None if files is None else Credentials(files, clock)
 
 
 def tls_status(credentials: Credentials | None) -> TlsStatus | None:
-    """Until when they are valid, and what is wrong with them; None without any."""
+    """Return the certificates' expiry times and warnings, or None without TLS."""
     if credentials is None:
         return None
     return TlsStatus(
@@ -57,8 +60,14 @@ def tls_status(credentials: Credentials | None) -> TlsStatus | None:
 
 @dataclass(frozen=True, slots=True)
 class NodeKeys:
-    """`backup`: the first encrypts, all decrypt. `wrapping` wraps the keyring. `recipients` can
-    open what this node saves; it cannot, unless it has their keys."""
+    """The encryption keys of one node.
+
+    Attributes:
+        backup: The backup keys. The first encrypts; all decrypt.
+        wrapping: The key that wraps the keyring of stored secrets.
+        recipients: Public keys whose owners can decrypt this node's archives. The node itself does
+            not need their private keys.
+    """
 
     backup: Sequence[BackupKey]
     wrapping: BackupKey
@@ -66,27 +75,34 @@ class NodeKeys:
 
     @property
     def wrappers(self) -> list[BackupKey | Recipient]:
-        """Who can open an archive that is made here."""
+        """The keys and recipients that can decrypt an archive written by this node."""
         return [*self.backup[:1], *self.recipients]
 
     @property
     def all(self) -> list[BackupKey]:
-        """Everything that may open a keyring or an archive, the wrapping key first."""
+        """Every key that may decrypt a keyring or an archive, with the wrapping key first."""
         return [self.wrapping, *(k for k in self.backup if k.key_id != self.wrapping.key_id)]
 
 
 def read_node_keys(config: Config, folder: DataFolder) -> NodeKeys:
-    """The keys that the configuration names; one embedded node makes its own when it names none.
-    NoKey for a file that cannot be used or is needed, ConfigError for a cluster without any."""
+    """Load the configured keys, generating one for a single node that has none.
+
+    Raises:
+        NoKey: A key file is unusable, or stored secrets need a key that is not configured.
+        ConfigError: A cluster of several nodes has no key.
+    """
     backup = [load_key_file(path) for path in config.backup.encryption_key_file]
-    own = folder.path / CLUSTER_KEY
-    if backup and not config.raft.peers and own.exists():
-        backup.append(load_key_file(own))  # it began without a key: its keyring may still need this
+    generated_key_path = folder.path / CLUSTER_KEY
+    if backup and not config.raft.peers and generated_key_path.exists():
+        # The node first ran without a configured key, so its keyring may still need this one.
+        backup.append(load_key_file(generated_key_path))
     recipients = tuple(map(Recipient.parse, config.backup.encryption_recipients))
-    return NodeKeys(backup, _wrapping(config, folder, backup), recipients)
+    return NodeKeys(backup, _load_wrapping_key(config, folder, backup), recipients)
 
 
-def _wrapping(config: Config, folder: DataFolder, backup: Sequence[BackupKey]) -> BackupKey:
+def _load_wrapping_key(
+    config: Config, folder: DataFolder, backup: Sequence[BackupKey]
+) -> BackupKey:
     if config.secrets.key_file is not None:
         return load_key_file(config.secrets.key_file)
     if backup:
@@ -99,14 +115,16 @@ def _wrapping(config: Config, folder: DataFolder, backup: Sequence[BackupKey]) -
         )
     path = folder.path / CLUSTER_KEY
     if not path.exists():
-        _refuse_sealed(folder)
+        _check_no_existing_keyring(folder)
         generate_key_file(path)
     return load_key_file(path)
 
 
-def _refuse_sealed(folder: DataFolder) -> None:
-    """NoKey when secrets in the folder are sealed under a key that exists somewhere: a new one
-    would open none of them, and would look as if it were the right one."""
+def _check_no_existing_keyring(folder: DataFolder) -> None:
+    """Raise NoKey if the data directory holds a keyring that needs an existing key.
+
+    A newly generated key would decrypt none of the secrets, but would look like the right key.
+    """
     if folder.header is None:
         return
     stored = read_stored(folder.generation_folder, folder.header, include_uncommitted=True)
@@ -115,6 +133,6 @@ def _refuse_sealed(folder: DataFolder) -> None:
         raise NoKey(
             f"the secrets in {folder.path} need key {wrapped_key_id(unpack(row)['wrapped'])}, "
             "and no key was given",
-            hint="give its file to open(key_file=...), name it in backup.encryption_key_file or "
+            hint="pass its file to open(key_file=...), set it in backup.encryption_key_file or "
             f"secrets.key_file, or put it at {folder.path / CLUSTER_KEY}",
         )

@@ -1,10 +1,9 @@
-"""Restores by a node that runs: the forced bootstrap of a survivor, and an archive in
-place of the state of the whole cluster.
+"""Restores on a running node: forced bootstrap of a survivor, and online restore.
 
-In a forced bootstrap the server is up, read-only, without a quorum. It freezes first – no votes,
-acknowledgements or elections in the old generation from then on –, restores into its own folder and
-goes on in the new generation, all in one process. Until CURRENT is changed an error lets the old
-generation go on.
+In a forced bootstrap, the server is running read-only without a quorum. It first freezes, which
+stops all votes, acknowledgements and elections in the old generation. It then restores into its own
+data directory and continues in the new generation, in the same process. If an error occurs before
+CURRENT is changed, the old generation continues.
 """
 
 from __future__ import annotations
@@ -42,27 +41,30 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_CALL_S: Final = 30.0
-_SERVES_S: Final = 20.0
+_ENGINE_TIMEOUT_S: Final = 30.0
+_SERVING_TIMEOUT_S: Final = 20.0
 _ADVANCE_ATTEMPTS: Final = 10
 _PENDING_PLANS_MAX: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
 class PlannedOnly:
-    """The report of a dry run: nothing was changed."""
+    """The result of a dry run: a restore plan that was not executed."""
 
     plan: RestorePlan
 
     def to_json(self) -> dict[str, Any]:
-        """As the API answers."""
+        """Return the plan as the API's JSON response."""
         from ..recovery.plan_json import shown_plan
 
         return {**shown_plan(self.plan), "dry_run": True}
 
 
 class Lifecycle:
-    """What the server's socket may ask of the node that it belongs to."""
+    """Operations that change the cluster, generation or whole state of a running node.
+
+    All methods block until the operation is complete.
+    """
 
     def __init__(
         self,
@@ -74,44 +76,80 @@ class Lifecycle:
         clock: Clock,
         reloaded: Callable[[], Config],
     ) -> None:
-        """`reloaded` returns the newest configuration, whose destinations may have changed."""
-        self._reloaded = reloaded
+        """Create the lifecycle operations of a running node.
+
+        Args:
+            runtime: The node's Raft runtime.
+            catalogue: The node's catalog services.
+            folder: The node's data directory.
+            keys: The node's encryption keys.
+            config: The configuration that the node was started with.
+            clock: The node's clock.
+            reloaded: Returns the latest configuration, whose destinations may have changed.
+        """
+        self._get_latest_config = reloaded
         self._runtime = runtime
         self._catalogue = catalogue
         self._folder = folder
         self._keys = keys
         self._config = config
         self._clock = clock
-        self._contests = Contests(runtime, self._on_engine, config.cluster.name, clock)
-        self._restoring = Lock()
-        self._shown: dict[str, RestorePlan] = {}  # by restore id, the newest last
+        self._conflicts = Contests(runtime, self._call_on_engine, config.cluster.name, clock)
+        self._restore_lock = Lock()
+        self._pending_plans: dict[str, RestorePlan] = {}  # Plans by restore id, newest last.
 
     def join(self, address: str) -> None:
-        """See server.node_interface.Lifecycle."""
-        self._on_engine(lambda: self._folder.join(address))
+        """Make this empty node join an existing cluster.
+
+        Args:
+            address: The Raft address of a member of that cluster.
+
+        Raises:
+            RecoveryError: This node already belongs to a cluster.
+            UsageError: The request is not valid for this node or address.
+        """
+        self._call_on_engine(lambda: self._folder.join(address))
 
     def force_bootstrap(
         self, archive: Path, options: RestoreOptions
     ) -> RestoreReport | PlannedOnly:
-        """See server.node_interface.Lifecycle. Busy while another one is under way: the first to
-        end would thaw the node while the other still writes into its folder."""
-        self._refuse_quorum()
-        with _opened(archive, self._keys.all, options) as opened:
+        """Restore an archive and make this node the only voter of a new generation.
+
+        Args:
+            archive: The path of the archive.
+            options: The restore options.
+
+        Returns:
+            The restore report, or only the plan if `options.dry_run` is set.
+
+        Raises:
+            RecoveryError: The cluster has a quorum, or a preflight check refuses the restore.
+            ArchiveError: The archive cannot be used.
+            CommandRejected: The plan named by `options.plan` is no longer valid (`conflict`).
+            Busy: Another forced bootstrap is in progress. The first to finish would unfreeze the
+                node while the other still writes to its data directory.
+        """
+        self._check_no_quorum()
+        with _open_restore_archive(archive, self._keys.all, options) as opened:
             opened.verify()
             if options.dry_run:
-                return self._show(self._prepared(opened, archive.name, options).plan)
-            shown = self._shown_plan(options)
-            if not self._restoring.acquire(blocking=False):
+                return self._remember_plan(
+                    self._prepare_forced_bootstrap(opened, archive.name, options).plan
+                )
+            confirmed_plan = self._pop_confirmed_plan(options)
+            if not self._restore_lock.acquire(blocking=False):
                 raise Busy(
-                    "another restore into this node is under way",
+                    "another restore into this node is in progress",
                     hint="wait until it is done: heroctl status shows the generation",
                 )
             try:
-                return self._restore_frozen(
-                    lambda: self._prepared(opened, archive.name, options, shown)
+                return self._restore_while_frozen(
+                    lambda: self._prepare_forced_bootstrap(
+                        opened, archive.name, options, confirmed_plan
+                    )
                 )
             finally:
-                self._restoring.release()
+                self._restore_lock.release()
 
     def restore_online(
         self,
@@ -121,18 +159,37 @@ class Lifecycle:
         *,
         keys: Sequence[BackupKey] = (),
     ) -> RestoreReport | PlannedOnly:
-        """See server.node_interface.Lifecycle. What was sent of one that fails is forgotten on all
-        nodes. `keys` of a restore test may open the archive beside those of this node, which keeps
-        no report of it."""
+        """Replace the state of the running cluster with an archive, on all nodes at once.
+
+        If the restore fails, all nodes discard the rows that were already staged.
+
+        Args:
+            archive: The path of the archive.
+            options: The restore options.
+            actor: The caller, who needs `restore` permission on `snapshot`.
+            keys: Additional keys for the archive, used by restore tests. If any are given, the node
+                stores no report.
+
+        Returns:
+            The restore report, or only the plan if `options.dry_run` is set.
+
+        Raises:
+            CommandRejected: The caller lacks permission (`denied`), or another restore is in
+                progress or the confirmed plan is no longer valid (`conflict`).
+            RecoveryError: A preflight check refuses the restore.
+            ArchiveError: The archive cannot be used.
+            NotApplied: The restore failed and nothing was changed.
+            OutcomeUnknown: It is not known whether the restore was committed.
+        """
         from ..recovery.restore import from_archive, prepare
 
         check_right(actor, "restore", "snapshot", "*")
         reports, keys = None if keys else self._folder.reports, [*keys, *self._keys.all]
-        with _opened(archive, keys, options) as opened:
-            target = self._running_cluster(actor, reports)
+        with _open_restore_archive(archive, keys, options) as opened:
+            target = self._create_online_target(actor, reports)
             source = from_archive(opened, options.archive_name or archive.name, keys)
-            shown = None if options.dry_run else self._shown_plan(options)
-            options = replace(self._completed(options), online=True)
+            confirmed_plan = None if options.dry_run else self._pop_confirmed_plan(options)
+            options = replace(self._complete_options(options), online=True)
             prepared = prepare(
                 source,
                 target,
@@ -140,14 +197,15 @@ class Lifecycle:
                 options,
                 self._clock,
                 lambda _: (),
-                shown=shown,
+                confirmed_plan=confirmed_plan,
                 find_ends=self._find_stored_ends,
             )
             if options.dry_run:
-                return self._show(prepared.plan)
+                return self._remember_plan(prepared.plan)
             plan = prepared.plan
-            if plan.is_foreign and not plan.refusals and self._reloaded().backup.enabled:
-                # Before the commit, because the leader takes a snapshot right after it.
+            if plan.is_foreign and not plan.refusals and self._get_latest_config().backup.enabled:
+                # Record the origin before the commit, because the leader takes a snapshot right
+                # after it.
                 origin = {"epoch": plan.present.epoch + 1, "source": plan.archive.header.cluster_id}
                 self._catalogue.backups.change(ORIGIN, lambda _: origin)
             try:
@@ -156,14 +214,20 @@ class Lifecycle:
                 target.abort()
 
     def advance_epoch(self, stored: Sequence[tuple[int, int]]) -> None:
-        """Start a new epoch with the same rows, above every stored pair of revision and time.
+        """Start a new epoch with the same rows, at a revision above all stored backups.
 
-        Raises CommandRejected if the rows keep changing, and the errors of a write.
+        This can fail like any other write.
+
+        Args:
+            stored: The (revision, time in milliseconds) pairs found at the destinations.
+
+        Raises:
+            CommandRejected: The rows keep changing during the operation.
         """
         from ..recovery.revisions import choose_revision
 
         for _ in range(_ADVANCE_ATTEMPTS):
-            now_ms, target = self._runtime.clock_ms(), self._running_cluster(LEADER)
+            now_ms, target = self._runtime.clock_ms(), self._create_online_target(LEADER)
             revision = choose_revision(now_ms, [(self._runtime.machine.revision, now_ms), *stored])
             try:
                 if target.renumber(revision):
@@ -172,21 +236,28 @@ class Lifecycle:
                 target.abort()
         raise CommandRejected(
             "conflict",
-            "the cluster is written faster than it can move to a new epoch",
+            "the cluster receives too many writes to move to a new epoch",
             hint="nothing was changed: stop the busiest writers, then run it again",
         )
 
     def wipe(self, actor: Actor) -> None:
-        """Empties the running cluster, which is not paused any more then."""
+        """Erase the state of the running cluster, and end its pause if it is paused.
+
+        Args:
+            actor: The caller, who needs `restore` permission on `snapshot`.
+
+        Raises:
+            CommandRejected: The caller lacks permission.
+        """
         check_right(actor, "restore", "snapshot", "*")
-        target = self._running_cluster(actor)
+        target = self._create_online_target(actor)
         try:
             target.wipe()
         finally:
             target.abort()
         self._catalogue.backups.change(PAUSED, lambda _: None, actor)
 
-    def _running_cluster(self, actor: Actor, reports: Path | None = None) -> RunningCluster:
+    def _create_online_target(self, actor: Actor, reports: Path | None = None) -> RunningCluster:
         from ..recovery.online_target import RunningCluster
 
         config = self._config
@@ -201,88 +272,118 @@ class Lifecycle:
             reports=reports,
         )
 
-    def _show(self, plan: RestorePlan) -> PlannedOnly:
-        """The plan for the operator, who may come back with a yes to it."""
-        self._shown[plan.done["restore_id"]] = plan
-        for old in list(self._shown)[:-_PENDING_PLANS_MAX]:
-            self._shown.pop(old, None)
+    def _remember_plan(self, plan: RestorePlan) -> PlannedOnly:
+        """Keep a dry run's plan so that the operator can confirm it later, and return it."""
+        self._pending_plans[plan.effective_receipt["restore_id"]] = plan
+        for old in list(self._pending_plans)[:-_PENDING_PLANS_MAX]:
+            self._pending_plans.pop(old, None)
         return PlannedOnly(plan)
 
-    def _shown_plan(self, options: RestoreOptions) -> RestorePlan | None:
-        """The plan that the operator said yes to, which counts once; None when they saw none."""
+    def _pop_confirmed_plan(self, options: RestoreOptions) -> RestorePlan | None:
+        """Remove and return the plan that the operator confirmed, or None if none is named."""
         if options.plan is None:
             return None
-        if (plan := self._shown.pop(options.plan, None)) is None:
+        if (plan := self._pending_plans.pop(options.plan, None)) is None:
             raise CommandRejected(
                 "conflict",
-                f"this node knows no plan {options.plan} any more",
-                hint="nothing was changed: run it again and look at the new plan",
+                f"this node no longer has restore plan {options.plan}",
+                hint="nothing was changed: run the restore again and review the new plan",
             )
         return plan
 
     def resume(self, *, others_destroyed: bool, actor: Actor = OPERATOR) -> None:
-        """See server.node_interface.Lifecycle."""
+        """Resume service after a generation conflict, or else end the pause after a restore.
+
+        Args:
+            others_destroyed: Declare that the other members of the previous generation are
+                permanently lost, which confirms this generation.
+            actor: The caller.
+
+        Raises:
+            RecoveryError: A conflicting generation is still running, or there is nothing to resume.
+        """
         is_contested = self._runtime.status().fencing == "contested"
         if self._runtime.machine.is_paused and not (is_contested or others_destroyed):
             self._catalogue.backups.change(PAUSED, lambda _: None, actor)
         else:
-            self._contests.end(others_destroyed=others_destroyed)
+            self._conflicts.end(others_destroyed=others_destroyed)
 
     def yield_to(self, name: str, *, confirm_cluster: str) -> str:
-        """See server.node_interface.Lifecycle."""
-        return self._contests.yield_to(name, confirm_cluster=confirm_cluster)
+        """Give up this node's generation in favor of another node's.
 
-    def _restore_frozen(self, prepare: Callable[[], PreparedRestore]) -> RestoreReport:
-        self._freeze()
+        Args:
+            name: The other node's name, address or restore id.
+            confirm_cluster: The name of this cluster, as confirmation.
+
+        Returns:
+            A description of what was done.
+
+        Raises:
+            RecoveryError: The cluster name is wrong, or this generation is confirmed and serving.
+        """
+        return self._conflicts.yield_to(name, confirm_cluster=confirm_cluster)
+
+    def _restore_while_frozen(self, prepare: Callable[[], PreparedRestore]) -> RestoreReport:
+        self._freeze_node()
         before = self._folder.header
         try:
             report = prepare().execute()
         finally:
-            # Whatever CURRENT names now is what the node serves; without a change it is as before.
-            self._thaw()
+            # The node serves whichever generation CURRENT names now, which may still be the old
+            # one.
+            self._unfreeze_node()
         if self._folder.header != before:
-            self._wait_until_it_serves()
+            self._wait_until_serving()
         return report
 
-    def _freeze(self) -> None:
-        """Freezes the node. When that does not end in time it is undone as soon as it has ended."""
+    def _freeze_node(self) -> None:
+        """Freeze the node. If that times out, queue a call that undoes it once it completes."""
         try:
-            self._on_engine(lambda: self._runtime.freeze("forced bootstrap"))
+            self._call_on_engine(lambda: self._runtime.freeze("forced bootstrap"))
         except OutcomeUnknown:
             self._runtime.call(self._runtime.thaw)
             raise
 
-    def _thaw(self) -> None:
-        """Lets the node go on; unlike other calls this one runs however late it is."""
+    def _unfreeze_node(self) -> None:
+        """Unfreeze the node. Unlike other engine calls, this is never canceled on timeout."""
         try:
-            self._runtime.call(self._runtime.thaw).result(_CALL_S)
+            self._runtime.call(self._runtime.thaw).result(_ENGINE_TIMEOUT_S)
         except TimeoutError as error:
-            raise _unknown() from error
+            raise _build_engine_timeout_error() from error
 
-    def _on_engine(self, function: Callable[[], T]) -> T:
-        """What `function` gives on the engine's thread. Busy when that had no time for it, and it
-        will not run any more; OutcomeUnknown when it has begun and does not end."""
-        called = self._runtime.call(function)
+    def _call_on_engine(self, function: Callable[[], T]) -> T:
+        """Run `function` on the engine thread and return its result.
+
+        Raises:
+            Busy: The function did not start in time and was canceled.
+            OutcomeUnknown: The function started but did not finish in time.
+        """
+        future = self._runtime.call(function)
         try:
-            return called.result(_CALL_S)
+            return future.result(_ENGINE_TIMEOUT_S)
         except TimeoutError as error:
-            if called.cancel():
+            if future.cancel():
                 raise Busy(
-                    f"the engine had no time for it within {_CALL_S:g} s: nothing was changed",
-                    hint="look at the node's log and its disk, then run it again",
+                    f"the Raft engine did not start the operation within {_ENGINE_TIMEOUT_S:g} s: "
+                    "nothing was changed",
+                    hint="check the node's log and disk, then try again",
                 ) from error
-            raise _unknown() from error
+            raise _build_engine_timeout_error() from error
 
-    def _refuse_quorum(self) -> None:
+    def _check_no_quorum(self) -> None:
         mode = self._runtime.status().mode
         if mode in (Mode.NORMAL, Mode.DEGRADED):
             raise RecoveryError(
-                "this node has a quorum, so nothing has to be forced",
+                "this node has a quorum, so a forced bootstrap is not needed",
                 hint=HAS_QUORUM,
             )
 
-    def _prepared(
-        self, opened: Archive, name: str, options: RestoreOptions, shown: RestorePlan | None = None
+    def _prepare_forced_bootstrap(
+        self,
+        opened: Archive,
+        name: str,
+        options: RestoreOptions,
+        confirmed_plan: RestorePlan | None = None,
     ) -> PreparedRestore:
         from ..recovery.offline_target import FolderTarget
         from ..recovery.restore import from_archive, prepare
@@ -295,67 +396,71 @@ class Lifecycle:
             cluster_name=config.cluster.name,
             address=self._runtime.address,
             wrapping=lambda: self._keys.wrapping,
-            runs=True,
+            is_running=True,
         )
         return prepare(
             from_archive(opened, options.archive_name or name, self._keys.all),
             target,
             self._keys.all,
-            replace(self._completed(options), force_bootstrap=True),
+            replace(self._complete_options(options), force_bootstrap=True),
             self._clock,
-            self._probe,
+            self._probe_peers,
             sorted(config.raft.peers.values()),
-            shown=shown,
+            confirmed_plan=confirmed_plan,
             find_ends=self._find_stored_ends,
         )
 
     def _find_stored_ends(self) -> StoredEnds:
         from ..recovery.stored_ends import find_stored_ends
 
-        return find_stored_ends(self._reloaded(), self._keys.backup)
+        return find_stored_ends(self._get_latest_config(), self._keys.backup)
 
-    def _completed(self, options: RestoreOptions) -> RestoreOptions:
-        """The operator's words with what this node knows, and without what a plan need not keep."""
-        versions = {each.section: each.version for each in self._runtime.machine.extensions}
+    def _complete_options(self, options: RestoreOptions) -> RestoreOptions:
+        """Add this node's details to the options, and drop those that a plan must not keep."""
+        versions = {
+            extension.section: extension.version for extension in self._runtime.machine.extensions
+        }
         return replace(
             options, archive_name=None, file_key=None, has_unit=has_unit(), extensions=versions
         )
 
-    def _probe(self, addresses: Sequence[str]) -> list[Peer]:
+    def _probe_peers(self, addresses: Sequence[str]) -> list[Peer]:
         name = self._config.cluster.name
         from .probing import probe_peers
 
         return probe_peers(addresses, name, self._keys.all, self._config, self._clock)
 
-    def _wait_until_it_serves(self) -> None:
-        until = time.monotonic() + _SERVES_S
-        while time.monotonic() < until:
+    def _wait_until_serving(self) -> None:
+        deadline_s = time.monotonic() + _SERVING_TIMEOUT_S
+        while time.monotonic() < deadline_s:
             status = self._runtime.status()
             if status.mode in (Mode.NORMAL, Mode.DEGRADED) and status.role == "leader":
                 return
             if status.fencing == "contested":
                 raise RecoveryError(
-                    "; ".join(status.warnings) or "an older generation still serves",
-                    hint="stop the nodes that it names, then start this node first",
+                    "; ".join(status.warnings) or "an older generation is still serving",
+                    hint="stop the nodes of the other generation, then start this node first",
                 )
             time.sleep(0.02)
         raise NodeFault(
-            f"the restored node does not serve after {_SERVES_S:g} s",
-            hint="the restore is done and stays; heroctl status shows what the node waits for",
+            f"the restored node is still not serving after {_SERVING_TIMEOUT_S:g} s",
+            hint="the restore is complete; heroctl status shows what the node is waiting for",
         )
 
 
-def _opened(archive: Path, keys: Sequence[BackupKey], options: RestoreOptions) -> Archive:
-    """The archive, by the key that came with it or by one of ours."""
+def _open_restore_archive(
+    archive: Path, keys: Sequence[BackupKey], options: RestoreOptions
+) -> Archive:
+    """Open an archive with the file key in `options`, or else with one of `keys`."""
     from ..snapshot.archive import FileKeys, open_archive
 
-    own = None if options.file_key is None else FileKeys.of(options.file_key)
-    allowed = not options.encrypted
-    return open_archive(archive, keys, allow_unencrypted=allowed, file_keys=own)
+    file_keys = None if options.file_key is None else FileKeys.of(options.file_key)
+    allow_unencrypted = not options.encrypted
+    return open_archive(archive, keys, allow_unencrypted=allow_unencrypted, file_keys=file_keys)
 
 
-def _unknown() -> OutcomeUnknown:
+def _build_engine_timeout_error() -> OutcomeUnknown:
     return OutcomeUnknown(
-        f"the engine is not done with it after {_CALL_S:g} s",
-        hint="look at the node's log and its disk; heroctl status shows what came of it",
+        f"the Raft engine has not finished the operation after {_ENGINE_TIMEOUT_S:g} s",
+        hint="check the node's log and disk; heroctl status shows the outcome",
     )

@@ -1,7 +1,7 @@
-"""A stopped data folder without a server: save it, restore an archive into it, revoke its tokens.
+"""Operations on the data directory of a stopped node: save, restore, join and bootstrap.
 
-The offline half of control_plane.py: here the adapters are picked and handed down. The folder is
-locked while it is looked at; Busy names the process that has it.
+This is the offline counterpart of control_plane.py: it selects the adapters and passes them down.
+The directory is locked during each operation. If another process holds the lock, Busy names it.
 """
 
 from __future__ import annotations
@@ -36,10 +36,22 @@ from .keys import CLUSTER_KEY
 
 @dataclass(frozen=True, slots=True)
 class Local:
-    """What this machine says about its node. `keys` are the given backup keys, the first encrypts,
-    and `recipients` can decrypt too; `wrapping` is the key of secrets.key_file. Names and address
-    are those of the configuration, None where there is none: the folder's count then.
-    `find_ends` lists the destinations of the configuration."""
+    """The local settings of a stopped node.
+
+    The names and the address come from the configuration. Without one they are None, and the values
+    in the data directory apply.
+
+    Attributes:
+        data_dir: The node's data directory.
+        keys: The backup keys. The first encrypts.
+        recipients: Public keys whose owners can also decrypt archives.
+        wrapping: The key from secrets.key_file.
+        node_name: The name of the node.
+        cluster_name: The name of the cluster.
+        address: The advertised Raft address.
+        peers: The Raft address of each other node, by name.
+        find_ends: Lists the newest stored state of each timeline at the destinations.
+    """
 
     data_dir: Path
     keys: Sequence[BackupKey] = ()
@@ -48,24 +60,24 @@ class Local:
     node_name: str | None = None
     cluster_name: str | None = None
     address: str | None = None
-    peers: Mapping[str, str] = field(default_factory=dict)  # name: address
+    peers: Mapping[str, str] = field(default_factory=dict)
     find_ends: FindEnds = field(default=StoredEnds, compare=False)
 
     @property
     def wrappers(self) -> list[Wrapper]:
-        """Who can open an archive that is made here."""
+        """The keys and recipients that can decrypt an archive written for this node."""
         return [*self.keys[:1], *self.recipients]
 
     def all_keys(self) -> list[BackupKey]:
-        """Every key that may open the folder's keyring."""
-        found = [*self.keys, *([self.wrapping] if self.wrapping else [])]
+        """Return every key that may decrypt the keyring in the data directory."""
+        keys = [*self.keys, *([self.wrapping] if self.wrapping else [])]
         path = self.data_dir / CLUSTER_KEY
         if path.exists():
-            found.append(load_key_file(path))
-        return list(dict.fromkeys(found))
+            keys.append(load_key_file(path))
+        return list(dict.fromkeys(keys))
 
     def wrapping_key(self) -> BackupKey | None:
-        """The key that the node will open its keyring with, as control_plane.py picks it."""
+        """Return the key that the node will open its keyring with, as at node startup."""
         path = self.data_dir / CLUSTER_KEY
         if self.wrapping is None and path.exists():
             return load_key_file(path)
@@ -74,9 +86,15 @@ class Local:
 
 @dataclass(frozen=True, slots=True)
 class OfflineSnapshot:
-    """A snapshot of a stopped folder. `uncommitted` entries of the log follow the saved state, or
-    are in it when that was asked for. `unapplied` is set if the saved state ends before an entry
-    that cannot be applied; `snapshot.warning` then says so."""
+    """A snapshot of a stopped node's data directory.
+
+    Attributes:
+        snapshot: The description of the saved archive.
+        uncommitted: The number of uncommitted log entries. They are in the snapshot only if the
+            caller asked for that.
+        unapplied: Set if the saved state ends before an entry that cannot be applied.
+            `snapshot.warning` then says so.
+    """
 
     snapshot: Snapshot
     uncommitted: int
@@ -93,24 +111,27 @@ def save(
     overwrite: bool = False,
     clock: Clock | None = None,
 ) -> OfflineSnapshot:
-    """A verified archive of a stopped folder, which is not changed. `spool_dir` is for files under
-    way, by default beside the target. UsageError, Busy, Damaged, NoKey, WrongKey, FileFault."""
+    """Write a verified archive of a stopped node without changing its data directory.
+
+    Temporary files go in `spool_dir`, by default the target's directory. Raises UsageError, Busy,
+    Damaged, NoKey, WrongKey or FileFault.
+    """
     started_s = time.monotonic()
     if encrypted and not local.wrappers:
         raise NoKey(
-            "an archive needs a backup key", hint="give the cluster's key file: --key-file FILE"
+            "an archive needs a backup key", hint="pass the cluster's key file: --key-file FILE"
         )
-    _refuse_inside(target, local.data_dir)
+    _check_outside_data_dir(target, local.data_dir)
     with closing(DataFolder.open_existing(local.data_dir)) as folder:
-        stored = _stored(folder, include_uncommitted=include_uncommitted)
+        stored = _read_stored_state(folder, include_uncommitted=include_uncommitted)
         view = stored.machine.view()
         saved, left_out = write_view(
             target,
             view,
-            _header_of(folder, stored, (clock or SystemClock()).time_ms()),
+            _build_manifest_header(folder, stored, (clock or SystemClock()).time_ms()),
             local.wrappers if encrypted else (),
             keyring_of(view, local.all_keys()),
-            spool_dir or _beside(target),
+            spool_dir or _choose_spool_dir(target),
             stored.machine.audit.head(),
             overwrite=overwrite,
         )
@@ -135,19 +156,21 @@ def _describe_unapplied(stored: StoredState) -> str | None:
     )
 
 
-def _refuse_inside(target: Path | str | BinaryIO, data_dir: Path) -> None:
-    """UsageError for an archive in the place of a file that the node needs."""
+def _check_outside_data_dir(target: Path | str | BinaryIO, data_dir: Path) -> None:
+    """Raise UsageError if the archive would be written among the node's own files."""
     if not isinstance(target, str | Path):
         return
-    folder, inside = Path(target).resolve().parent, data_dir.resolve()
-    if folder.is_relative_to(inside) and not folder.is_relative_to(inside / "backups"):
+    target_dir, resolved_data_dir = Path(target).resolve().parent, data_dir.resolve()
+    if target_dir.is_relative_to(resolved_data_dir) and not target_dir.is_relative_to(
+        resolved_data_dir / "backups"
+    ):
         raise UsageError(
-            f"{target} would be among the node's own files",
-            hint=f"choose another folder; in the data folder only {data_dir / 'backups'} is for it",
+            f"{target} is inside the node's data directory",
+            hint=f"choose another directory, or use {data_dir / 'backups'}",
         )
 
 
-def _stored(folder: DataFolder, *, include_uncommitted: bool) -> StoredState:
+def _read_stored_state(folder: DataFolder, *, include_uncommitted: bool) -> StoredState:
     if folder.header is None:
         raise UsageError(f"{folder.path} holds no state yet", hint="check --data-dir")
     return read_applicable(
@@ -155,7 +178,7 @@ def _stored(folder: DataFolder, *, include_uncommitted: bool) -> StoredState:
     )
 
 
-def _header_of(folder: DataFolder, stored: StoredState, now_ms: int) -> ManifestHeader:
+def _build_manifest_header(folder: DataFolder, stored: StoredState, now_ms: int) -> ManifestHeader:
     header, view = folder.header, stored.machine.view()
     assert header is not None
     return ManifestHeader(
@@ -169,11 +192,11 @@ def _header_of(folder: DataFolder, stored: StoredState, now_ms: int) -> Manifest
         created_ms=now_ms,
         time_ms=view.time_ms,
         node=folder.identity.node_name,
-        stale=True,  # nobody confirmed that this copy is complete
+        stale=True,  # No quorum has confirmed that this replica is complete.
     )
 
 
-def _beside(target: Path | str | BinaryIO) -> Path:
+def _choose_spool_dir(target: Path | str | BinaryIO) -> Path:
     if isinstance(target, str | Path):
         return Path(target).absolute().parent
     return Path(tempfile.gettempdir())
@@ -189,9 +212,11 @@ def open_restore(
     thorough: bool = False,
     clock: Clock | None = None,
 ) -> Iterator[PreparedRestore]:
-    """The prepared restore of an archive into a folder that is stopped, or not there yet, and
-    locked from now on. Leaving the block without `execute` changes nothing. `thorough`: see
-    recovery.restore.prepare."""
+    """Prepare a restore of an archive into a stopped or new data directory.
+
+    The directory stays locked for the duration of the block. Nothing changes unless the caller
+    calls `execute`. See `recovery.restore.prepare_restore` for `thorough`.
+    """
     keys = local.all_keys()
     with ExitStack() as stack:
         folder = None
@@ -202,10 +227,10 @@ def open_restore(
         archive = stack.enter_context(
             open_archive(archive_path, local.keys, allow_unencrypted=not options.encrypted)
         )
-        names = _names(local, folder, archive.manifest.header)
+        names = _resolve_names(local, folder, archive.manifest.header)
         yield prepare(
             from_archive(archive, options.archive_name or str(archive_path), keys),
-            _target(local, folder, names, keys, stack),
+            _build_restore_target(local, folder, names, keys, stack),
             keys,
             replace(options, by=login_name()),
             clock or SystemClock(),
@@ -220,15 +245,21 @@ def open_restore(
 def open_undo(
     local: Local, options: RestoreOptions, *, probe: Probe, clock: Clock | None = None
 ) -> Iterator[PreparedRestore]:
-    """The prepared way back to what a stopped folder held before its newest restore; as
-    open_restore. RecoveryError when there is nothing to undo."""
+    """Prepare to undo the latest restore in a stopped node's data directory.
+
+    The directory stays locked for the duration of the block. Nothing changes unless the caller
+    calls `execute`.
+
+    Raises:
+        RecoveryError: There is nothing to undo.
+    """
     from ..recovery.restore import from_former
 
     with ExitStack() as stack:
         folder = stack.enter_context(closing(DataFolder.open_existing(local.data_dir)))
         keys, identity = local.all_keys(), folder.identity
         names = identity.node_name, identity.cluster_name
-        target = _target(local, folder, names, keys, stack)
+        target = _build_restore_target(local, folder, names, keys, stack)
         yield prepare(
             from_former(target, keys),
             target,
@@ -241,41 +272,47 @@ def open_undo(
         )
 
 
-def _target(
+def _build_restore_target(
     local: Local,
     folder: DataFolder | None,
     names: tuple[str, str],
     keys: Sequence[BackupKey],
     stack: ExitStack,
 ) -> FolderTarget:
-    """Where the restore writes; a folder that it makes is closed with `stack`. `names` are those of
-    node and cluster."""
+    """Build the restore target for a data directory. `names` is (node, cluster).
+
+    If the target has to create the directory, `stack` closes it.
+    """
     node_name, cluster_name = names
 
-    def make() -> DataFolder:
-        made = DataFolder.open(local.data_dir, node_name=node_name, cluster_name=cluster_name)
-        return stack.enter_context(closing(made))
+    def create_data_dir() -> DataFolder:
+        created = DataFolder.open(local.data_dir, node_name=node_name, cluster_name=cluster_name)
+        return stack.enter_context(closing(created))
 
     return FolderTarget(
         folder,
-        make,
+        create_data_dir,
         node_name=node_name,
         cluster_name=cluster_name,
         address=local.address,
-        wrapping=lambda: _wrapping(local, keys),
+        wrapping=lambda: _load_or_generate_wrapping_key(local, keys),
     )
 
 
-def _names(local: Local, folder: DataFolder | None, head: ManifestHeader) -> tuple[str, str]:
-    """Node and cluster name: the folder's, else the configuration's, else the archive's."""
+def _resolve_names(
+    local: Local, folder: DataFolder | None, head: ManifestHeader
+) -> tuple[str, str]:
+    """Return the node and cluster names from the directory, configuration or archive."""
     if folder is not None:
         return folder.identity.node_name, folder.identity.cluster_name
     return local.node_name or "node-1", local.cluster_name or head.cluster_name
 
 
-def _wrapping(local: Local, keys: Sequence[BackupKey]) -> BackupKey:
-    """The key that this node will open its keyring with. Without any it gets one of its own, as an
-    embedded node does at its first start."""
+def _load_or_generate_wrapping_key(local: Local, keys: Sequence[BackupKey]) -> BackupKey:
+    """Return the key that the node will open its keyring with.
+
+    If there is no key, generate one, as an embedded node does at its first start.
+    """
     key = local.wrapping_key()
     if key is not None:
         return key
@@ -285,38 +322,44 @@ def _wrapping(local: Local, keys: Sequence[BackupKey]) -> BackupKey:
 
 
 def join(local: Local, address: str) -> None:
-    """Notes in the empty folder of a stopped node that it shall join the cluster of the member at
-    `address`; its next start does. Busy, RecoveryError, UsageError."""
-    with _named_folder(local) as (folder, _, _):
+    """Mark a stopped, empty node to join the member at `address` on its next start.
+
+    Raises Busy, RecoveryError or UsageError.
+    """
+    with _open_configured_data_dir(local) as (folder, _, _):
         folder.join(address)
 
 
 def bootstrap(local: Local) -> None:
-    """Makes a new cluster in the empty folder of a stopped node, which is its one member. Busy,
-    RecoveryError, UsageError."""
+    """Create a one-member cluster in the empty data directory of a stopped node.
+
+    Raises Busy, RecoveryError or UsageError.
+    """
     if local.peers:
         raise UsageError(
             f"raft.peers names {', '.join(local.peers)}",
-            hint="nodes that name each other make their cluster when all of them are started",
+            hint="start all the nodes instead: peers form their cluster automatically",
         )
-    with _named_folder(local) as (folder, node_name, cluster_name):
+    with _open_configured_data_dir(local) as (folder, node_name, cluster_name):
         if folder.header is not None:
             raise RecoveryError(
-                f"{folder.path} belongs to cluster {folder.header.cluster_name} already",
+                f"{folder.path} already belongs to cluster {folder.header.cluster_name}",
                 hint="start its node: heroctl server",
             )
         folder.found(cluster_name, {folder.member_id: (node_name, local.address or "")})
 
 
 @contextmanager
-def _named_folder(local: Local) -> Iterator[tuple[DataFolder, str, str]]:
-    """The folder, made where there is none, with the node's and the cluster's name. What root does
-    there belongs to the folder's owner, who is to run the node."""
+def _open_configured_data_dir(local: Local) -> Iterator[tuple[DataFolder, str, str]]:
+    """Open or create the data directory, and yield it with the node and cluster names.
+
+    Files that root creates are handed to the directory's owner, who will run the node.
+    """
     node_name, cluster_name = local.node_name, local.cluster_name
     if node_name is None or cluster_name is None:
         raise UsageError(
-            "no server.yaml says which node this is",
-            hint="write it first: cluster.name, node.name, raft.listen",
+            "there is no server.yaml to identify this node",
+            hint="create one with cluster.name, node.name and raft.listen",
         )
     folder = DataFolder.open(local.data_dir, node_name=node_name, cluster_name=cluster_name)
     try:

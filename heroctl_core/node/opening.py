@@ -1,4 +1,4 @@
-"""What has to be known and to hold before a node is opened, and how long that waits."""
+"""Validate the arguments for opening a node, and wait for the node to become ready."""
 
 from __future__ import annotations
 
@@ -21,16 +21,22 @@ log = logging.getLogger("heroctl.config")
 
 
 def checked(extensions: Iterable[Extension]) -> tuple[Extension, ...]:
-    """The extensions; UsageError for anything else, for two of one name, and for too many."""
-    found = tuple(extensions) if isinstance(extensions, Iterable) else (None,)
-    if not all(isinstance(extension, Extension) for extension in found):
+    """Validate the extensions and return them as a tuple.
+
+    Raises:
+        UsageError: An item is not an Extension, two share a name, or there are too many.
+    """
+    items = tuple(extensions) if isinstance(extensions, Iterable) else (None,)
+    if not all(isinstance(extension, Extension) for extension in items):
         raise UsageError(f"extensions is {extensions!r}, not a list of Extension")
-    names = [extension.name for extension in found]
+    names = [extension.name for extension in items]
     if len(set(names)) < len(names):
-        raise UsageError(f"two extensions have one name: {', '.join(sorted(names))}")
+        raise UsageError(f"two extensions have the same name: {', '.join(sorted(names))}")
     if len(names) > limits.ARCHIVE_EXTENSIONS:
-        raise UsageError(f"{len(names)} extensions, the limit is {limits.ARCHIVE_EXTENSIONS}")
-    return found
+        raise UsageError(
+            f"{len(names)} extensions were given, but the limit is {limits.ARCHIVE_EXTENSIONS}"
+        )
+    return items
 
 
 def raft_settings(
@@ -41,7 +47,7 @@ def raft_settings(
     alone: bool,
     old_backups: str = "",
 ) -> RaftSettings:
-    """What the engine has to know. `alone`: an embedded node without listener and peers."""
+    """Build the engine's settings. `alone` marks an embedded node without listener or peers."""
     raft = config.raft
     return RaftSettings(
         node_name=config.node.name,
@@ -60,15 +66,17 @@ def raft_settings(
 def config_of(
     config: str | Path | Config | None, data_dir: str | Path | None, key_file: str | Path | None
 ) -> tuple[Config, bool]:
-    """The configuration that is given, read, or made for one embedded node, and whether it names an
-    address for the API. The default is for `heroctl server`: several services on one machine would
-    all want it."""
+    """Return the given, loaded or default configuration, and whether it sets api.listen.
+
+    An embedded node must not use the default API address. That is meant for `heroctl server`, and
+    several services on one machine would compete for it.
+    """
     if config is not None and (data_dir, key_file) != (None, None):
-        raise UsageError("data_dir and key_file are for a node without a configuration")
+        raise UsageError("data_dir and key_file cannot be combined with a configuration")
     if isinstance(config, Config):
         return config, config.api.listen != Api().listen
     if config is not None:
-        from ..config.load import load_with_origins  # YAML and pydantic, only for a file
+        from ..config.load import load_with_origins  # Import YAML and pydantic only for a file.
 
         loaded = load_with_origins(path_of("config", config))
         for warning in loaded.warnings:
@@ -77,17 +85,20 @@ def config_of(
     if data_dir is None:
         raise UsageError("open() needs a configuration or data_dir")
     keys = (path_of("key_file", key_file),) if key_file is not None else ()
-    made = Config(
+    default_config = Config(
         cluster=Cluster(bootstrap_expect=1),
         node=Node(data_dir=path_of("data_dir", data_dir)),
         backup=Backup(encryption_key_file=keys),
     )
-    return made, False
+    return default_config, False
 
 
 def path_of(name: str, value: object) -> Path:
-    """The path; UsageError, which names the argument, for one that would be another than is meant:
-    "" is the working directory, and a folder called ~ is soon made."""
+    """Convert the argument `name` to a path, raising UsageError if it is likely a mistake.
+
+    An empty string would mean the working directory, and an unexpanded ~ would create a directory
+    of that name.
+    """
     text = str(value) if isinstance(value, str | Path) else ""
     if not text or "\0" in text or Path(text).parts[:1] == ("~",):
         raise UsageError(
@@ -97,28 +108,33 @@ def path_of(name: str, value: object) -> Path:
 
 
 def wait_until_it_serves(runtime: Runtime, keyring: KeyringSource) -> None:
-    """An embedded node elects itself at once; then its keyring must open."""
+    """Wait until a single embedded node has elected itself, then open its keyring."""
     try:
         runtime.read_barrier().result()
-        runtime.call(runtime.publish).result()  # or the status says STARTING
+        runtime.call(runtime.publish).result()  # Otherwise the status would still say STARTING.
     except NotApplied:
-        return  # a restored node whose parent may still live says so in status and on writes
+        # This is a restored node whose previous generation may still be running. Its status and its
+        # write errors say so.
+        return
     except NodeFault as error:
         raise runtime.fault or error from error
     keyring.stored()
 
 
 def wait_for_quorum(runtime: Runtime, wait_s: float) -> None:
-    """Returns when a leader answers this member, or never will, at the latest after `wait_s`
-    seconds. Raises what stopped the node meanwhile."""
-    until_s = time.monotonic() + wait_s
-    while (left_s := until_s - time.monotonic()) > 0:
+    """Wait up to `wait_s` seconds for a leader to respond to this member.
+
+    Return early if the node needs an operator's decision. If the node stops in the meantime, raise
+    the error that stopped it.
+    """
+    deadline_s = time.monotonic() + wait_s
+    while (remaining_s := deadline_s - time.monotonic()) > 0:
         if runtime.status().fencing in ("contested", "suspended"):
-            return  # people decide
+            return  # Only an operator can resolve this state.
         try:
-            runtime.read_barrier().result(left_s)
+            runtime.read_barrier().result(remaining_s)
             return
-        except (NotApplied, TimeoutError):  # it belongs to no cluster yet, or has no leader
-            time.sleep(min(left_s, _POLL_S))
+        except (NotApplied, TimeoutError):  # The node has no cluster or no leader yet.
+            time.sleep(min(remaining_s, _POLL_S))
         except NodeFault as error:
             raise runtime.fault or error from error

@@ -1,4 +1,4 @@
-"""Who serves where a restore wants to begin, asked by the node that is restored."""
+"""Find the nodes that are still running before a restore."""
 
 from __future__ import annotations
 
@@ -19,11 +19,14 @@ def probe_peers(
     config: Config | None,
     clock: Clock,
 ) -> list[Peer]:
-    """Who answers at the addresses, as the plan of a restore wants to know it. `keys`: one of them
-    is the cluster's secrets key; `config`: whose certificates are shown."""
+    """Return the cluster members that respond at `addresses`, for the restore plan.
+
+    One of `keys` must be the cluster's secrets key. `config` supplies the TLS certificates to
+    present.
+    """
     if not addresses:
         return []
-    asker = Asker(
+    identity = Asker(
         cluster_name,
         config.node.name if config is not None else "probe",
         {key.key_id: proof_key(key) for key in keys},
@@ -31,6 +34,6 @@ def probe_peers(
     )
     return [
         Peer(address, hello.name, hello.cluster_id, hello.has_quorum, hello.lineage)
-        for address, hello in probe(addresses, asker)
+        for address, hello in probe(addresses, identity)
         if hello.cluster_id
     ]

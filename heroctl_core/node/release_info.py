@@ -1,4 +1,4 @@
-"""What this release is, and what decides which others it works with."""
+"""Version information, including the versions that determine compatibility."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ from ..version import __version__
 
 
 def about() -> dict[str, str | int]:
-    """Nodes talk when their protocols overlap; a write waits until all voters know its schema."""
+    """Return the release, dependency, protocol and command schema versions.
+
+    Nodes can communicate if their protocol ranges overlap. A write waits until all voters support
+    its schema.
+    """
     return {
         "version": __version__,
         "python": platform.python_version(),

@@ -1,9 +1,9 @@
-"""A cluster whose state is worth nothing, for the restore tests of another one.
+"""Host the restore tests of another cluster on a disposable staging cluster.
 
-It says so itself in server.yaml (`drill:`), and only who has that token may use it. The archive
-comes with a key that opens nothing else. It is restored through Raft, paused and without its
-tokens, so that nobody gets in by them; secrets are opened in memory only, and all is wiped at the
-end. The cluster keeps its own id, nodes and backups.
+The staging cluster opts in with `drill:` in its server.yaml, and the caller must present that
+token. The archive arrives with a key that decrypts nothing else. It is restored through Raft,
+paused and without its tokens, so they grant no access here. Secrets are decrypted only in memory,
+and the state is wiped at the end. The staging cluster keeps its own id, members and backups.
 """
 
 from __future__ import annotations
@@ -34,12 +34,15 @@ from .lifecycle import Lifecycle
 
 DRILL: Final = Actor("drill", operator=True, source="drill")
 TEST_JOB: Final = "heroctl-restore-test"
-_WAIT: Final = "wait until it is done"
+_WAIT_HINT: Final = "wait until it is done"
 _LOST_AFTER_S: Final = 5.0
 
 
 class DrillHost:
-    """Tests archives for whoever has the token. Any thread."""
+    """A service that runs other clusters' restore tests on this cluster.
+
+    All methods are thread-safe.
+    """
 
     def __init__(
         self,
@@ -49,7 +52,15 @@ class DrillHost:
         catalogue: Catalogue,
         keys: Sequence[BackupKey],
     ) -> None:
-        """`config` gives the newest one, `keys` open the cluster's own keyring."""
+        """Create the restore test host of a running node.
+
+        Args:
+            config: Returns the latest configuration.
+            replicator: The node's Raft interface.
+            lifecycle: Restores and wipes the cluster.
+            catalogue: The node's catalog services.
+            keys: The keys that decrypt this cluster's own keyring.
+        """
         self._config = config
         self._replicator = replicator
         self._lifecycle = lifecycle
@@ -58,42 +69,64 @@ class DrillHost:
         self._lock = threading.Lock()
 
     def admit(self, authorization: str) -> None:
-        """Nothing for who may test here now; CommandRejected denied, or Busy before a large archive
-        is sent for nothing."""
+        """Check that the caller may start a restore test now, before it uploads an archive.
+
+        Args:
+            authorization: The value of the request's Authorization header.
+
+        Raises:
+            CommandRejected: This cluster may not be wiped, or the token is wrong (`denied`).
+            Busy: Another restore test is in progress.
+        """
         config = self._config()
         drill = config.drill
         if not drill.may_be_wiped or drill.token_file is None:
             raise CommandRejected(
                 "denied",
-                f"cluster {config.cluster.name} does not say that it may be wiped",
-                hint="in its server.yaml: drill: {may_be_wiped: true, token_file: FILE}",
+                f"cluster {config.cluster.name} does not allow restore tests to wipe it",
+                hint="add to its server.yaml: drill: {may_be_wiped: true, token_file: FILE}",
             )
         expected = f"Bearer {read_secret(drill.token_file, has_any_text=True)}"
         if not hmac.compare_digest(expected.encode(), authorization.encode(errors="replace")):
-            raise CommandRejected("denied", "this is not the token of drill.token_file")
+            raise CommandRejected("denied", "the token does not match drill.token_file")
         if self._lock.locked():
-            raise Busy("a restore test is under way here", hint=_WAIT)
-        self._refuse_second(self._catalogue.backups.record(TESTED))
+            raise Busy("a restore test is in progress on this node", hint=_WAIT_HINT)
+        self._check_no_other_test(self._catalogue.backups.record(TESTED))
 
     def test(self, archive: Path, key: BackupKey) -> DrillResult:
-        """What came back, and in which time; the cluster is empty afterwards, whatever happens."""
+        """Restore an archive into this cluster, verify it, and wipe the cluster again.
+
+        This blocks until the test is over. The cluster is wiped even if the restore fails.
+
+        Args:
+            archive: The path of the archive.
+            key: The key that decrypts the archive.
+
+        Returns:
+            The checks and the duration of each phase. A damaged archive gives a failed check.
+
+        Raises:
+            Busy: Another restore test is in progress.
+            WrongKey: `key` does not decrypt the archive.
+            RecoveryError: The archive is a backup of this cluster.
+        """
         if not self._lock.acquire(blocking=False):
-            raise Busy("a restore test is under way here", hint=_WAIT)
+            raise Busy("a restore test is in progress on this node", hint=_WAIT_HINT)
         try:
             examined = examine(archive, [key])
             if isinstance(examined, Check):
                 return DrillResult((examined,), {})
-            self._refuse_own(examined)
-            self._take()
+            self._check_archive_is_foreign(examined)
+            self._claim_cluster()
             try:
-                # First, too: the restore keeps a copy of what it finds, and a test that was killed
-                # has left the rows of production.
+                # Wipe first, too. The restore keeps a safety copy of the current state, and a test
+                # that was killed may have left production rows behind.
                 self._lifecycle.wipe(DRILL)
-                # Before the restore does the same: a sample that this cluster takes of itself would
-                # count as a row that came back.
+                # Pause before the restore does. Otherwise a metric sample that this cluster records
+                # about itself would count as a restored row.
                 since = {"since_ms": self._replicator.time_ms()}
                 self._catalogue.backups.change(PAUSED, lambda _: since, DRILL)
-                return self._restored(archive, key, examined)
+                return self._restore_and_verify(archive, key, examined)
             finally:
                 self._lifecycle.wipe(DRILL)
                 self._catalogue.backups.change(TESTED, lambda _: None, DRILL)
@@ -101,32 +134,36 @@ class DrillHost:
             self._lock.release()
 
     def finish(self) -> None:
-        """Wipes what a test has left whose node was killed or is lost; a duty. What is not paused
-        any more is somebody's own."""
+        """Wipe the state left by a restore test whose node was killed or lost.
+
+        The node calls this periodically. A cluster that is no longer paused is in use and is not
+        wiped.
+        """
         if not self._lock.acquire(blocking=False):
             return
         try:
             with suppress(Busy):
-                self._take()
+                self._claim_cluster()
                 if self._replicator.machine.is_paused and self._config().drill.may_be_wiped:
                     self._lifecycle.wipe(DRILL)
                 self._catalogue.backups.change(TESTED, lambda _: None, DRILL)
         finally:
             self._lock.release()
 
-    def _take(self) -> None:
-        """Puts on record that this node has the rows of others here; Busy while another one has."""
-        self._catalogue.view()  # the copy of this node may be old, most of all after a start
+    def _claim_cluster(self) -> None:
+        """Record that this node runs a restore test, or raise Busy if another node does."""
+        # Catch up first: this replica may be stale, especially after a start.
+        self._catalogue.view()
         member_id = self._replicator.status().member_id
 
-        def taken(kept: Mapping[str, Any] | None) -> dict[str, str]:
-            self._refuse_second(kept)
+        def claim_record(record: Mapping[str, Any] | None) -> dict[str, str]:
+            self._check_no_other_test(record)
             return {"member": member_id}
 
-        self._catalogue.backups.change(TESTED, taken, DRILL)
+        self._catalogue.backups.change(TESTED, claim_record, DRILL)
 
-    def _refuse_second(self, kept: Mapping[str, Any] | None) -> None:
-        """Busy when the record names another node, and that one is there."""
+    def _check_no_other_test(self, record: Mapping[str, Any] | None) -> None:
+        """Raise Busy if the record names another member that is still alive."""
         status = self._replicator.status()
         others = {
             member.member_id: member.name
@@ -135,19 +172,22 @@ class DrillHost:
             and member.heard_s is not None
             and member.heard_s < _LOST_AFTER_S
         }
-        if kept and (name := others.get(kept["member"])):
-            raise Busy(f"a restore test is under way on {name}", hint=_WAIT)
+        if record and (name := others.get(record["member"])):
+            raise Busy(f"a restore test is in progress on {name}", hint=_WAIT_HINT)
 
-    def _refuse_own(self, examined: Examined) -> None:
-        """With one server.yaml for production and staging, and a wrong address in it, production
-        would be wiped by its own test."""
+    def _check_archive_is_foreign(self, examined: Examined) -> None:
+        """Raise RecoveryError if the archive is a backup of this cluster.
+
+        If production and staging share a server.yaml with a wrong address, production would
+        otherwise be wiped by its own test.
+        """
         if examined.cluster_id == self._replicator.status().cluster_id:
             raise RecoveryError(
-                "the archive is of the cluster that should be wiped for its test",
+                "the restore test would wipe the cluster that the archive comes from",
                 hint="correct the address of backup.test_restore.target under clusters:",
             )
 
-    def _restored(self, archive: Path, key: BackupKey, examined: Examined) -> DrillResult:
+    def _restore_and_verify(self, archive: Path, key: BackupKey, examined: Examined) -> DrillResult:
         options = RestoreOptions(
             confirm_cluster=examined.cluster_id,
             revoke_tokens=True,
@@ -157,7 +197,8 @@ class DrillHost:
         times = [time.monotonic()]
         try:
             self._lifecycle.restore_online(archive, options, DRILL, keys=[key])
-        except ArchiveError as error:  # all others say something about this cluster
+        # Any other error is a problem of this cluster, not the backup.
+        except ArchiveError as error:
             return DrillResult((Check("restore", False, str(error)),), {})
         except CommandRejected as error:
             # Malformed rows are refused before they are proposed. That is a fault of the backup,
@@ -171,8 +212,9 @@ class DrillHost:
         times.append(time.monotonic())
         rows, keyring = examined.rows, keyring_of(view, self._keys)
         checks: list[Check] = []
-        for kind in rows:  # of the ACL in the archive: its tokens must not open this cluster
-            seen = examined.acl if kind == "acl" else view
-            checks += check_state(seen, {kind: rows[kind]}, keyring, examined.metrics_ms)
+        # Check the archive's own ACL, because its tokens were not restored into this cluster.
+        for kind in rows:
+            checked_view = examined.acl if kind == "acl" else view
+            checks += check_state(checked_view, {kind: rows[kind]}, keyring, examined.metrics_ms)
         seconds = {"restore": times[1] - times[0], "write": times[2] - times[1]}
         return DrillResult(tuple(checks), seconds)

@@ -1,9 +1,9 @@
-"""The scratch node of a restore test: a node of its own that is restored, asked, and thrown away.
+"""The scratch node of a restore test: a temporary node that is restored and checked.
 
-It runs in a process of its own on the same machine, so that neither the memory nor the interpreter
-of the live node has to carry a second state. It has a new cluster id, no listener and no peers:
-nobody can find it, and it can find nobody. `python -m heroctl_core.scratch_process` reads what to
-do from stdin; keys are only named there, by their files.
+It runs in a separate process on the same machine, so a second state takes neither memory nor GIL
+time from the live node. It has a new cluster id, no listener and no peers, so it is isolated from
+every other node. `python -m heroctl_core.scratch_process` reads its task from stdin, which holds
+only the paths of key files, never the keys.
 """
 
 from __future__ import annotations
@@ -24,67 +24,73 @@ from ..snapshot.manifest import MadeOf
 
 
 class ScratchProcess:
-    """Does one piece of work at a time in a process of its own."""
+    """A runner of scratch tasks, one at a time, each in a child process."""
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[str] | None = None
 
-    def run(self, **work: object) -> Any:
-        """What it found; the error that it ended with, or NodeFault when it said none."""
+    def run(self, **task: object) -> Any:
+        """Run one task in a child process and return its JSON result.
+
+        Raise the error that the process reports, or NodeFault if it exits without reporting one.
+        """
         self._process = subprocess.Popen(
-            # -P: it gets the backup key, and others may write in the folder where we stand.
+            # -P keeps the working directory off sys.path. The process reads the backup key, and
+            # other users may be able to write to that directory.
             [sys.executable, "-P", "-m", "heroctl_core.scratch_process"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
         )
-        told, faults = self._process.communicate(json.dumps(work, default=str))
+        stdout, stderr = self._process.communicate(json.dumps(task, default=str))
         if self._process.returncode:
-            last = (faults.strip().splitlines() or ["it said nothing"])[-1]
-            raise NodeFault(f"the scratch node ended with {self._process.returncode}: {last}")
-        found = json.loads(told)
-        if found and "reason" in found:
-            raise error_of(found)
-        return found
+            last_line = (stderr.strip().splitlines() or ["no error output"])[-1]
+            raise NodeFault(
+                f"the scratch node exited with status {self._process.returncode}: {last_line}"
+            )
+        result = json.loads(stdout)
+        if result and "reason" in result:
+            raise error_of(result)
+        return result
 
     def close(self) -> None:
-        """Ends it. Any thread."""
+        """Kill the child process. This is thread-safe."""
         if self._process is not None:
             self._process.kill()
 
 
 class ScratchNode:
-    """The target of restore tests that needs nothing but this machine."""
+    """A restore test target that runs on the local machine."""
 
     name = "scratch node"
 
     def __init__(self, key_files: Sequence[Path], folder: Path) -> None:
-        """`key_files` open the archives; the node lives in a new folder below `folder`."""
+        """Use `key_files` to decrypt archives, and create the node's directory in `folder`."""
         self._key_files = key_files
         self._folder = folder
         self._process = ScratchProcess()
-        self.close = self._process.close  # a test that waits for it has no verdict
+        self.close = self._process.close  # A test that is interrupted by this has no verdict.
 
     def test(self, archive: Path) -> DrillResult:
-        """See recovery/target.py."""
+        """Restore and check an archive in a temporary node, then delete the node."""
         with TemporaryDirectory(prefix="restore-test-", dir=self._folder) as folder:
-            found = self._process.run(archive=archive, folder=folder, key_files=self._key_files)
-        return DrillResult(tuple(Check(**each) for each in found["checks"]), found["seconds"])
+            result = self._process.run(archive=archive, folder=folder, key_files=self._key_files)
+        return DrillResult(tuple(Check(**check) for check in result["checks"]), result["seconds"])
 
 
 class ScratchRebuild:
-    """Adds changes to a snapshot without a second state in the memory of the live node."""
+    """A replayer of change segments that runs outside the live node's process."""
 
     def __init__(self, key_files: Sequence[Path]) -> None:
-        """`key_files` open both, and the archive that is made."""
+        """Use `key_files` for the snapshot, the change segments and the new archive."""
         self._key_files = key_files
         self._process = ScratchProcess()
         self.close = self._process.close
 
     def add(self, snapshot: Path, pieces: Path, file: Path) -> MadeOf | None:
-        """See recovery/target.py."""
-        found = self._process.run(
+        """Replay the segments in `pieces` onto `snapshot` and write the archive `file`."""
+        result = self._process.run(
             archive=snapshot, pieces=pieces, file=file, key_files=self._key_files
         )
-        return MadeOf(**found) if found else None
+        return MadeOf(**result) if result else None

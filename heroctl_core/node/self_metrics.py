@@ -1,7 +1,8 @@
-"""What each node adds to the metric history about itself, once a minute: how long its writes took
-and how much room its disk has. What the cluster has once is written by the leader alone, see
-catalogue/maintenance.py; the changes that destinations lack are here, because only a node knows
-them."""
+"""Record a node's commit latency, disk space and backup lag in the metric history.
+
+Samples are taken once a minute. The leader writes cluster-wide metrics in catalogue/maintenance.py.
+Backup lag is recorded here because it is not part of the replicated state.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +17,16 @@ from ..catalogue.metrics import Metrics
 from ..raft.interface import CommitTimes, Replicator
 
 _MINUTE_MS: Final = 60_000
-_SLOWEST: Final = 0.99  # so many writes were quicker
+_LATENCY_QUANTILE: Final = 0.99
 
 Value = tuple[str, dict[str, str], float]
 
 
 class Measures:
-    """Those of one node. One thread. `exposed`: by destination how many seconds of changes it
-    lacks."""
+    """A recorder of one node's own metrics. Use it from one thread.
+
+    `get_lag_s` returns how many seconds each backup destination is behind.
+    """
 
     def __init__(
         self,
@@ -31,42 +34,48 @@ class Measures:
         folder: Path,
         replicator: Replicator,
         metrics: Metrics,
-        exposed: Callable[[], Mapping[str, float]],
+        get_lag_s: Callable[[], Mapping[str, float]],
     ) -> None:
         self._node = node
         self._folder = folder
         self._replicator = replicator
         self._metrics = metrics
-        self._exposed = exposed
+        self._get_lag_s = get_lag_s
         self._minute = 0
-        self._before: CommitTimes | None = None
+        self._previous_commits: CommitTimes | None = None
 
     def record(self) -> None:
-        """Adds one sample to each series when a minute begins, while the cluster can be written and
-        does not rest. What fails is a gap of one minute."""
+        """Append one sample per series each minute, while the cluster is writable and not paused.
+
+        A failed write leaves a gap of one minute.
+        """
         minute, status = self._replicator.time_ms() // _MINUTE_MS, self._replicator.status()
         if minute == self._minute or status.leader_id is None:
             return
         if self._replicator.machine.is_paused or not math.isfinite(status.last_contact_s):
             return
         self._minute = minute
-        before, self._before = self._before, status.commits
-        slowest_s = None if before is None else status.commits.since(before).quantile(_SLOWEST)
-        values = [*self._of_node(slowest_s)]
+        previous, self._previous_commits = self._previous_commits, status.commits
+        p99_s = (
+            None if previous is None else status.commits.since(previous).quantile(_LATENCY_QUANTILE)
+        )
+        values = [*self._sample_node(p99_s)]
         if status.role == "leader":
-            values += self._of_destinations()
+            values += self._sample_backup_lag()
         time_ms = minute * _MINUTE_MS
-        self._metrics.append_all((name, at, [(time_ms, value)]) for name, at, value in values)
+        self._metrics.append_all(
+            (name, labels, [(time_ms, value)]) for name, labels, value in values
+        )
 
-    def _of_node(self, slowest_s: float | None) -> Iterator[Value]:
-        own = {"node": self._node}
+    def _sample_node(self, p99_s: float | None) -> Iterator[Value]:
+        labels = {"node": self._node}
         with faults(self._folder):
             disk = os.statvfs(self._folder)
-        yield "heroctl_disk_free_bytes", own, disk.f_bavail * disk.f_frsize
-        yield "heroctl_disk_size_bytes", own, disk.f_blocks * disk.f_frsize
-        if slowest_s is not None:
-            yield "heroctl_raft_commit_p99_seconds", own, round(slowest_s, 4)
+        yield "heroctl_disk_free_bytes", labels, disk.f_bavail * disk.f_frsize
+        yield "heroctl_disk_size_bytes", labels, disk.f_blocks * disk.f_frsize
+        if p99_s is not None:
+            yield "heroctl_raft_commit_p99_seconds", labels, round(p99_s, 4)
 
-    def _of_destinations(self) -> Iterator[Value]:
-        for name, seconds in self._exposed().items():
+    def _sample_backup_lag(self) -> Iterator[Value]:
+        for name, seconds in self._get_lag_s().items():
             yield "heroctl_backup_exposure_seconds", {"dest": name}, round(seconds)

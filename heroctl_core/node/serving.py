@@ -1,6 +1,6 @@
-"""Where one node answers clients: on its unix socket, and over the network.
+"""Serve a node's HTTP API on its Unix socket and on the network.
 
-The same for `heroctl server` and for a member that lives in another service.
+Both `heroctl server` and a member embedded in another service use this module.
 """
 
 from __future__ import annotations
@@ -15,23 +15,35 @@ if TYPE_CHECKING:
 
 
 class Serving:
-    """The HTTP API of one node. Each listener has threads and connections of its own: over the
-    socket the operator comes in while clients fill the other one."""
+    """The HTTP API listeners of one node.
+
+    Each listener has its own threads and connections, so an operator can use the socket while
+    clients saturate the network listener.
+    """
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._servers: dict[str, ApiServer] = {}
 
     def on_socket(self, config: Config) -> None:
-        """Listens on the unix socket. Busy when another node answers there, FileFault."""
-        from ..server.http.api_server import ApiServer  # asyncio, only where it is needed
+        """Start listening on the Unix socket.
+
+        Raises:
+            Busy: Another node is listening on the socket.
+            FileFault: The socket cannot be created.
+        """
+        from ..server.http.api_server import ApiServer  # Import asyncio only when needed.
 
         path = config.socket_path()
-        self._start("socket", ApiServer(self._node, socket_path=path, limit=config.limits))
+        self._start_listener("socket", ApiServer(self._node, socket_path=path, limit=config.limits))
 
     def on_network(self, config: Config) -> None:
-        """Listens at `api.listen`; nothing when it does. ConfigError for an address that cannot be
-        had, Busy when another process has it."""
+        """Start listening on `api.listen`, unless already listening.
+
+        Raises:
+            ConfigError: The address cannot be bound.
+            Busy: Another process is using the address.
+        """
         from ..server.http.api_server import ApiServer
 
         if "network" not in self._servers:
@@ -41,19 +53,23 @@ class Serving:
                 limit=config.limits,
                 metrics_require_token=config.api.metrics_require_token,
             )
-            self._start("network", server)
+            self._start_listener("network", server)
 
-    def _start(self, name: str, server: ApiServer) -> None:
-        self._servers[name] = server  # first: one that cannot listen has to be closed, too
+    def _start_listener(self, name: str, server: ApiServer) -> None:
+        # Register it first: it must be closed even if it cannot listen.
+        self._servers[name] = server
         server.start()
 
     def use(self, limit: Limits) -> None:
-        """Other limits for the requests that come from now on."""
+        """Apply new limits to subsequent requests."""
         for server in self._servers.values():
             server.use(limit)
 
     def close(self) -> None:
-        """Takes no new requests, and lets those under way end; the network first. Idempotent."""
+        """Stop accepting requests and let those in progress finish.
+
+        The network listener is closed first. Calling this again has no effect.
+        """
         while self._servers:
             _, server = self._servers.popitem()
             server.close()

@@ -1,7 +1,7 @@
-"""What a program does with snapshots: save the state of its node, and bring a saved one back.
+"""The Python API for saving and restoring snapshots.
 
-The guards are those of the command line; what a person types there as a cluster's name is an
-argument here.
+It applies the same safety checks as the CLI. The cluster name that an operator types there as
+confirmation is an argument here.
 """
 
 from __future__ import annotations
@@ -25,8 +25,10 @@ if TYPE_CHECKING:
 
 
 class Snapshots:
-    """Saves the state of a running node, and brings a saved one back. Any thread; long work is done
-    on the caller's."""
+    """The snapshot service of a running node, available as `cp.snapshot`.
+
+    All methods are thread-safe and do their work on the calling thread.
+    """
 
     def __init__(self, saving: Saving, lifecycle: Lifecycle) -> None:
         self._saving = saving
@@ -40,13 +42,26 @@ class Snapshots:
         overwrite: bool = False,
         actor: Actor = OPERATOR,
     ) -> Snapshot:
-        """Writes an archive of this node's copy to `target`, a path or an open file, and says what
-        is in it once it was verified. Writes go on meanwhile.
+        """Write a verified archive of this node's state.
 
-        Without a quorum the copy may lack writes: `stale` is true then. Raises CommandRejected
-        denied, NoKey for a node without a backup key, FileFault for a target that cannot be written
-        or, without `overwrite`, exists, and NotApplied when the before_save hook of an extension
-        fails.
+        This blocks until the archive is written and verified. The cluster accepts writes in the
+        meantime.
+
+        Args:
+            target: A path or an open binary file.
+            encrypted: Encrypt the archive with the backup key.
+            overwrite: Replace `target` if it exists.
+            actor: The caller, whose permissions are checked.
+
+        Returns:
+            A description of the archive. Its `stale` is true if the node had no quorum, in which
+            case the archive may be missing writes.
+
+        Raises:
+            CommandRejected: The caller lacks permission (`denied`).
+            NoKey: The node has no backup key.
+            FileFault: `target` cannot be written, or it exists and `overwrite` is not set.
+            NotApplied: The `before_save` hook of an extension failed.
         """
         return self._saving.save(target, encrypted=encrypted, overwrite=overwrite, actor=actor)
 
@@ -63,26 +78,38 @@ class Snapshots:
         force_bootstrap: bool = False,
         actor: Actor = OPERATOR,
     ) -> RestoreReport:
-        """Puts the archive at `source` in place of the whole cluster's state, on all nodes at once,
-        and says what was lost and where the safety copy of the state before is.
+        """Replace the state of the running cluster with an archive, on all nodes at once.
 
-        `confirm_cluster` is the cluster's name; for an archive of another cluster it is that one's
-        id, of which eight characters are enough. `expect_sha256` refuses any other file.
-        `encrypted=False` takes an archive that anybody could have written. `revoke_tokens` ends
-        every token that comes back. `paused`: no backups, retention, alerts or expiry until
-        `heroctl cluster resume`. `without` leaves out "metrics" or "ext-NAME".
-        `force_bootstrap` is for a cluster that has lost its quorum for good: this node goes on
-        alone. Only the operator may do that.
+        This blocks until the restored state is being served.
 
-        Waits until the restored state is served. Raises RecoveryError when a guard refuses, which
-        says why and the way out; ArchiveError for a file that cannot be used; CommandRejected
-        denied; NotApplied when nothing was changed, OutcomeUnknown when that is not known.
+        Args:
+            source: The path of the archive.
+            confirm_cluster: The name of this cluster. For an archive of another cluster, give at
+                least the first eight characters of that cluster's id instead.
+            expect_sha256: Refuse the archive unless it has this SHA-256 checksum.
+            encrypted: If false, accept an unencrypted archive, which anyone could have written.
+            revoke_tokens: Revoke every token in the archive.
+            paused: Pause backups, retention, alerts and expiry until `heroctl cluster resume`.
+            without: The sections to leave out: "metrics" or "ext-NAME".
+            force_bootstrap: Continue with this node as the only voter, in a cluster that has
+                permanently lost its quorum. Only the operator may do this.
+            actor: The caller, who needs `restore` permission on `snapshot`.
+
+        Returns:
+            A report of what was lost and where the safety copy of the previous state is.
+
+        Raises:
+            RecoveryError: A preflight check refused the restore. The error says why and what to do.
+            ArchiveError: The archive cannot be used.
+            CommandRejected: The caller lacks permission (`denied`).
+            NotApplied: The restore failed and nothing was changed.
+            OutcomeUnknown: It is not known whether the restore was committed.
         """
         from ..recovery.facts import RestoreOptions
 
         check_right(actor, "restore", "snapshot", "*")
         options = RestoreOptions(
-            confirm_cluster=_confirmed(confirm_cluster),
+            confirm_cluster=_validate_confirm_cluster(confirm_cluster),
             expect_sha256=expect_sha256,
             encrypted=encrypted,
             revoke_tokens=revoke_tokens,
@@ -115,25 +142,46 @@ def restore(
     force_bootstrap: bool = False,
     rehearsal: bool = False,
 ) -> RestoreReport:
-    """Puts the archive at `source` into a data folder that is not open, or not there yet. The next
-    `ControlPlane.open` with the same `config`, or `data_dir` and `key_file`, serves it.
+    """Restore an archive into a data directory that is not open or does not exist yet.
 
-    The other arguments are those of `cp.snapshot.restore`; `force_bootstrap` goes on although other
-    nodes run, when none of them has a quorum. With `rehearsal`, the restored cluster never writes
-    to a backup destination or sends alerts. Returns what was lost and where the safety copy is.
-    Raises Busy while somebody has the folder, RecoveryError when a guard refuses, and ArchiveError
-    for a file that cannot be used.
+    This blocks until the restore is complete. The next `ControlPlane.open` with the same `config`,
+    or the same `data_dir` and `key_file`, serves the restored state.
+
+    Args:
+        source: The path of the archive.
+        config: The node's configuration, or the path of its server.yaml.
+        data_dir: The data directory of a node without a configuration.
+        key_file: The backup key file of a node without a configuration.
+        confirm_cluster: The name of the cluster. If the directory belongs to another cluster than
+            the archive, give at least the first eight characters of the archive's cluster id
+            instead.
+        expect_sha256: Refuse the archive unless it has this SHA-256 checksum.
+        encrypted: If false, accept an unencrypted archive, which anyone could have written.
+        revoke_tokens: Revoke every token in the archive.
+        paused: Pause backups, retention, alerts and expiry until `heroctl cluster resume`.
+        without: The sections to leave out: "metrics" or "ext-NAME".
+        force_bootstrap: Proceed even if other nodes are running, as long as none has a quorum.
+        rehearsal: Prevent the restored cluster from writing to backup destinations or sending
+            alerts.
+
+    Returns:
+        A report of what was lost and where the safety copy of the previous state is.
+
+    Raises:
+        Busy: The data directory is in use.
+        RecoveryError: A preflight check refused the restore.
+        ArchiveError: The archive cannot be used.
     """
     from ..base.clock import SystemClock
     from ..recovery.facts import RestoreOptions
     from .offline import open_restore
     from .probing import probe_peers
 
-    found, _ = config_of(config, data_dir, key_file)
-    local = _local(found, alone=config is None)
+    resolved_config, _ = config_of(config, data_dir, key_file)
+    local = _describe_stopped_node(resolved_config, alone=config is None)
     options = RestoreOptions(
         force_bootstrap=force_bootstrap,
-        confirm_cluster=_confirmed(confirm_cluster),
+        confirm_cluster=_validate_confirm_cluster(confirm_cluster),
         expect_sha256=expect_sha256,
         encrypted=encrypted,
         revoke_tokens=revoke_tokens,
@@ -142,39 +190,44 @@ def restore(
         rehearsal=rehearsal,
         without=tuple(without),
     )
-    name, keys, clock = found.cluster.name, local.all_keys(), SystemClock()
+    name, keys, clock = resolved_config.cluster.name, local.all_keys(), SystemClock()
     with open_restore(
         path_of("source", source),
         local,
         options,
-        probe=lambda addresses: probe_peers(addresses, name, keys, found, clock),
+        probe=lambda addresses: probe_peers(addresses, name, keys, resolved_config, clock),
     ) as opened:
         return opened.execute()
 
 
-def _confirmed(name: object) -> str:
-    """The name; UsageError for none, which a plan would take for an operator who was not asked."""
+def _validate_confirm_cluster(name: object) -> str:
+    """Return `name`, or raise UsageError if it is not a non-empty string.
+
+    A restore plan would treat a missing name as a confirmation that has not been requested yet.
+    """
     if not isinstance(name, str) or not name:
         raise UsageError(
             f"confirm_cluster is {name!r}, not the name of a cluster",
-            hint="it says which cluster may be overwritten: cp.config.cluster.name has the name",
+            hint="pass the name of the cluster to overwrite, as in cp.config.cluster.name",
         )
     return name
 
 
-def _local(config: Config, *, alone: bool) -> Local:
-    """The stopped node as node/keys.py will open it."""
+def _describe_stopped_node(config: Config, *, alone: bool) -> Local:
+    """Describe the stopped node, with the keys that node/keys.py will load at startup."""
     from ..crypto.recipients import Recipient
     from ..recovery.stored_ends import find_stored_ends
     from .offline import Local
 
     keys = [load_key_file(path) for path in config.backup.encryption_key_file]
-    own = config.secrets.key_file
+    secrets_key_file = config.secrets.key_file
     return Local(
         config.node.data_dir,
         keys,
         [Recipient.parse(text) for text in config.backup.encryption_recipients],
-        wrapping=load_key_file(own) if own is not None else next(iter(keys), None),
+        wrapping=load_key_file(secrets_key_file)
+        if secrets_key_file is not None
+        else next(iter(keys), None),
         node_name=config.node.name,
         cluster_name=config.cluster.name,
         address=None if alone else config.raft.advertised,

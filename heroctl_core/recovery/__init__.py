@@ -1,0 +1,1 @@
+"""Restores, point-in-time recovery, restore tests and their reports."""

@@ -1,5 +1,7 @@
-"""What an auditor wants to see of a restore or a restore test, one value in three forms;
-and the reports of them that a node keeps by itself, for whoever asks later."""
+"""Audit reports of restores and restore tests, as JSON, text and HTML.
+
+Each node also stores its recent reports on disk for later review.
+"""
 
 from __future__ import annotations
 
@@ -15,17 +17,30 @@ from ..base.files import faults, write_atomic
 from ..catalogue.backup_records import Check, RestoreTest, to_json
 
 REPORTS_KEPT: Final = 100
-# The file whose path is told; it is written last.
-_MAIN_FORM: Final = ".json"
+# The format whose path is reported to the user. It is written last.
+_MAIN_SUFFIX: Final = ".json"
 
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """One restore. `facts` are what else there is to say, by name, in the order in which they are
-    shown; `counts` what came back, by kind."""
+    """The audit report of one restore or restore test.
 
-    title: str  # as in: restore of cluster prod
-    verdict: str  # done, or that of a restore test
+    Attributes:
+        title: The heading, such as "restore of prod".
+        verdict: "done" for a restore, or the verdict of a restore test.
+        archive: The name or path of the archive.
+        sha256: The SHA-256 checksum of the archive.
+        by: The name of the caller who started it, or "schedule".
+        where: The node or test target that was restored into.
+        started_ms: The start time, in milliseconds since 1970.
+        ended_ms: The end time, in milliseconds since 1970.
+        counts: The number of restored objects, by kind.
+        checks: The checks that were run, with their results.
+        facts: Further details by label, in display order.
+    """
+
+    title: str
+    verdict: str
     archive: str
     sha256: str
     by: str
@@ -37,14 +52,14 @@ class Evidence:
     facts: Mapping[str, str] = field(default_factory=dict)
 
     def to_json(self) -> dict[str, Any]:
-        """As the API answers, and the commands with -o json."""
-        told: dict[str, Any] = to_json(self)
-        times = {"started_at": told.pop("started_ms"), "ended_at": told.pop("ended_ms")}
-        return {**told, **{name: rfc3339(time_ms) for name, time_ms in times.items()}}
+        """Return the report as the API and `-o json` present it, with RFC 3339 times."""
+        report: dict[str, Any] = to_json(self)
+        times = {"started_at": report.pop("started_ms"), "ended_at": report.pop("ended_ms")}
+        return {**report, **{name: rfc3339(time_ms) for name, time_ms in times.items()}}
 
 
 def of_test(test: RestoreTest, cluster: str) -> Evidence:
-    """A restore test of the backups of `cluster`."""
+    """Build the audit report for a restore test of the backups of `cluster`."""
     seconds = {f"{phase} took": f"{seconds:.1f} s" for phase, seconds in test.seconds.items()}
     if seconds:
         seconds = {"recovery time": f"{sum(test.seconds.values()):.1f} s", **seconds}
@@ -67,36 +82,38 @@ def of_test(test: RestoreTest, cluster: str) -> Evidence:
     )
 
 
-def rendered(told: Mapping[str, Any], suffix: str) -> str:
-    """What `to_json` gave as a file with that ending, one of FORMS."""
-    return FORMS[suffix](told)
+def rendered(report: Mapping[str, Any], suffix: str) -> str:
+    """Render a JSON report in the format for a file suffix, which is a key of `RENDERERS`."""
+    return FORMS[suffix](report)
 
 
-def _lines(told: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Name and value of everything but the title."""
-    yield "verdict", told["verdict"]
-    yield "archive", told["archive"]
-    yield "sha256", told["sha256"]
-    yield "by", told["by"]
-    yield "where", told["where"]
-    yield "began", told["started_at"]
-    yield "ended", told["ended_at"]
-    for kind, count in told["counts"].items():
+def _iter_report_lines(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield the label and value of each line of a report, except the title."""
+    yield "verdict", report["verdict"]
+    yield "archive", report["archive"]
+    yield "sha256", report["sha256"]
+    yield "by", report["by"]
+    yield "where", report["where"]
+    yield "started", report["started_at"]
+    yield "ended", report["ended_at"]
+    for kind, count in report["counts"].items():
         yield kind.replace("_", " "), str(count)
-    yield from told["facts"].items()
-    for check in told["checks"]:
+    yield from report["facts"].items()
+    for check in report["checks"]:
         yield f"check: {check['name']}", f"{'ok' if check['passed'] else 'FAILED'}, {check['told']}"
 
 
-def _text(told: Mapping[str, Any]) -> str:
-    lines = list(_lines(told))
+def _render_text(report: Mapping[str, Any]) -> str:
+    lines = list(_iter_report_lines(report))
     width = max(len(name) for name, _ in lines)
-    return "\n".join([told["title"], "", *(f"{n:<{width}}  {v}" for n, v in lines), ""])
+    return "\n".join([report["title"], "", *(f"{n:<{width}}  {v}" for n, v in lines), ""])
 
 
-def _html(told: Mapping[str, Any]) -> str:
-    rows = "\n".join(f"<tr><th>{escape(n)}</th><td>{escape(v)}</td></tr>" for n, v in _lines(told))
-    title = escape(told["title"])
+def _render_html(report: Mapping[str, Any]) -> str:
+    rows = "\n".join(
+        f"<tr><th>{escape(n)}</th><td>{escape(v)}</td></tr>" for n, v in _iter_report_lines(report)
+    )
+    title = escape(report["title"])
     return (
         f'<!doctype html>\n<html lang="en">\n<meta charset="utf-8">\n<title>{title}</title>\n'
         "<style>body{font:1rem sans-serif;margin:2rem}th{text-align:left;padding-right:2rem}"
@@ -104,29 +121,35 @@ def _html(told: Mapping[str, Any]) -> str:
     )
 
 
-def _json(told: Mapping[str, Any]) -> str:
-    return json.dumps(told, ensure_ascii=False, indent=2) + "\n"
+def _render_json(report: Mapping[str, Any]) -> str:
+    return json.dumps(report, ensure_ascii=False, indent=2) + "\n"
 
 
 FORMS: Final[Mapping[str, Callable[[Mapping[str, Any]], str]]] = {
-    ".html": _html,
-    ".json": _json,
-    ".txt": _text,
+    ".html": _render_html,
+    ".json": _render_json,
+    ".txt": _render_text,
 }
 
 
-def store_report(folder: Path, name: str, evidence: Evidence) -> Path:
-    """The report as JSON, with the other forms beside it; the first one of a name, which begins
-    with its time, stays. FileFault."""
-    path = folder / f"{name.replace(':', '')}{_MAIN_FORM}"
-    with faults(folder):
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+def store_report(directory: Path, name: str, evidence: Evidence) -> Path:
+    """Store a report in all formats and return the path of the JSON file.
+
+    An existing report with the same name is kept. `name` must start with the report's time, because
+    the oldest reports are deleted in name order.
+
+    Raises:
+        FileFault: The report cannot be written.
+    """
+    path = directory / f"{name.replace(':', '')}{_MAIN_SUFFIX}"
+    with faults(directory):
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if path.exists():
             return path
-        for old in sorted(folder.glob(f"*{_MAIN_FORM}"))[: 1 - REPORTS_KEPT]:
+        for old in sorted(directory.glob(f"*{_MAIN_SUFFIX}"))[: 1 - REPORTS_KEPT]:
             for suffix in FORMS:
                 old.with_suffix(suffix).unlink(missing_ok=True)
-    told = evidence.to_json()
-    for suffix in sorted(FORMS, key=_MAIN_FORM.__eq__):
-        write_atomic(path.with_suffix(suffix), rendered(told, suffix).encode(errors="replace"))
+    report = evidence.to_json()
+    for suffix in sorted(FORMS, key=_MAIN_SUFFIX.__eq__):
+        write_atomic(path.with_suffix(suffix), rendered(report, suffix).encode(errors="replace"))
     return path

@@ -1,7 +1,7 @@
-"""The questions of a restore test: did all come back, do the secrets open, is the ACL consistent?
+"""The checks of a restore test: all rows are restored, secrets decrypt, the ACL is consistent.
 
-Asked of the state of a node that was restored and runs; `examine` tells what is known of the
-archive before.
+`examine_archive` reads the expected values from the archive. `check_state` then compares them with
+the state of the restored, running node.
 """
 
 from __future__ import annotations
@@ -29,53 +29,62 @@ from ..state.machine import StateMachine, View
 from ..state.secrets import sealed_texts
 from .content import side_of, view_of
 
-# Whoever records metrics does it every minute; so old ones say that the archive lacks the newest.
-_METRICS_AGE_MS: Final = int(timedelta(days=1).total_seconds() * 1000)
-_FAULTS_TOLD_MAX: Final = 3
+# Metrics are recorded every minute, so samples this old mean that the archive lacks newer ones.
+_MAX_METRICS_AGE_MS: Final = int(timedelta(days=1).total_seconds() * 1000)
+_MAX_REPORTED_ERRORS: Final = 3
 
 
 def check_state(
     view: View, expected: Mapping[str, tuple[int, int]], keyring: Keyring | None, saved_ms: int
 ) -> tuple[Check, ...]:
-    """One check for each section of the archive. `expected` has count and fingerprint of its rows:
-    equal ones mean that every row is there, by key and content. `saved_ms`: until when the archive
-    can have metrics; the time of `view` may be today's."""
+    """Check a restored state against its archive, returning one check per section.
+
+    `expected` holds each section's row count and fingerprint. If both match, every row is present
+    with the same key and content. `saved_ms` is the latest time that the archive's metrics can
+    have, because the time of `view` may be the current time.
+    """
     return tuple(
-        check(kind, _faults(kind, view, rows, keyring, saved_ms), counted(rows[0], "row"))
+        check(
+            kind, _find_section_errors(kind, view, rows, keyring, saved_ms), counted(rows[0], "row")
+        )
         for kind, rows in expected.items()
     )
 
 
-def check(name: str, faults: Iterator[str], good: str) -> Check:
-    """A check that passes when there are no faults, and tells `good` then."""
-    found = list(islice(faults, _FAULTS_TOLD_MAX + 1))
-    more = ["and more"] if len(found) > _FAULTS_TOLD_MAX else []
-    return Check(name, not found, "; ".join([*found[:_FAULTS_TOLD_MAX], *more]) or good)
+def check(name: str, errors: Iterator[str], success_message: str) -> Check:
+    """Build a check that lists the first few `errors`, or passes with `success_message`."""
+    first_errors = list(islice(errors, _MAX_REPORTED_ERRORS + 1))
+    more = ["and more"] if len(first_errors) > _MAX_REPORTED_ERRORS else []
+    return Check(
+        name,
+        not first_errors,
+        "; ".join([*first_errors[:_MAX_REPORTED_ERRORS], *more]) or success_message,
+    )
 
 
-def _faults(
+def _find_section_errors(
     kind: str, view: View, expected: tuple[int, int], keyring: Keyring | None, saved_ms: int
 ) -> Iterator[str]:
     count, fingerprint = expected
     if kind not in view.tables:
         if count:
-            yield f"0 rows came back, the archive has {count}"
+            yield f"restored 0 rows, but the archive has {count}"
         return
     if view.count(kind) != count:
-        yield f"{counted(view.count(kind), 'row')} came back, the archive has {count}"
+        yield f"restored {counted(view.count(kind), 'row')}, but the archive has {count}"
     elif view.fingerprint(kind) != fingerprint:
-        yield "rows came back that are not those of the archive"
+        yield "the restored rows differ from those in the archive"
     yield from table_violations(view, kind)
     if kind == "secrets":
         yield from closed_secrets(view.items("secrets"), keyring)
     elif kind == "acl":
-        yield from _unmanaged(view)
+        yield from _find_missing_administrator(view)
     elif kind == "metrics":
-        yield from _missing_metrics(view, saved_ms)
+        yield from _find_missing_metrics(view, saved_ms)
 
 
 def closed_secrets(rows: Iterable[tuple[str, bytes]], keyring: Keyring | None) -> Iterator[str]:
-    """A sentence for each secret that does not open, in memory only."""
+    """Yield an error message for each secret that cannot be decrypted in memory."""
     for name, row in rows:
         if keyring is None:
             yield f"secret {name}: the cluster has no keyring"
@@ -87,26 +96,34 @@ def closed_secrets(rows: Iterable[tuple[str, bytes]], keyring: Keyring | None) -
             yield str(error)
 
 
-def _unmanaged(view: View) -> Iterator[str]:
-    """A cluster with an administrator keeps one as long as it has tokens; one that never had any is
-    managed over the sockets of its nodes. The first token tells them apart."""
+def _find_missing_administrator(view: View) -> Iterator[str]:
+    """Yield an error if a cluster that has had an administrator token no longer has one.
+
+    A cluster with an administrator keeps one as long as it has tokens. A cluster that never had one
+    is managed through its nodes' sockets. The first token distinguishes the two cases.
+    """
     machine, rows = StateMachine(), (("acl", *row) for row in view.items("acl"))
     machine.load(rows, revision=view.revision, epoch=view.epoch, time_ms=view.time_ms)
     if not machine.administrators and has_first_token(view.tables["acl"]):
-        yield "no token that does not expire may write acl for everything"
+        yield "there is no administrator: no non-expiring token may write the whole acl"
 
 
-def _missing_metrics(view: View, saved_ms: int) -> Iterator[str]:
+def _find_missing_metrics(view: View, saved_ms: int) -> Iterator[str]:
     newest_ms = max((unpack(row)["last_ms"] for _, row in view.items("metrics")), default=None)
-    if newest_ms is not None and newest_ms < saved_ms - _METRICS_AGE_MS:
-        yield f"the newest sample is of {rfc3339(newest_ms)}, the state of {rfc3339(saved_ms)}"
+    if newest_ms is not None and newest_ms < saved_ms - _MAX_METRICS_AGE_MS:
+        yield f"the newest sample is from {rfc3339(newest_ms)}, the state from {rfc3339(saved_ms)}"
 
 
 @dataclass(frozen=True, slots=True)
 class Examined:
-    """A sound archive. `rows` has count and fingerprint of each section but the keyring, which is
-    wrapped anew; `acl` are its policies, roles and tokens, with the revision and time of its state;
-    until `metrics_ms` it can have metrics.
+    """The values that a restore test expects from an intact archive.
+
+    Attributes:
+        cluster_id: The id of the cluster that the archive comes from.
+        rows: The row count and fingerprint of each section except the keyring, which a restore
+            rewraps.
+        acl: The archive's policies, roles and tokens, with its revision and time.
+        metrics_ms: The latest time that its metric samples can have.
     """
 
     cluster_id: str
@@ -116,8 +133,13 @@ class Examined:
 
 
 def examine(path: Path, keys: Sequence[BackupKey]) -> Examined | Check:
-    """The archive, or why nobody can restore it: it is damaged, or a secret in it does not open.
-    WrongKey when it is whole and `keys` are those of others, which does not speak against it."""
+    """Verify an archive and return its expected values, or a failed check.
+
+    The check fails if the archive is damaged or one of its secrets cannot be decrypted.
+
+    Raises:
+        WrongKey: None of `keys` decrypts the archive, which is not a fault of the archive.
+    """
     try:
         archive = open_archive(path, keys)
     except WrongKey:
@@ -127,14 +149,14 @@ def examine(path: Path, keys: Sequence[BackupKey]) -> Examined | Check:
     with archive:
         try:
             archive.verify()
-            closed = closed_secrets(archive.records("secrets"), side_of(archive, keys).keyring)
-            secrets = check("secrets", closed, "")
+            errors = closed_secrets(archive.records("secrets"), side_of(archive, keys).keyring)
+            secrets = check("secrets", errors, "")
             if not secrets.passed:
                 return secrets
             head = archive.manifest.header
             metrics_ms = head.made_of.snapshot_ms if head.made_of else head.time_ms
             acl = _load_view(archive, ["acl"])
-            return Examined(head.cluster_id, _rows(archive), acl, metrics_ms)
+            return Examined(head.cluster_id, _summarize_sections(archive), acl, metrics_ms)
         except ArchiveError as error:
             return Check("archive", False, str(error))
 
@@ -142,13 +164,13 @@ def examine(path: Path, keys: Sequence[BackupKey]) -> Examined | Check:
 def find_malformed_tables(path: Path, keys: Sequence[BackupKey]) -> tuple[Check, ...]:
     """Return a failed check for each table of an archive that holds malformed rows."""
     with open_archive(path, keys) as archive:
-        kinds = [kind for kind in _rows(archive) if not is_opaque(kind)]
+        kinds = [kind for kind in _summarize_sections(archive) if not is_opaque(kind)]
         view = _load_view(archive, kinds)
     checks = (check(kind, table_violations(view, kind), "") for kind in kinds)
-    return tuple(each for each in checks if not each.passed)
+    return tuple(result for result in checks if not result.passed)
 
 
-def _rows(archive: Archive) -> dict[str, tuple[int, int]]:
+def _summarize_sections(archive: Archive) -> dict[str, tuple[int, int]]:
     digests = dict(archive.records(DIGESTS))
     return {
         entry.name: (entry.records, int.from_bytes(digests[entry.name]))

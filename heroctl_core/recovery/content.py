@@ -1,8 +1,7 @@
-"""The content of an archive as a state machine, every secret opened once; and beside the present
-state: what a restore would change.
+"""Load an archive into a state, and compute what restoring it would change.
 
-As `snapshot diff` compares them: what people wrote counts, not what was observed of it, nor how a
-secret is sealed.
+Loading decrypts every secret once to verify it. States are compared as in `snapshot diff`: only
+user-written values count, not observed status or the way a secret is encrypted.
 """
 
 from __future__ import annotations
@@ -33,16 +32,20 @@ from ..state.tables import FINGERPRINT_MASK, STAGED, digest_sum, row_digest
 from ..state.versions import HISTORY
 from .facts import FATES, METRICS, Loss
 
-_STAMPS: Final = ("created_ms", "modified_ms", "state_ms", "status_ms")
-# Of the objects of a kind with one fate; of more the number is enough.
-_NAMES_MAX: Final = 5
+_TIMESTAMP_FIELDS: Final = ("created_ms", "modified_ms", "state_ms", "status_ms")
+# Objects are listed by name only if at most this many of one kind have the same outcome.
+_MAX_LISTED_NAMES: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
 class Content:
-    """A verified archive, decoded: revision, epoch and time of `view` are the archive's, and its
-    table of the keyring is empty. `keyring` is None when the cluster never had one, `audit_head`
-    empty when it kept no audit log."""
+    """The decoded content of a verified archive.
+
+    Attributes:
+        view: The rows, with the archive's revision, epoch and time. Its keyring table is empty.
+        keyring: The keyring, or None if the cluster never had one.
+        audit_head: The head of the audit log, or empty if the cluster kept none.
+    """
 
     view: View
     keyring: Keyring | None
@@ -50,37 +53,48 @@ class Content:
 
 
 def read_content(archive: Archive, keys: Sequence[BackupKey]) -> Content:
-    """Decodes and verifies the whole archive in one pass; nothing of a bad one is given out.
-    WrongKey for an unencrypted archive whose keyring none of `keys` opens."""
-    secrets = _Secrets(keys, encrypted=archive.manifest.encryption is not None)
+    """Decode and verify a whole archive in one pass, returning nothing from a damaged one.
+
+    Raises:
+        WrongKey: The archive is unencrypted and none of `keys` unwraps its keyring.
+    """
+    secrets = _SecretVerifier(keys, encrypted=archive.manifest.encryption is not None)
     sections = archive.manifest.sections
     names = [entry.name for entry in sections if entry.name != DIGESTS]
     sealed = list(archive.unproven("keyring"))
     for key, record in sealed:
-        secrets.take_keyring(key, record)
+        secrets.load_keyring(key, record)
     head = archive.manifest.header
-    rows = _rows(archive, [name for name in names if name != "keyring"], secrets)
-    versions = {each.name: each.schema_version for each in sections if each.is_extension}
+    rows = _read_rows(archive, [name for name in names if name != "keyring"], secrets)
+    versions = {
+        section.name: section.schema_version for section in sections if section.is_extension
+    }
     view = view_of(rows, head.revision, head.epoch, head.time_ms, versions)
-    found = {name: view.fingerprint(name) for name in names if name in view.tables}
-    archive.prove({**dict.fromkeys(names, 0), **found, "keyring": digest_sum("keyring", sealed)})
+    fingerprints = {name: view.fingerprint(name) for name in names if name in view.tables}
+    archive.prove(
+        {**dict.fromkeys(names, 0), **fingerprints, "keyring": digest_sum("keyring", sealed)}
+    )
     return Content(view, secrets.keyring, archive.audit_head())
 
 
 def without(content: Content, sections: Collection[str]) -> Content:
-    """The same without the rows of these sections."""
+    """Return a copy of `content` without the rows of `sections`."""
     view, empty = content.view, view_of((), 0).tables
-    rest = {kind: table for kind, table in view.tables.items() if kind not in sections}
-    none = {kind: table for kind, table in empty.items() if kind in sections}
-    return replace(content, view=replace(view, tables={**rest, **none}))
+    kept = {kind: table for kind, table in view.tables.items() if kind not in sections}
+    emptied = {kind: table for kind, table in empty.items() if kind in sections}
+    return replace(content, view=replace(view, tables={**kept, **emptied}))
 
 
 def side_of(archive: Archive, keys: Sequence[BackupKey]) -> Side:
-    """The archive as one side of a diff, verified in full. WrongKey as read_content."""
+    """Return a fully verified archive as one side of a diff.
+
+    Raises:
+        WrongKey: The archive is unencrypted and none of `keys` unwraps its keyring.
+    """
     encrypted = archive.manifest.encryption is not None
     keyring = None
     for _, record in archive.records("keyring"):
-        keyring = _opened(record, keys, encrypted=encrypted)
+        keyring = _load_keyring(record, keys, encrypted=encrypted)
     return Side([entry.name for entry in archive.manifest.sections], archive.records, keyring)
 
 
@@ -96,41 +110,50 @@ def state_for(
     audit: Audit,
     records: Mapping[str, object] | None = None,
 ) -> DumpState:
-    """What the new generation begins with; the keyring, if there is one, wrapped for this node.
-    `records` are backup records to add, by name and as JSON has them."""
+    """Build the initial state of the new generation from an archive's content.
+
+    The keyring, if there is one, is wrapped with `wrapping`. `records` are backup records to add,
+    as JSON values by name.
+    """
     view = content.view
-    if view.time_ms > time_ms:  # a wrong clock had put it ahead
+    if view.time_ms > time_ms:  # A wrong clock had moved the state's time into the future.
         dated = dated_by(view, time_ms)
         view = view_of(dated, view.revision, time_ms=time_ms, versions=view.versions)
     tables = dict(view.tables)
     keyring = content.keyring
     if keyring is not None and wrapping is not None:
-        # Only this data key may seal from now on: a secret that somebody sealed by the former
-        # keyring and has under way could never be opened.
+        # Only this data key may encrypt from now on. A secret that was encrypted with the previous
+        # keyring and is still in flight could never be decrypted.
         fields = {"data_key": keyring.active, "wrapped": keyring.wrap(wrapping)}
-        row = _row(view, fields)
+        row = _encode_new_row(view, fields)
         tables["keyring"] = view_of([("keyring", KEYRING_KEY, row)], revision).tables["keyring"]
     if revoke_tokens:
-        rest = [("acl", *row) for row in view.items("acl") if not row[0].startswith(TOKEN_PREFIX)]
-        tables["acl"] = view_of(rest, revision).tables["acl"]
-    tables[LOCKS] = view_of((), revision).tables[LOCKS]  # of a former generation
+        non_token_rows = [
+            ("acl", *row) for row in view.items("acl") if not row[0].startswith(TOKEN_PREFIX)
+        ]
+        tables["acl"] = view_of(non_token_rows, revision).tables["acl"]
+    # Drop the locks of the previous generation.
+    tables[LOCKS] = view_of((), revision).tables[LOCKS]
     added = {**(records or {}), **({PAUSED: {"since_ms": time_ms}} if paused else {})}
     if added:
         rows = dict(view.items(BACKUPS))
-        rows |= {name: _row(view, {"record": pack_canonical(each)}) for name, each in added.items()}
+        rows |= {
+            name: _encode_new_row(view, {"record": pack_canonical(record)})
+            for name, record in added.items()
+        }
         table = [(BACKUPS, name, row) for name, row in sorted(rows.items())]
         tables[BACKUPS] = view_of(table, revision).tables[BACKUPS]
     return DumpState(View(revision, epoch, time_ms, tables), Requests(), audit)
 
 
-def _opened(record: bytes, keys: Sequence[BackupKey], *, encrypted: bool) -> Keyring:
-    """The keyring in its record: inside the encryption it stands open, else it is wrapped."""
+def _load_keyring(record: bytes, keys: Sequence[BackupKey], *, encrypted: bool) -> Keyring:
+    """Load a keyring record, which is plain in an encrypted archive and wrapped otherwise."""
     if encrypted:
         return Keyring.load(record)
     try:
         wrapped = unpack(record)["wrapped"]
     except (ValueError, TypeError, KeyError) as error:
-        raise Damaged(f"section keyring: no keyring in its record: {error}") from error
+        raise Damaged(f"section keyring: its record does not contain a keyring: {error}") from error
     return Keyring.unwrap(wrapped, keys)
 
 
@@ -141,26 +164,29 @@ def view_of(
     time_ms: int = 0,
     versions: Mapping[str, int] | None = None,
 ) -> View:
-    """The rows of an archive as a state; Damaged when no machine can have built them. `versions`:
-    see StateMachine.load."""
+    """Load rows into a state view. See `StateMachine.load` for `versions`.
+
+    Raises:
+        Damaged: No state machine could have produced these rows.
+    """
     machine = StateMachine()
     try:
         machine.load(rows, revision=revision, epoch=epoch, time_ms=time_ms, versions=versions)
     except (ValueError, StateDefect) as error:
-        raise Damaged(f"the archive's rows make no state: {error}") from error
+        raise Damaged(f"the archive's rows do not form a valid state: {error}") from error
     return machine.view()
 
 
-def _rows(archive: Archive, names: Iterable[str], secrets: _Secrets) -> Iterator[Row]:
+def _read_rows(archive: Archive, names: Iterable[str], secrets: _SecretVerifier) -> Iterator[Row]:
     for name in names:
         for key, row in archive.unproven(name):
             if name == "secrets":
-                secrets.check(key, row)
+                secrets.verify_secret(key, row)
             yield name, key, row
 
 
-def _row(view: View, fields: dict[str, bytes]) -> bytes:
-    """A row as the first put writes it: what is in no archive begins anew."""
+def _encode_new_row(view: View, fields: dict[str, bytes]) -> bytes:
+    """Encode `fields` as a newly created row, for data that no archive stores as a row."""
     revision = max(view.revision, 1)
     stamp = {
         "created_ms": view.time_ms,
@@ -172,20 +198,20 @@ def _row(view: View, fields: dict[str, bytes]) -> bytes:
     return pack(dict(sorted({**stamp, **fields}.items())))
 
 
-class _Secrets:
-    """Opens every secret with the keyring of the archive, whose section comes first."""
+class _SecretVerifier:
+    """A verifier that decrypts each secret with the archive's keyring, which is read first."""
 
     def __init__(self, keys: Sequence[BackupKey], *, encrypted: bool) -> None:
         self._keys = keys
         self._encrypted = encrypted
         self.keyring: Keyring | None = None
 
-    def take_keyring(self, key: str, record: bytes) -> None:
+    def load_keyring(self, key: str, record: bytes) -> None:
         if key != KEYRING_KEY:
-            raise Damaged(f"section keyring: a record {key!r}")
-        self.keyring = _opened(record, self._keys, encrypted=self._encrypted)
+            raise Damaged(f"section keyring: unexpected record {key!r}")
+        self.keyring = _load_keyring(record, self._keys, encrypted=self._encrypted)
 
-    def check(self, name: str, row: bytes) -> None:
+    def verify_secret(self, name: str, row: bytes) -> None:
         if self.keyring is None:
             raise Damaged(f"secret {name}: the archive has no keyring")
         for sealed in sealed_texts(unpack(row)):
@@ -193,64 +219,72 @@ class _Secrets:
 
 
 def dated_by(view: View, time_ms: int) -> Iterator[Row]:
-    """The way back for a state whose time a wrong clock had put ahead: nothing in a state may be
-    dated later than its time, or what compares ages – silent machines, keys that are being changed
-    – would wait until that time has come.
+    """Yield every row with timestamps after `time_ms` replaced by `time_ms`.
 
-    Every row, with `time_ms` in place of each later stamp. Metric blocks that begin later are
-    left out: they would be the newest of their series. When a token ends was said by people, and
-    stays; rows of extensions stay as they are."""
+    This repairs a state whose time a wrong clock moved into the future. No row may be dated after
+    the state's time, or anything that compares ages, such as heartbeat timeouts and key rotation,
+    would wait until that time.
+
+    Metric blocks that start later are dropped, because they would be the newest of their series.
+    Token expiry times were chosen by users and are kept. Extension rows are unchanged.
+    """
     for kind, key, row in view.rows():
         if is_opaque(kind):
             yield kind, key, row
         elif kind != "metrics" or block_start_ms(key) <= time_ms:
-            yield kind, key, _dated(row, time_ms)
+            yield kind, key, _clamp_row_timestamps(row, time_ms)
 
 
-def _dated(row: bytes, time_ms: int) -> bytes:
+def _clamp_row_timestamps(row: bytes, time_ms: int) -> bytes:
     fields = unpack(row)
-    for name in _STAMPS:
+    for name in _TIMESTAMP_FIELDS:
         if name in fields:
             fields[name] = min(fields[name], time_ms)
     if HISTORY in fields:
-        fields[HISTORY] = [_dated(former, time_ms) for former in fields[HISTORY]]
+        fields[HISTORY] = [_clamp_row_timestamps(former, time_ms) for former in fields[HISTORY]]
     return pack(fields)
 
 
 def losses(present: Content | None, restored: Content) -> tuple[Loss, ...]:
-    """One Loss for each kind that differs; none when the present state is not known."""
+    """Return a Loss for each kind that a restore changes, or none if `present` is None."""
     if present is None:
         return ()
     kinds = dict.fromkeys([*present.view.kinds, *restored.view.kinds])
-    found = [_loss(kind, present, restored) for kind in kinds if _is_archived(kind)]
-    return tuple(loss for loss in found if loss.dropped or loss.changed or loss.returned)
+    candidates = [_compute_loss(kind, present, restored) for kind in kinds if _is_archived(kind)]
+    return tuple(loss for loss in candidates if loss.dropped or loss.changed or loss.returned)
 
 
 def _is_archived(kind: str) -> bool:
-    """Whether its rows are in an archive as they are here: each node wraps the keyring anew."""
+    """Return whether archives store rows of `kind` unchanged. Keyrings are rewrapped."""
     return kind not in ("keyring", *NOT_ARCHIVED) and not kind.startswith(STAGED)
 
 
-def _loss(kind: str, present: Content, restored: Content) -> Loss:
+def _compute_loss(kind: str, present: Content, restored: Content) -> Loss:
     counts: Counter[str] = Counter()
     names: dict[str, list[str]] = {}
     digest = 0
-    for fate, key, row in _differing(kind, present, restored):
-        counts[fate] += 1
-        digest += row_digest(f"{fate} {kind}", key, _write_of(kind, row))
-        # Of metrics there are thousands of blocks, whose keys say nothing to people.
-        if kind != METRICS and counts[fate] <= _NAMES_MAX:
-            names.setdefault(fate, []).append(_name(kind, key, row))
-    few = {
-        fate: tuple(sorted(found)) for fate, found in names.items() if counts[fate] <= _NAMES_MAX
+    for outcome, key, row in _find_differing_rows(kind, present, restored):
+        counts[outcome] += 1
+        digest += row_digest(f"{outcome} {kind}", key, _identify_write(kind, row))
+        # Metrics have thousands of blocks, and their keys mean nothing to users.
+        if kind != METRICS and counts[outcome] <= _MAX_LISTED_NAMES:
+            names.setdefault(outcome, []).append(_get_display_name(kind, key, row))
+    listed_names = {
+        outcome: tuple(sorted(object_names))
+        for outcome, object_names in names.items()
+        if counts[outcome] <= _MAX_LISTED_NAMES
     }
-    dropped, changed, returned = (counts[fate] for fate in FATES)
-    return Loss(kind, dropped, changed, returned, few, digest & FINGERPRINT_MASK)
+    dropped, changed, returned = (counts[outcome] for outcome in FATES)
+    return Loss(kind, dropped, changed, returned, listed_names, digest & FINGERPRINT_MASK)
 
 
-def _differing(kind: str, present: Content, restored: Content) -> Iterator[tuple[str, str, bytes]]:
-    """What becomes of each row that is not the same on both sides; its key, and the row that the
-    present state has, of one that comes back the archive's."""
+def _find_differing_rows(
+    kind: str, present: Content, restored: Content
+) -> Iterator[tuple[str, str, bytes]]:
+    """Yield (outcome, key, row) for each row that a restore drops, changes or brings back.
+
+    The row is the current one, except that a row that is brought back comes from the archive.
+    """
     before, after = present.view.tables.get(kind), restored.view.tables.get(kind)
     if before is not None and after is not None and before.fingerprint == after.fingerprint:
         return
@@ -268,7 +302,7 @@ def _differing(kind: str, present: Content, restored: Content) -> Iterator[tuple
 def _is_changed(
     kind: str, key: str, old: tuple[Content, bytes], new: tuple[Content, bytes]
 ) -> bool:
-    """Whether two rows mean something else. A secret that nobody here can open may."""
+    """Return whether two rows differ in meaning, assuming so if one cannot be decrypted."""
     if kind == METRICS or is_opaque(kind):
         return True
     try:
@@ -278,28 +312,31 @@ def _is_changed(
     return not is_same(replace_non_json(before), replace_non_json(after))
 
 
-def _write_of(kind: str, row: bytes) -> bytes:
-    """What stands for the write that made a row; what is observed afterwards changes nothing."""
+def _identify_write(kind: str, row: bytes) -> bytes:
+    """Return bytes that identify the write that produced a row, ignoring status updates."""
     if kind == METRICS or is_opaque(kind):
         return row
     fields = unpack(row)
     return f"{fields['created_revision']} {fields['version']}".encode()
 
 
-def _name(kind: str, key: str, row: bytes) -> str:
-    """As people call it. The key of a token says nothing to them."""
+def _get_display_name(kind: str, key: str, row: bytes) -> str:
+    """Return a row's name for display. For a token, that is its name instead of its key."""
     if kind != "acl":
         return key
     return f"token {unpack(row)['name']}" if key.startswith(TOKEN_PREFIX) else label(kind, key)
 
 
 def revived_tokens(present: View | None, restored: View, now_ms: int) -> int:
-    """How many tokens become valid again: not expired by the clock, and deleted meanwhile. All of
-    them when the present state is not known: nobody can say which were revoked."""
+    """Count the unexpired tokens in the archive that have since been deleted.
+
+    If the current state is unknown, every unexpired token counts, because any of them may have been
+    revoked.
+    """
     count = 0
     for key, row in restored.items("acl", TOKEN_PREFIX):
         expires_ms = unpack(row)["expires_ms"]
         expired = expires_ms is not None and expires_ms <= now_ms
-        gone = present is None or present.get("acl", key) is None
-        count += gone and not expired
+        is_deleted = present is None or present.get("acl", key) is None
+        count += is_deleted and not expired
     return count

@@ -1,8 +1,9 @@
-"""Doing what a restore plan says; every step may be killed and run again.
+"""Execute a restore plan. The process can be killed at any step and run again.
 
-The order makes it so: the new generation is written where nothing looks, moved in one rename, and
-counts from the rename of CURRENT on. Until then the old state is untouched, and it stays on disk
-afterwards. Knows folders only through recovery/target.py.
+The order of the steps guarantees this. The new generation is written to a staging location, moved
+into place with one rename, and takes effect when CURRENT is renamed. The old state is untouched
+until then and stays on disk afterwards. This module accesses data directories only through
+recovery/target.py.
 """
 
 from __future__ import annotations
@@ -32,18 +33,29 @@ from .target import RestoreTarget, Stored
 
 Step = Callable[[str], None]
 STEPS: Final = ("prepare", "stage", "safety copy", "publish", "switch", "receipt")
-WAS_EMPTY: Final = "the folder was empty"  # the one harmless reason for having no safety copy
-SafetyCopy = tuple[Path | None, str | None]  # the archive, and why there is none or what it lacks
-# A cluster may be written while it is compared with the plan: then both are done again.
+# The only harmless reason for having no safety copy. The CLI compares it with the text that a node
+# of any release sends, so it must not change.
+WAS_EMPTY: Final = "the folder was empty"
+SafetyCopy = tuple[Path | None, str | None]  # The path, and why it is missing or what it lacks.
+# A write can arrive while the state is compared with the plan. The comparison and the switch are
+# then repeated.
 _SWITCH_ATTEMPTS: Final = 10
-_LAST_WRITES: Final = "the writes of its last moment"
-_AS_A_WHOLE: Final = "this node got the restored state as a whole"
+_LAST_WRITES: Final = "the last writes before the switch"
+_RECEIVED_AS_SNAPSHOT: Final = "this node received the restored state as a Raft snapshot"
 
 
 @dataclass(frozen=True, slots=True, repr=False)
 class PreparedRestore:
-    """A plan with all that it was made of; nothing is changed before `execute`. `keys` open what
-    `target` holds, `stored` is that and `content` what comes in its place."""
+    """A restore plan with its inputs. Nothing changes until `execute` is called.
+
+    Attributes:
+        plan: The restore plan.
+        content: The state to restore.
+        stored: The state that the target holds now.
+        target: The data directory or running cluster to restore into.
+        keys: The keys that decrypt the target's keyring.
+        clock: The clock for the report's end time.
+    """
 
     plan: RestorePlan
     content: Content
@@ -53,32 +65,38 @@ class PreparedRestore:
     clock: Clock
 
     def execute(self, step: Step = lambda _: None) -> RestoreReport:
-        """Does what the plan says; RecoveryError for one with refusals. `step` hears of each of
-        STEPS before it is done. CommandRejected conflict when a running cluster would lose more
-        than a plan that was shown says. The plan in the report says what was lost in the end."""
+        """Execute the plan and return a report, whose plan lists what was actually lost.
+
+        `step` is called with each name in `STEPS` before that step runs.
+
+        Raises:
+            RecoveryError: The plan has refusals.
+            CommandRejected: A running cluster would lose more than the confirmed plan says
+                (`conflict`).
+        """
         plan, target = self.plan, self.target
         if plan.refusals:
             first = plan.refusals[0]
             raise RecoveryError(first.message, hint=first.hint)
         if plan.is_finishing:
-            return self._end(plan, (None, None), finished=True)
+            return self._finish_restore(plan, (None, None), finished=True)
         step("prepare")
         target.prepare()
         step("stage")
-        target.stage(plan, self._state())
+        target.stage(plan, self._build_state())
         step("safety copy")
         before = target.latest(self.stored)
-        if plan.options.online:  # from `stage` on no other one can end
+        if plan.options.online:  # Once the rows are staged, no other restore can complete.
             refuse_other_restore(plan, before)
-        copy = self._safety_copy(before, needed=plan.options.online)
+        copy = self._write_safety_copy(before, required=plan.options.online)
         step("publish")
         target.publish(plan)
         step("switch")
-        self._switch(before)
+        self._switch_state(before)
         step("receipt")
-        return self._end(*self._replaced(before, copy))
+        return self._finish_restore(*self._include_late_writes(before, copy))
 
-    def _state(self) -> DumpState:
+    def _build_state(self) -> DumpState:
         plan, sealed = self.plan, self.content.keyring is not None
         return state_for(
             self.content,
@@ -88,23 +106,28 @@ class PreparedRestore:
             time_ms=plan.time_ms,
             revoke_tokens=plan.options.revoke_tokens,
             paused=plan.options.paused,
-            audit=self._audit(),
+            audit=self._build_audit_log(),
             records=initial_records(plan, self.stored.view),
         )
 
-    def _audit(self) -> Audit:
-        """The log that the folder has, or one that goes on behind the archive's; this restore is
-        its newest record."""
+    def _build_audit_log(self) -> Audit:
+        """Return the new generation's audit log, with this restore as its newest record.
+
+        It continues the target's log, or starts after the archive's head if the target has no log
+        of the same cluster.
+        """
         plan, audit = self.plan, self.stored.audit
-        goes_on = audit.number and not plan.is_foreign
-        audit = audit.copy() if goes_on else Audit(self.content.audit_head)
-        who, what = plan.options.by, [f"archive {plan.archive.sha256}"]
-        audit.add(plan.now_ms, who, who, RESTORE, what, Applied(plan.revision))
+        continues_log = audit.number and not plan.is_foreign
+        audit = audit.copy() if continues_log else Audit(self.content.audit_head)
+        actor, details = plan.options.by, [f"archive {plan.archive.sha256}"]
+        audit.add(plan.now_ms, actor, actor, RESTORE, details, Applied(plan.revision))
         return audit
 
-    def _switch(self, before: Stored) -> None:
-        """Puts the restored state in place. In a running cluster a plan that was shown replaces
-        nothing that it does not say; who writes meanwhile what nobody misses makes it look again.
+    def _switch_state(self, before: Stored) -> None:
+        """Switch the target to the restored state.
+
+        In a running cluster, a confirmed plan may overwrite only what it lists. A concurrent write
+        that adds no loss causes another comparison.
         """
         plan, target = self.plan, self.target
         if not (plan.was_shown and plan.options.online):
@@ -117,56 +140,69 @@ class PreparedRestore:
             before = target.latest(before)
         raise CommandRejected(
             "conflict",
-            "the cluster is written faster than it can be compared with the plan",
-            hint="nothing was changed: stop who writes most, or say --yes",
+            "the cluster receives too many writes to compare its state with the restore plan",
+            hint="nothing was changed: stop the busiest writers, or pass --yes",
         )
 
-    def _replaced(self, before: Stored, copy: SafetyCopy) -> tuple[RestorePlan, SafetyCopy]:
-        """The plan and the safety copy with all that was written until the switch."""
-        found, (path, why_not) = self.target.replaced(before), copy
-        plan = self.plan if found is self.stored else self._counted(found or before)
-        if found is None:
+    def _include_late_writes(
+        self, before: Stored, copy: SafetyCopy
+    ) -> tuple[RestorePlan, SafetyCopy]:
+        """Update the plan and the safety copy to include all writes up to the switch."""
+        replaced, (path, problem) = self.target.replaced(before), copy
+        plan = self.plan if replaced is self.stored else self._recount_losses(replaced or before)
+        if replaced is None:
             return plan, (
                 path,
-                why_not or f"{_LAST_WRITES}, which are not counted either: {_AS_A_WHOLE}",
+                problem or f"{_LAST_WRITES}, which are not counted either: {_RECEIVED_AS_SNAPSHOT}",
             )
-        if found is before:
+        if replaced is before:
             return plan, copy
-        again, why_not = self._safety_copy(found)
-        return plan, (again or path, f"{_LAST_WRITES}: {why_not}" if path and why_not else why_not)
+        new_path, problem = self._write_safety_copy(replaced)
+        return plan, (
+            new_path or path,
+            f"{_LAST_WRITES}: {problem}" if path and problem else problem,
+        )
 
-    def _counted(self, found: Stored) -> RestorePlan:
-        """The plan as it would have been made of that state."""
+    def _recount_losses(self, state: Stored) -> RestorePlan:
+        """Return the plan with its losses recomputed against `state`."""
         plan = self.plan
-        revived = revived_tokens(found.view, self.content.view, plan.now_ms)
+        revived = revived_tokens(state.view, self.content.view, plan.now_ms)
         return replace(
             plan,
-            present=found.facts,
-            losses=losses_of(found, self.content, self.keys),
+            present=state.facts,
+            losses=losses_of(state, self.content, self.keys),
             revived_tokens=0 if plan.options.revoke_tokens else revived,
         )
 
-    def _end(self, plan: RestorePlan, copy: SafetyCopy, *, finished: bool = False) -> RestoreReport:
-        """The report, which is kept before the receipt is written: that is the last step."""
-        report = RestoreReport(plan.done, plan, self.clock.time_ms(), *copy, finished=finished)
+    def _finish_restore(
+        self, plan: RestorePlan, copy: SafetyCopy, *, finished: bool = False
+    ) -> RestoreReport:
+        """Store the report, write the receipt as the last step, and return the report."""
+        report = RestoreReport(
+            plan.effective_receipt, plan, self.clock.time_ms(), *copy, finished=finished
+        )
         if self.target.reports is not None:
             try:
-                # A restore that is only finished keeps the first report: it knows what was lost.
-                name = "{restored_at}-{restore_id}".format(**plan.done)
+                # A run that only finishes an earlier restore keeps the first report, which lists
+                # what was lost.
+                name = "{restored_at}-{restore_id}".format(**plan.effective_receipt)
                 kept = store_report(self.target.reports, name, report.evidence())
                 report = replace(report, kept=kept)
-            except HeroctlError as error:  # what was restored is restored
+            except HeroctlError as error:  # The restore has succeeded even without a stored report.
                 report = replace(report, not_kept=str(error))
-        self.target.write_receipt(plan.done)
+        self.target.write_receipt(plan.effective_receipt)
         return report
 
-    def _safety_copy(self, stored: Stored, *, needed: bool = False) -> SafetyCopy:
-        """The present state as a verified archive, or why there is none. It is `needed` where the
-        old generation does not stay in the folder: then a FileFault is raised. But a state that
-        cannot be saved is no reason to keep it."""
+    def _write_safety_copy(self, stored: Stored, *, required: bool = False) -> SafetyCopy:
+        """Save the current state as a verified archive; return its path and any problem.
+
+        `required` means that the old generation will not stay on disk, so a FileFault is raised.
+        Other errors are only reported, because a state that cannot be saved must still be
+        replaceable.
+        """
         view, plan = stored.view, self.plan
-        if view is None and (why := stored.facts.unreadable) is not None:
-            return None, self._mention_kept_files(why, stored)
+        if view is None and (reason := stored.facts.unreadable) is not None:
+            return None, self._mention_kept_files(reason, stored)
         if view is None:
             return None, WAS_EMPTY
         if not self.keys:
@@ -187,8 +223,10 @@ class PreparedRestore:
                 overwrite=True,
             )
         except HeroctlError as error:
-            if needed and isinstance(error, FileFault):
-                error.hint = "nothing was changed: without a safety copy there is no way back"
+            if required and isinstance(error, FileFault):
+                error.hint = (
+                    "nothing was changed: without a safety copy the restore could not be undone"
+                )
                 raise
             return None, self._mention_kept_files(str(error), stored)
         except Exception as error:  # noqa: BLE001 - a broken state must not block its replacement
@@ -197,31 +235,34 @@ class PreparedRestore:
         return path, unapplied and self._mention_kept_files(unapplied, stored)
 
     def _mention_kept_files(self, problem: str, stored: Stored) -> str:
-        """Add to a problem with the safety copy where the replaced generation is kept."""
-        if self.plan.options.online:  # an online restore replaces no generation
+        """Append the location of the replaced generation to a safety copy problem."""
+        if self.plan.options.online:  # An online restore does not replace a generation.
             return problem
         directory = "{}-{}".format(*stored.facts.lineage[-1])
-        return f"{problem}; as evidence its files stay in generations/{directory}"
+        return f"{problem}; its files are kept for inspection in generations/{directory}"
 
 
 def refuse_other_restore(plan: RestorePlan, stored: Stored) -> None:
-    """CommandRejected conflict when somebody has restored into the running cluster since it was
-    looked at for this plan, or by who said yes to it."""
-    looked_at = plan.options.present_epoch or plan.present.epoch
-    if stored.facts.epoch == looked_at:
+    """Raise CommandRejected if another online restore completed after this was planned."""
+    planned_epoch = plan.options.present_epoch or plan.present.epoch
+    if stored.facts.epoch == planned_epoch:
         return
-    found = (record for record in stored.audit.newest() if is_restore(record))
-    who = next((f"by {record[3]} at {rfc3339(record[1])}" for record in found), "by somebody")
+    restores = (record for record in stored.audit.newest() if is_restore(record))
+    origin = next(
+        (f"by {record[3]} at {rfc3339(record[1])}" for record in restores), "by another caller"
+    )
     raise CommandRejected(
         "conflict",
-        f"cluster {plan.cluster_name} was restored into {who}, after this restore began",
-        hint="nothing of this one was done. If it has to replace that one, run it again",
+        f"cluster {plan.cluster_name} was restored {origin}, after this restore began",
+        hint="this restore changed nothing; to replace the other one, run it again",
     )
 
 
 def losses_of(stored: Stored, content: Content, keys: Sequence[BackupKey]) -> tuple[Loss, ...]:
-    """What is lost of a stored state when `content` takes its place; it is compared without its
-    keyring when none of `keys` opens that."""
+    """Return what a target's state would lose if `content` replaced it.
+
+    If none of `keys` unwraps the target's keyring, the states are compared without it.
+    """
     if stored.view is None:
         return ()
     try:
@@ -232,7 +273,7 @@ def losses_of(stored: Stored, content: Content, keys: Sequence[BackupKey]) -> tu
 
 
 def header_of(stored: Stored, view: View, now_ms: int) -> ManifestHeader:
-    """What an archive of a stored state says of it."""
+    """Build the manifest header for an archive of a target's state."""
     facts = stored.facts
     return ManifestHeader(
         cluster_name=facts.cluster_name,
@@ -245,5 +286,5 @@ def header_of(stored: Stored, view: View, now_ms: int) -> ManifestHeader:
         created_ms=now_ms,
         time_ms=view.time_ms,
         node=facts.node_name,
-        stale=True,  # nobody confirmed that this copy was complete
+        stale=True,  # No quorum has confirmed that this replica is complete.
     )

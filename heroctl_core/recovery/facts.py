@@ -1,6 +1,6 @@
-"""What is known before a restore: the archive's facts, the folder's, the peers', the operator's.
+"""The inputs of a restore plan: facts about the archive, the target, its peers and options.
 
-Values only; plan.py makes a plan of them, preflight.py says what speaks against it.
+This module holds only values. plan.py builds a plan from them, and preflight.py checks them.
 """
 
 from __future__ import annotations
@@ -20,35 +20,67 @@ METRICS: Final = "metrics"
 
 @dataclass(frozen=True, slots=True)
 class ArchiveFacts:
-    """What the archive says of itself; it has been verified in full. When a restore is undone, the
-    former generation takes its place: `path` is its folder, `sha256` stands for its rows."""
+    """A description of a fully verified archive.
+
+    When a restore is undone, the previous generation takes the place of the archive. `path` then
+    names that generation, and `sha256` is a digest of its rows.
+
+    Attributes:
+        path: The path or name of the archive.
+        sha256: The SHA-256 checksum of the archive.
+        size_bytes: The size of the archive.
+        header: The header of the archive's manifest.
+        encrypted: Whether the archive is encrypted.
+        counts: The number of jobs, secrets, ACL rules and nodes, and of rows in other sections.
+        keys: The ids of the available keys that decrypt the archive.
+        left_out: The number of rows in each section excluded by `RestoreOptions.without`.
+        versions: The version of each extension that wrote rows in the archive.
+    """
 
     path: str
     sha256: str
     size_bytes: int
     header: ManifestHeader
     encrypted: bool
-    counts: Mapping[str, int]  # jobs, secrets, acl_rules, nodes, and rows of other sections
-    keys: tuple[str, ...] = ()  # ids of those that open it and are here
-    left_out: Mapping[str, int] = field(default_factory=dict)  # rows of the sections in `without`
-    versions: Mapping[str, int] = field(default_factory=dict)  # of extensions that wrote its rows
+    counts: Mapping[str, int]
+    keys: tuple[str, ...] = ()
+    left_out: Mapping[str, int] = field(default_factory=dict)
+    versions: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def lineage(self) -> Lineage:
+        """The generations in the archive's history, oldest first, as (number, restore id)."""
         return self.header.lineage
 
 
 @dataclass(frozen=True, slots=True)
 class Present:
-    """The data folder before the restore. `cluster_id` is None when it holds no generation, and
-    `unreadable` says why its state could not be read. `unapplied` names the log entries that its
-    state lacks because the first of them cannot be applied.
+    """Facts about the target data directory before a restore.
 
-    `fence` are the voters of the generation that must not go on beside the new one, `known_term`
-    and `known_index` the last log entry of it that this node has. `doubtful` writes were never seen
-    committed here, so maybe nobody was told that they were done. `unfinished` is the receipt of a
-    restore that was killed after its switch; `untouched` tells that the restored generation has
-    not been started yet. `runs` is True for a running node that restores itself.
+    Attributes:
+        node_name: The name of the node.
+        member_id: The node's Raft member id.
+        cluster_name: The name of the cluster.
+        cluster_id: The id of the cluster, or None if the directory holds no generation.
+        lineage: The generations in the directory's history.
+        members: The members of the current generation.
+        fence: The voters of the generation that must not keep running next to the new one.
+        known_term: The term of this node's last log entry from that generation.
+        known_index: The index of that entry.
+        doubtful: The number of writes that this node never saw committed, which may not have been
+            acknowledged.
+        revision: The revision of the current state.
+        epoch: The epoch of the current state.
+        time_ms: The time of the current state.
+        counts: The number of rows, by kind.
+        unreadable: The reason why the state could not be read, if it could not.
+        unapplied: A description of the log entries that the state lacks because the first of them
+            cannot be applied.
+        receipt: The receipt of the latest restore.
+        unfinished: The receipt of a restore that was killed after its switch.
+        untouched: Whether this is a restored generation that has not been started yet.
+        runs: Whether this is a running node that restores itself.
+        is_rehearsal: Whether the directory belongs to a rehearsal.
     """
 
     node_name: str
@@ -75,24 +107,25 @@ class Present:
 
     @property
     def is_empty(self) -> bool:
+        """Whether the data directory holds no generation."""
         return self.cluster_id is None
 
     @property
     def is_alone(self) -> bool:
-        """Whether this is a node that no other one can reach: it has no address."""
+        """Whether the node has no Raft address, so that no other node can reach it."""
         me = self.members.members.get(self.member_id)
         return me is not None and not me.address
 
     @property
     def others(self) -> list[str]:
-        """The names of the other members of the present generation."""
+        """The names of the other members of the current generation."""
         members = self.members.members.items()
         return sorted(spec.name for member_id, spec in members if member_id != self.member_id)
 
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """A node that answered when it was asked."""
+    """A node that responded to the probe before a restore."""
 
     address: str
     name: str
@@ -108,13 +141,13 @@ class TimelineEnd:
     generation: int
     revision: int
     time_ms: int
-    timeline: str = field(default="", compare=False)  # empty if only the object's name is known
+    timeline: str = field(default="", compare=False)  # Empty if only the object's name is known.
     destination: str = field(default="", compare=False)
 
 
 @dataclass(frozen=True, slots=True)
 class StoredEnds:
-    """What a listing of the destinations found. `warnings` name those that were not checked."""
+    """The end of each timeline at the destinations. `warnings` lists unchecked ones."""
 
     ends: tuple[TimelineEnd, ...] = ()
     warnings: tuple[str, ...] = ()
@@ -122,35 +155,57 @@ class StoredEnds:
 
 @dataclass(frozen=True, slots=True)
 class RestoreOptions:
-    """What the operator said. `archive_name` is theirs for the archive, where what is read is only
-    a copy of it. `by` is who they are, for the audit log. `undo`: the rows are those that the
-    folder had before its newest restore. UsageError for a section in `without` that no cluster can
-    miss.
+    """The options of a restore.
 
-    `plan` is the restore id of the plan that they said yes to, `present_epoch` that of the running
-    cluster when they looked at it, `file_key` the archive's own key where that came with it. Those
-    that are not compared say nothing of what is restored."""
+    Fields that do not affect what is restored are excluded from comparisons.
+
+    Attributes:
+        force_bootstrap: Proceed even if other nodes are running without a quorum.
+        newest: Whether the archive was selected automatically instead of by name.
+        confirm_cluster: The cluster name or id that the operator gave as confirmation.
+        expect_sha256: The SHA-256 checksum that the archive must have.
+        revoke_tokens: Revoke every token in the archive.
+        undo: Restore the rows that the data directory had before its latest restore.
+        online: Restore into the running cluster.
+        paused: Pause the leader's background work until an operator resumes it.
+        archive_name: The operator's name for the archive, if the file being read is only a copy.
+        by: The operator's name, for the audit log.
+        has_unit: Whether systemd starts and stops the servers.
+        in_service: Whether the calling program will embed the node.
+        without: The sections whose rows are not restored.
+        extensions: The version of each extension on the running node.
+        encrypted: Accept only an encrypted archive.
+        dry_run: Only build the plan.
+        plan: The restore id of the plan that the operator confirmed.
+        file_key: The archive's own file key, if it was sent with the archive.
+        present_epoch: The epoch of the running cluster when the operator reviewed the plan.
+        rehearsal: Prevent the restored cluster from writing to destinations or sending alerts.
+
+    Raises:
+        UsageError: `without` names a required section, or `rehearsal` is combined with `online` or
+            `force_bootstrap`.
+    """
 
     force_bootstrap: bool = False
-    newest: bool = False  # nobody named the archive
+    newest: bool = False
     confirm_cluster: str | None = None
     expect_sha256: str | None = None
     revoke_tokens: bool = False
     undo: bool = False
-    online: bool = False  # into the running cluster
-    paused: bool = False  # what a leader does on its own rests until somebody resumes
+    online: bool = False
+    paused: bool = False
     archive_name: str | None = None
     by: str = ""
-    has_unit: bool = True  # systemd runs the servers, so it is what starts and stops them
-    in_service: bool = False  # the program that asks will carry the node
-    without: tuple[str, ...] = ()  # sections whose rows do not come back
-    extensions: Mapping[str, int] = field(default_factory=dict)  # of the running node, as versions
-    encrypted: bool = field(default=True, compare=False)  # no other archive is taken
+    has_unit: bool = True
+    in_service: bool = False
+    without: tuple[str, ...] = ()
+    extensions: Mapping[str, int] = field(default_factory=dict)
+    encrypted: bool = field(default=True, compare=False)
     dry_run: bool = field(default=False, compare=False)
     plan: str | None = field(default=None, compare=False)
     file_key: bytes | None = field(default=None, compare=False, repr=False)
     present_epoch: int | None = field(default=None, compare=False)
-    rehearsal: bool = False  # the cluster never writes to a destination or sends alerts
+    rehearsal: bool = False
 
     def __post_init__(self) -> None:
         if self.rehearsal and (self.online or self.force_bootstrap):
@@ -163,7 +218,7 @@ class RestoreOptions:
             if section != METRICS and not is_extension(section):
                 raise UsageError(
                     f"{section} cannot be left out",
-                    hint="only metrics and extensions can: --without metrics, --without ext-NAME",
+                    hint="only these are optional: --without metrics, --without ext-NAME",
                 )
 
 
@@ -172,9 +227,16 @@ FATES: Final = ("dropped", "changed", "returned")
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """How the rows of one kind differ: only in the present state, in both but different, only in
-    the archive. `names` has those of which there are few, by the field that counts them. `digest`
-    stands for the writes that are lost or undone: with another one, others are."""
+    """The effect of a restore on the rows of one kind.
+
+    Attributes:
+        kind: The kind of rows.
+        dropped: The number of rows that exist only in the current state.
+        changed: The number of rows that exist in both states but differ.
+        returned: The number of rows that exist only in the archive.
+        names: The affected names under "dropped", "changed" and "returned", where there are few.
+        digest: A fingerprint of the writes that are lost or undone. It changes if they change.
+    """
 
     kind: str
     dropped: int
@@ -186,7 +248,12 @@ class Loss:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """Why the restore is not done, and the way out."""
+    """A reason why a restore is refused.
+
+    Attributes:
+        message: The reason.
+        hint: What the operator can do about it.
+    """
 
     message: str
     hint: str

@@ -12,8 +12,11 @@ from .plan import RestorePlan
 
 
 def initial_records(plan: RestorePlan, replaced: View | None) -> dict[str, object]:
-    """Return the records by name. `replaced` is the state of the data directory before the restore,
-    or None if it is empty or unreadable."""
+    """Return the backup records that the restored generation starts with, by name.
+
+    `replaced` is the state of the data directory before the restore, or None if it is empty or
+    unreadable.
+    """
     if plan.options.online or plan.options.undo:  # Both keep the records that the state has.
         return {}
     records: dict[str, object] = {}

@@ -1,4 +1,4 @@
-"""Select the objects of a stored state by name or by pattern. Pure."""
+"""Select the objects of a stored state by name or by pattern."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ class ObjectSelector:
         """Parse KIND/NAME. Raises UsageError."""
         kind, _, name = text.partition("/")
         if kind not in PLACES or not name:
-            hint = f"KIND/NAME; the kinds are {', '.join(PLACES)}"
-            raise UsageError(f"{text} is no object", hint=hint)
+            hint = f"use KIND/NAME; the kinds are {', '.join(PLACES)}"
+            raise UsageError(f"{text} is not a valid object name", hint=hint)
         return cls(kind, name)
 
     def select(self, names: Collection[str]) -> list[str]:
@@ -41,13 +41,15 @@ def select_documents(
     side: Side, selectors: Sequence[ObjectSelector]
 ) -> dict[ObjectSelector, list[dict[str, Any]]]:
     """Return the documents that each selector matches. Each kind is read once."""
-    rows = {kind: dict(_list_rows(side, kind)) for kind in {each.kind for each in selectors}}
+    rows = {
+        kind: dict(_list_rows(side, kind)) for kind in {selector.kind for selector in selectors}
+    }
     return {
-        each: [
-            build_document(side, each.kind, name, rows[each.kind][name])
-            for name in each.select(rows[each.kind])
+        selector: [
+            build_document(side, selector.kind, name, rows[selector.kind][name])
+            for name in selector.select(rows[selector.kind])
         ]
-        for each in selectors
+        for selector in selectors
     }
 
 

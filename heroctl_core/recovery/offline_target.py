@@ -1,7 +1,7 @@
-"""Where a restore writes: a data folder whose node is stopped, or frozen.
+"""The restore target for a data directory whose node is stopped or frozen.
 
-The new generation grows in the spool, which every start empties, and is moved to its place in one
-rename. So a killed restore leaves nothing that anybody could take for a generation.
+The new generation is written to the spool, which every start empties, and is moved into place with
+one rename. A killed restore therefore leaves nothing that could be mistaken for a generation.
 """
 
 from __future__ import annotations
@@ -31,104 +31,118 @@ from .facts import Present
 from .plan import RestorePlan
 from .target import Stored
 
-FIRST_INDEX: Final = 2  # never the anchor (1, 0) that an empty log has
+FIRST_INDEX: Final = 2  # This differs from the anchor (1, 0) of an empty log.
 FIRST_TERM: Final = 1
 
 
 class FolderTarget:
-    """A data folder as recovery/port.RestoreTarget. `folder` is None where there is none yet, and
-    `make` then makes it; `address` is where other members will reach this node."""
+    """A `RestoreTarget` that writes to a data directory."""
 
     def __init__(
         self,
         folder: DataFolder | None,
-        make: Callable[[], DataFolder],
+        create: Callable[[], DataFolder],
         *,
         node_name: str,
         cluster_name: str,
         address: str | None,
         wrapping: Callable[[], BackupKey],
-        runs: bool = False,
+        is_running: bool = False,
     ) -> None:
-        """`runs` when this is the folder of the running node that restores itself."""
+        """Create the target.
+
+        Args:
+            folder: The open data directory, or None if it does not exist yet.
+            create: Creates the data directory if it does not exist.
+            node_name: The name of the node.
+            cluster_name: The name of the cluster.
+            address: The address at which other members will reach this node.
+            wrapping: Returns the key that wraps the restored keyring.
+            is_running: Whether the directory belongs to a running node that restores itself.
+        """
         self._folder = folder
-        self._make = make
+        self._create_folder = create
         self._node_name = node_name
         self._cluster_name = cluster_name
         self._address = address
         self._wrapping = wrapping
-        self._runs = runs
+        self._is_running = is_running
 
     @property
-    def _open(self) -> DataFolder:
+    def _data_dir(self) -> DataFolder:
         if self._folder is None:
-            raise NodeFault("the data folder is not open")
+            raise NodeFault("the data directory is not open")
         return self._folder
 
     @property
     def spool(self) -> Path:
-        return self._open.spool
+        """The directory for temporary files."""
+        return self._data_dir.spool
 
     @property
     def backups(self) -> Path:
-        return self._open.backups
+        """The directory for the safety copy."""
+        return self._data_dir.backups
 
     @property
     def reports(self) -> Path:
-        return self._open.reports
+        """The directory for restore reports."""
+        return self._data_dir.reports
 
     def wrapping_key(self) -> BackupKey:
-        """See the port."""
+        """Return the key that this node will open the keyring with."""
         return self._wrapping()
 
-    # -- looking
+    # Reading
 
     def stored(self) -> Stored:
-        """See the port."""
+        """Read the current state from the data directory, including uncommitted entries."""
         folder = self._folder
         if folder is None:
             return Stored(Present(self._node_name, "", self._cluster_name))
         if folder.header is None:
-            return Stored(self._facts(folder, None))
+            return Stored(self._collect_facts(folder, None))
         try:
             state = read_applicable(
                 folder.generation_folder, folder.header, include_uncommitted=True
             )
         except (ArchiveError, NodeFault, FileFault) as error:
-            return Stored(self._facts(folder, None, unreadable=str(error)))
-        facts = self._facts(folder, state)
+            return Stored(self._collect_facts(folder, None, unreadable=str(error)))
+        facts = self._collect_facts(folder, state)
         machine = state.machine
         return Stored(facts, machine.view(), state.index, state.term, machine.audit)
 
     def latest(self, stored: Stored) -> Stored:
-        """See the port: nobody writes into a stopped folder."""
+        """Return `stored` unchanged, because nothing writes to a stopped node's directory."""
         return stored
 
     def former(self, name: str) -> Stored | None:
-        """See the port."""
-        path = self._open.generations / name
+        """Read the earlier generation `name`, or return None if it is no longer on disk."""
+        path = self._data_dir.generations / name
         if not path.exists():
             return None
-        header, identity = read_header(path / "header.json"), self._open.identity
+        header, identity = read_header(path / "header.json"), self._data_dir.identity
         state = read_applicable(path, header, include_uncommitted=True)
         facts = replace(
-            _facts_of(identity, header),
+            _build_identity_facts(identity, header),
             cluster_name=header.cluster_name,
             members=state.configuration,
             unapplied=state.unapplied.describe() if state.unapplied else None,
         )
         return Stored(facts, state.machine.view(), state.index, state.term, state.machine.audit)
 
-    def _facts(
+    def _collect_facts(
         self, folder: DataFolder, state: StoredState | None, unreadable: str | None = None
     ) -> Present:
         header, identity = folder.header, folder.identity
         receipt = read_receipt(folder.path)
-        facts = replace(_facts_of(identity, header), receipt=receipt, runs=self._runs)
+        facts = replace(
+            _build_identity_facts(identity, header), receipt=receipt, runs=self._is_running
+        )
         if header is None:
             return facts
         members = header.members if state is None else state.configuration
-        fence, term, index = _fence(folder, header, members, state)
+        fence, term, index = _find_voters_to_fence(folder, header, members, state)
         facts = replace(
             facts,
             members=members,
@@ -136,7 +150,7 @@ class FolderTarget:
             known_term=term,
             known_index=index,
             unreadable=unreadable,
-            unfinished=_unfinished(folder, receipt),
+            unfinished=_read_unfinished_receipt(folder, receipt),
         )
         if state is None:
             link = receipt.get("generation"), receipt.get("restore_id")
@@ -154,38 +168,40 @@ class FolderTarget:
             is_rehearsal=state.machine.is_rehearsal,
         )
 
-    # -- writing
+    # Writing
 
     def prepare(self) -> None:
-        """See the port."""
+        """Create the data directory and its subdirectories, and clean up earlier attempts."""
         if self._folder is None:
-            self._folder = self._make()
+            self._folder = self._create_folder()
             if self._folder.header is not None:
                 raise RecoveryError(
-                    f"{self._folder.path} was empty when this was planned and is not any more",
-                    hint="run it again: the new plan says what would be lost",
+                    f"{self._folder.path} was empty when the restore was planned, but no longer is",
+                    hint="run the restore again: the new plan shows what would be lost",
                 )
         else:
             self._folder.refuse_suspect()
             self._folder.finish_leaving()
-            if not self._runs:
-                for left in self.spool.glob("*"):  # by restores that were killed
-                    shutil.rmtree(left, ignore_errors=True)
-        for path in (self.spool, self.backups, self._open.generations):
+            if not self._is_running:
+                for leftover in self.spool.glob("*"):  # Killed restores leave files here.
+                    shutil.rmtree(leftover, ignore_errors=True)
+        for path in (self.spool, self.backups, self._data_dir.generations):
             with files.faults(path):
                 path.mkdir(mode=0o700, exist_ok=True)
 
     def stage(self, plan: RestorePlan, state: DumpState) -> None:
-        """See the port."""
-        header = self._header(plan)
+        """Write the new generation to the spool, removing it again on failure."""
+        header = self._build_header(plan)
         staged = self.spool / header.folder_name
         try:
-            self._write(staged, header, plan, state)
+            self._write_generation(staged, header, plan, state)
         except BaseException:
-            shutil.rmtree(staged, ignore_errors=True)  # on a full disk it must not take the rest
+            shutil.rmtree(staged, ignore_errors=True)  # Free the space in case the disk is full.
             raise
 
-    def _write(self, staged: Path, header: Header, plan: RestorePlan, state: DumpState) -> None:
+    def _write_generation(
+        self, staged: Path, header: Header, plan: RestorePlan, state: DumpState
+    ) -> None:
         with files.faults(staged):
             staged.mkdir(mode=0o700)
             (staged / "dumps").mkdir(mode=0o700)
@@ -201,42 +217,42 @@ class FolderTarget:
         )
         Log.create(staged / "log", dump=ref).close()
         write_json(staged / RESTORE, plan.receipt())
-        write_json(staged / "header.json", header.to_value())  # syncs the names beside it too
-        files.give_to_owner(staged, self._open.path)
+        write_json(staged / "header.json", header.to_value())  # This also syncs the directory.
+        files.give_to_owner(staged, self._data_dir.path)
 
     def publish(self, plan: RestorePlan) -> None:
-        """See the port."""
+        """Move the staged generation into the generations directory with one rename."""
         name = f"{plan.generation}-{plan.restore_id}"
-        target = self._open.generations / name
+        target = self._data_dir.generations / name
         with files.faults(target):
             (self.spool / name).rename(target)
         files.fsync_dir(target.parent)
         files.fsync_dir(self.spool)
 
     def switch(self, plan: RestorePlan, over: Stored | None = None) -> bool:
-        """See the port: nobody writes into a stopped folder."""
-        self._open.make_current(self._header(plan))
-        files.give_to_owner(self._open.path, self._open.path)
+        """Make the new generation current. This always succeeds, as there are no writers."""
+        self._data_dir.make_current(self._build_header(plan))
+        files.give_to_owner(self._data_dir.path, self._data_dir.path)
         return True
 
     def replaced(self, before: Stored) -> Stored:
-        """See the port."""
+        """Return `before`, because nothing writes to a stopped node's directory."""
         return before
 
     def write_receipt(self, receipt: Mapping[str, Any]) -> None:
-        """See the port."""
-        write_json(self._open.path / RECEIPT, receipt)
-        files.give_to_owner(self._open.path, self._open.path)
+        """Write receipt.json, which marks the restore as complete."""
+        write_json(self._data_dir.path / RECEIPT, receipt)
+        files.give_to_owner(self._data_dir.path, self._data_dir.path)
 
-    def _header(self, plan: RestorePlan) -> Header:
-        me = self._open.identity
-        address = self._address or _address_of(plan, me.member_id)
-        spec = MemberSpec(me.node_name, address, voter=True)
+    def _build_header(self, plan: RestorePlan) -> Header:
+        identity = self._data_dir.identity
+        address = self._address or _get_member_address(plan, identity.member_id)
+        spec = MemberSpec(identity.node_name, address, voter=True)
         return Header(
             cluster_id=plan.cluster_id,
             cluster_name=plan.cluster_name,
             lineage=tuple(Generation(number, restore_id) for number, restore_id in plan.lineage),
-            members=plan.present.members.restored(me.member_id, spec),
+            members=plan.present.members.restored(identity.member_id, spec),
             origin="restore",
             created_at=rfc3339(plan.now_ms),
             parent=plan.parent,
@@ -245,8 +261,8 @@ class FolderTarget:
         )
 
 
-def _facts_of(identity: Identity, header: Header | None) -> Present:
-    """Whose folder it is, and which generation."""
+def _build_identity_facts(identity: Identity, header: Header | None) -> Present:
+    """Return the facts that identify a data directory's node and generation."""
     facts = Present(identity.node_name, identity.member_id, identity.cluster_name)
     if header is None:
         return facts
@@ -254,19 +270,19 @@ def _facts_of(identity: Identity, header: Header | None) -> Present:
     return replace(facts, cluster_id=header.cluster_id, lineage=lineage)
 
 
-def _address_of(plan: RestorePlan, member_id: str) -> str:
-    """The address under which the present members know this node."""
+def _get_member_address(plan: RestorePlan, member_id: str) -> str:
+    """Return the address that the current membership lists for `member_id`."""
     spec = plan.present.members.members.get(member_id)
     return "" if spec is None else spec.address
 
 
-def _fence(
+def _find_voters_to_fence(
     folder: DataFolder, header: Header, members: Configuration, state: StoredState | None
 ) -> tuple[Configuration, int, int]:
-    """The voters that must not go on beside the new generation, and what this node knew of them.
+    """Return the voters to fence off, and the term and index of their last known entry.
 
-    A restore over one that is not confirmed yet keeps that one's parent: its old voters may still
-    come back, and this node alone being the present generation says nothing about them.
+    A restore on top of an unconfirmed restore keeps that restore's parent. Its old voters may still
+    come back, even though this node is the only member of the current generation.
     """
     if not is_confirmed(folder):
         return header.parent, header.known_term, header.known_index
@@ -277,12 +293,16 @@ def _fence(
 
 
 def _is_untouched(header: Header, state: StoredState) -> bool:
-    """Whether no node was started on a restored generation: its first act is a log entry."""
+    """Return whether a restored generation was never started, which would add a log entry."""
     return header.origin == "restore" and state.last_index == FIRST_INDEX
 
 
-def _unfinished(folder: DataFolder, receipt: Mapping[str, Any]) -> dict[str, Any]:
-    """The receipt in the current generation that the folder's own does not have yet."""
+def _read_unfinished_receipt(folder: DataFolder, receipt: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the current generation's receipt if the data directory's receipt is older."""
     path = folder.generation_folder / RESTORE
-    inner = read_json(path) if path.exists() else {}
-    return {} if inner.get("restore_id") == receipt.get("restore_id") else inner
+    generation_receipt = read_json(path) if path.exists() else {}
+    return (
+        {}
+        if generation_receipt.get("restore_id") == receipt.get("restore_id")
+        else generation_receipt
+    )

@@ -1,7 +1,8 @@
-"""Where a restore into a running cluster writes: through Raft, as staged rows and one commit.
+"""Restore targets that are running clusters: this node's own, or a staging cluster.
 
-The cluster serves and is written meanwhile; every node puts the rows in place with the same entry.
-Generation, cluster id and members stay as they are.
+An online restore goes through Raft as staged rows and one commit entry. The cluster keeps serving
+reads and writes, and every node switches to the rows at the same entry. The generation, cluster id
+and members do not change.
 """
 
 from __future__ import annotations
@@ -55,22 +56,24 @@ from .facts import Present
 from .plan import RestorePlan
 from .target import KEY_HEADER, DrillResult, Stored
 
-# Of the rows in one command: other writes go in between.
+# The size of the rows in one command. Other writes can run between commands.
 _BATCH_BYTES: Final = 64 * 1024
 _RECORD_OVERHEAD_BYTES: Final = 8  # The msgpack headers of a pair of key and row.
 _COMMANDS_IN_FLIGHT: Final = 16
-_AGAIN: Final = "run it again when heroctl status shows a leader"
+_RETRY_HINT: Final = "run it again when heroctl status shows a leader"
 
 Row = tuple[str, bytes]
 PATH: Final = "/v1/drill"
-# The first wait, which is doubled with each try, and the longest.
+# The first and the longest retry delay. The delay doubles with each attempt.
 _BUSY_WAIT_S: Final = (5.0, 60.0)
 _BUSY_TIMEOUT_S: Final = 3600.0
 
 
 class RunningCluster:
-    """The cluster of a running node as recovery/port.RestoreTarget, for one restore by `actor`.
-    `spool` and `backups` are folders of that node."""
+    """A `RestoreTarget` that writes to a running cluster, for one restore by `actor`.
+
+    `spool`, `backups` and `reports` are directories of the local node.
+    """
 
     def __init__(
         self,
@@ -84,7 +87,7 @@ class RunningCluster:
         backups: Path,
         reports: Path | None,
     ) -> None:
-        """`names` are those of node and cluster, `wrapping` the key of the cluster's keyring."""
+        """Create the target. `names` is (node, cluster), and `wrapping` wraps the keyring."""
         self._replicator = replicator
         self._restores = catalogue.restores
         self._writer = catalogue.writer
@@ -95,16 +98,16 @@ class RunningCluster:
         self.spool = spool
         self.backups = backups
         self.reports = reports
-        self._name = ""  # of the restore, once it has begun
-        self._prints: dict[str, bytes] = {}
+        self._name = ""  # The name of the restore, once it has started.
+        self._fingerprints: dict[str, bytes] = {}
         self._versions: dict[str, int] = {}
 
     def wrapping_key(self) -> BackupKey:
-        """See the port."""
+        """Return the key that wraps the cluster's keyring."""
         return self._wrapping
 
     def stored(self) -> Stored:
-        """See the port. ReadOnly or NoLeader without a quorum."""
+        """Read the current state linearizably; raise ReadOnly or NoLeader without a quorum."""
         view, audit = self._reader.view("linearizable"), self._reader.audit("stale")
         status, (node, cluster) = self._replicator.status(), self._names
         members = {m.member_id: MemberSpec(m.name, m.address, m.voter) for m in status.members}
@@ -118,56 +121,63 @@ class RunningCluster:
             revision=view.revision,
             epoch=view.epoch,
             time_ms=view.time_ms,
-            counts=_counts(view),
+            counts=_count_rows(view),
             runs=True,
             is_rehearsal=self._replicator.machine.is_rehearsal,
         )
         return Stored(facts, view, status.applied_index, status.term, audit)
 
     def latest(self, _: Stored) -> Stored:
-        """See the port."""
+        """Read the cluster's current state again."""
         return self.stored()
 
     def former(self, name: str) -> Stored | None:
-        """A cluster that goes on has no former generation to go back to."""
+        """Return None, because an online restore has no earlier generation to return to."""
 
     def prepare(self) -> None:
-        """Nothing: the folders are there."""
+        """Do nothing, because a running node's directories already exist."""
 
     def stage(self, plan: RestorePlan, state: DumpState) -> None:
-        """Sends the rows. CommandRejected conflict while another restore is under way."""
+        """Replicate the rows as staged rows; raise CommandRejected during another restore."""
         try:
-            self._send(f"archive {plan.archive.sha256}", state.view)
+            self._stage_rows(f"archive {plan.archive.sha256}", state.view)
         except (NotApplied, OutcomeUnknown) as error:
             raise NotApplied(
-                f"the restore broke off before anything was changed: {error.message}",
-                hint=error.hint if isinstance(error, NotApplied) else _AGAIN,
+                f"the restore was interrupted before anything was changed: {error.message}",
+                hint=error.hint if isinstance(error, NotApplied) else _RETRY_HINT,
             ) from error
 
-    def _send(self, what: str, view: View) -> None:
-        self._name = self._restores.begin(what, self._actor)
+    def _stage_rows(self, description: str, view: View) -> None:
+        self._name = self._restores.begin(description, self._actor)
         kinds = [kind for kind in view.kinds if view.count(kind) and kind not in NOT_ARCHIVED]
         self._versions = view.versions
-        self._prints = {kind: view.fingerprint(kind).to_bytes(32) for kind in kinds}
-        _in_order(
+        self._fingerprints = {kind: view.fingerprint(kind).to_bytes(32) for kind in kinds}
+        _wait_for_writes(
             self._writer.submit(command, self._actor)
             for kind in kinds
             for command in staging_commands(self._name, kind, view.items(kind))
         )
 
     def publish(self, plan: RestorePlan) -> None:
-        """Nothing: the rows are on every node, and nobody looks at them."""
+        """Do nothing, because every node already has the staged rows."""
 
     def switch(self, plan: RestorePlan, over: Stored | None = None) -> bool:
-        """The one entry after which every node serves the restored state."""
+        """Commit the entry that makes every node serve the restored state.
+
+        With `over`, return False and change nothing if rows were written since that state.
+        """
         head, view = plan.archive.header, None if over is None else over.view
         expected = None if view is None else seen(view.tables)
         self._replicator.machine.await_restore(self._name)
         try:
-            self._commit(plan.revision, head.time_ms, paused=plan.options.paused, over=expected)
+            self._commit_restore(
+                plan.revision, head.time_ms, paused=plan.options.paused, over=expected
+            )
         except OutcomeUnknown as error:
-            done = f"epoch {plan.present.epoch + 1} is what heroctl status shows"
-            error.hint = f"it is done if {done}; else run it again"
+            error.hint = (
+                f"the restore is complete if heroctl status shows epoch {plan.present.epoch + 1}; "
+                "otherwise run it again"
+            )
             raise
         except CommandRejected:
             if expected in (None, seen(self._reader.view("linearizable").tables)):
@@ -176,7 +186,10 @@ class RunningCluster:
         return True
 
     def replaced(self, before: Stored) -> Stored | None:
-        """See the port. The entry is applied here when a quorum confirms a read."""
+        """Return the state that the commit entry replaced, or None if it is unavailable.
+
+        A linearizable read first ensures that this node has applied the entry.
+        """
         with suppress(NotApplied):
             self._reader.barrier("linearizable")
         view = self._replicator.machine.replaced(self._name)
@@ -185,15 +198,15 @@ class RunningCluster:
         if view.revision == before.view.revision:
             return before
         facts = replace(
-            before.facts, revision=view.revision, time_ms=view.time_ms, counts=_counts(view)
+            before.facts, revision=view.revision, time_ms=view.time_ms, counts=_count_rows(view)
         )
         return replace(before, facts=facts, view=view)
 
-    def _commit(
+    def _commit_restore(
         self, revision: int, time_ms: int, *, paused: bool, over: dict[str, bytes] | None = None
     ) -> None:
         command = CommitRestore(
-            self._name, revision, time_ms, self._prints, bool(paused), over, self._versions
+            self._name, revision, time_ms, self._fingerprints, bool(paused), over, self._versions
         )
         self._writer.write(command, self._actor)
 
@@ -205,9 +218,9 @@ class RunningCluster:
         self._restores.drop_abandoned()
         view = self._reader.view("linearizable")
         expected = seen(view.tables)
-        self._send("its own state", view)
+        self._stage_rows("its own state", view)
         try:
-            self._commit(revision, view.time_ms, paused=False, over=expected)
+            self._commit_restore(revision, view.time_ms, paused=False, over=expected)
         except CommandRejected as error:
             if error.reason != "conflict":
                 raise
@@ -215,10 +228,10 @@ class RunningCluster:
         return True
 
     def wipe(self) -> None:
-        """Leaves nothing but the records of backups: the keyring is a new one, too."""
-        nothing = Content(StateMachine().view(), Keyring.create(), b"")
+        """Erase everything except the backup records, and replace the keyring."""
+        empty_content = Content(StateMachine().view(), Keyring.create(), b"")
         state = state_for(
-            nothing,
+            empty_content,
             self._wrapping,
             revision=1,
             epoch=1,
@@ -227,45 +240,46 @@ class RunningCluster:
             paused=False,
             audit=Audit(),
         )
-        self._send("nothing", state.view)
-        self._commit(0, 0, paused=False)
+        self._stage_rows("nothing", state.view)
+        self._commit_restore(0, 0, paused=False)
 
     def write_receipt(self, receipt: Mapping[str, Any]) -> None:
-        """Nothing: the audit log has it."""
+        """Do nothing, because the audit log records an online restore."""
 
     def abort(self) -> None:
-        """Forgets what was sent and not put in place."""
+        """Discard any rows that were staged but not committed."""
         if self._name:
-            self._replicator.machine.replaced(self._name)  # nobody asks for it any more
+            # Release the replaced state, which is not needed.
+            self._replicator.machine.replaced(self._name)
             self._restores.end(self._name)
 
 
-def _counts(view: View) -> dict[str, int]:
-    """The numbers of rows, without those that wait for the commit."""
+def _count_rows(view: View) -> dict[str, int]:
+    """Return the number of rows of each kind, excluding staged rows."""
     return {kind: view.count(kind) for kind in view.kinds if not kind.startswith(STAGED)}
 
 
-def _in_order(sent: Iterable[Future[Outcome]]) -> None:
-    """Returns when all are applied; raises for the first that is not. A few are under way."""
-    waiting: deque[Future[Outcome]] = deque()
-    for future in sent:
-        waiting.append(future)
-        if len(waiting) >= _COMMANDS_IN_FLIGHT:
-            written(waiting.popleft().result())
-    for future in waiting:
+def _wait_for_writes(futures: Iterable[Future[Outcome]]) -> None:
+    """Wait for a stream of writes, keeping a few in flight; raise for the first failure."""
+    in_flight: deque[Future[Outcome]] = deque()
+    for future in futures:
+        in_flight.append(future)
+        if len(in_flight) >= _COMMANDS_IN_FLIGHT:
+            written(in_flight.popleft().result())
+    for future in in_flight:
         written(future.result())
 
 
 def staging_commands(restore: str, kind: str, rows: Iterable[Row]) -> Iterator[Command]:
     """Yield the commands that stage the rows of one table."""
-    for batch in _batches(rows):
+    for batch in _split_into_batches(rows):
         if pairs := [[key, row] for key, row in batch if row]:
             yield StageRows(restore, kind, pairs)
         if keys := [key for key, row in batch if not row]:
             yield StageEmptyRows(restore, kind, keys)
 
 
-def _batches(rows: Iterable[Row]) -> Iterator[Sequence[Row]]:
+def _split_into_batches(rows: Iterable[Row]) -> Iterator[Sequence[Row]]:
     batch: list[Row] = []
     size = 0
     for key, row in rows:
@@ -279,11 +293,17 @@ def _batches(rows: Iterable[Row]) -> Iterator[Sequence[Row]]:
 
 
 class StagingCluster:
-    """Sends the archive there, with a key that was made for it and opens nothing else."""
+    """A restore test target that uploads the archive to another cluster.
+
+    The archive is sent with a one-time key that decrypts nothing else.
+    """
 
     def __init__(self, name: str, cluster: NamedCluster | None, keys: Sequence[BackupKey]) -> None:
-        """`keys` open the archives; they stay here. `cluster` is None where server.yaml has none of
-        that name: each test says so, or nobody would miss them."""
+        """Create the target. `keys` decrypt the archives and never leave this node.
+
+        `cluster` is None if server.yaml does not define `name`. Each test then reports that, so the
+        missing tests do not go unnoticed.
+        """
         self.name = name
         self._cluster = cluster
         self._keys = keys
@@ -291,49 +311,53 @@ class StagingCluster:
         self._closed = threading.Event()
 
     def test(self, archive: Path) -> DrillResult:
-        """See recovery/target.py. The archive gets its new key where it is."""
+        """Rewrap the archive in place with a one-time key and test it on the staging cluster."""
         if self._cluster is None:
             raise ConfigError(
-                f"backup.test_restore.target is {self.name}, which clusters: does not name",
+                f"backup.test_restore.target is {self.name}, which is not defined in clusters",
                 hint=f"add it: clusters: {{{self.name}: {{addr: https://HOST:PORT, "
                 "token_file: FILE}}",
             )
         if self._cluster.token_file is None:
             raise ConfigError(f"clusters.{self.name} has no token_file")
         token = read_secret(self._cluster.token_file, has_any_text=True)
-        once = secrets.token_bytes(KEY_BYTES)
+        one_time_key = secrets.token_bytes(KEY_BYTES)
         try:
-            rewrap(archive, self._keys, [BackupKey(once)])
+            rewrap(archive, self._keys, [BackupKey(one_time_key)])
         except WrongKey:
             raise
         except ArchiveError as error:
             return DrillResult((Check("archive", False, str(error)),), {})
         tls = ClientTls(self._cluster.ca_file, named_in=f"clusters.{self.name}.ca_file")
-        headers = {KEY_HEADER: base64.b64encode(once).decode()}
+        headers = {KEY_HEADER: base64.b64encode(one_time_key).decode()}
         with Client(self._cluster.addr, token=token, tls=tls) as client:
             self._client = client
-            found = self._in_turn(client, archive, headers)
+            result = self._upload_with_retry(client, archive, headers)
         try:
-            return DrillResult(tuple(Check(**each) for each in found["checks"]), found["seconds"])
+            return DrillResult(
+                tuple(Check(**check) for check in result["checks"]), result["seconds"]
+            )
         except (KeyError, TypeError) as error:
-            raise NodeFault(f"{self.name} answered what no restore test says") from error
+            raise NodeFault(f"{self.name} sent an invalid restore test result") from error
 
-    def _in_turn(self, client: Client, archive: Path, headers: Mapping[str, str]) -> Any:
-        """What the other side found. While it tests the backup of another cluster, which may well
-        have the same schedule, this one waits."""
-        until_s, (wait_s, longest_s) = time.monotonic() + _BUSY_TIMEOUT_S, _BUSY_WAIT_S
+    def _upload_with_retry(self, client: Client, archive: Path, headers: Mapping[str, str]) -> Any:
+        """Upload the archive and return the result, retrying while the cluster is busy.
+
+        It may be testing the backup of another cluster that has the same schedule.
+        """
+        deadline_s, (wait_s, longest_s) = time.monotonic() + _BUSY_TIMEOUT_S, _BUSY_WAIT_S
         while True:
             try:
                 with faults(archive), archive.open("rb") as source:
                     size = archive.stat().st_size
                     return client.upload(PATH, {}, source, size, headers=headers).body
             except Busy:
-                if time.monotonic() > until_s or self._closed.wait(wait_s):
+                if time.monotonic() > deadline_s or self._closed.wait(wait_s):
                     raise
                 wait_s = min(2 * wait_s, longest_s)
 
     def close(self) -> None:
-        """Hangs up; the other side ends what it has begun, and wipes it."""
+        """Close the connection. The staging cluster finishes its test and wipes its state."""
         self._closed.set()
         if self._client is not None:
             self._client.hang_up()

@@ -1,7 +1,8 @@
-"""What a restore would do, as a value: the dry run prints it, the executor takes it. Pure.
+"""Build the restore plan, which a dry run prints and the executor carries out.
 
-Which generation comes next and what is to do afterwards; what speaks against it is decided in
-preflight.py. The facts come from the archive, the data folder and the peers; nothing here looks.
+The plan determines the next generation and the operator's next steps; preflight.py decides what
+refuses it. This module performs no I/O: callers supply the facts about the archive, data directory
+and peers.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import Any, Final
 
 from ..backup.timelines import list_ancestry
 from ..base.clock import is_misdated, rfc3339
+from ..base.deprecation import DeprecatedAlias
 from ..base.formatting import age
 from ..errors import CommandRejected
 from ..raft.members.membership import EMPTY, Configuration
@@ -24,7 +26,7 @@ from .preflight import is_finishing, is_foreign, refusals_of, start_and_stop, wa
 from .revisions import choose_revision
 
 _NOT_LISTED: Final = StoredEnds()
-COPY_PREFIX: Final = "before-restore-"  # of the names of safety copies
+COPY_PREFIX: Final = "before-restore-"  # The file name prefix of safety copies.
 NOT_IN_ARCHIVE: Final = (
     "server.yaml",
     "TLS keys",
@@ -33,23 +35,46 @@ NOT_IN_ARCHIVE: Final = (
     "the audit log",
     "records of backup runs and restore tests",
 )
-_AGAIN: Final = "the restore has changed nothing: run it again and look at the new plan"
-_OR_LOSE: Final = (
-    "; with --yes --confirm-cluster NAME all that is written meanwhile is lost, and counted in the "
+_REPLAN_HINT: Final = "the restore has changed nothing: run it again and review the new plan"
+_ACCEPT_LOSS_HINT: Final = (
+    "; with --yes --confirm-cluster NAME, writes made in the meantime are lost and counted in the "
     "report"
 )
 
 
 @dataclass(frozen=True, slots=True)
 class RestorePlan:
-    """All that `execute` does and all that the operator should know before."""
+    """Everything that a restore will do, and what the operator should know first.
+
+    Attributes:
+        archive: The archive to restore.
+        present: The state of the target before the restore.
+        options: The restore options.
+        restore_id: The id of this restore, and of the new generation if there is one.
+        now_ms: The time at which the plan was made, in milliseconds since 1970.
+        lineage: The lineage after the restore, ending with the resulting generation.
+        cluster_id: The cluster id after the restore.
+        cluster_name: The cluster name after the restore.
+        parent: The members of the previous generation, which must not run next to the new one.
+        revision: The revision at which the restored state continues.
+        epoch: The epoch of the restored state.
+        time_ms: The time of the restored state, in milliseconds since 1970.
+        losses: The effect on each kind of rows that differs.
+        revived_tokens: The number of tokens that become valid again.
+        warnings: Problems that do not prevent the restore.
+        refusals: Problems that prevent the restore. The plan can be executed only if this is empty.
+        nodes: A description of what happens to each known node, by name.
+        next_steps: The steps that the operator must take afterwards, in order.
+        was_shown: Whether the operator confirmed this plan, so nothing may be lost that it omits.
+        stored: The end of each timeline found at the backup destinations.
+    """
 
     archive: ArchiveFacts
     present: Present
     options: RestoreOptions
-    restore_id: str  # also that of the new generation, where there is one
+    restore_id: str
     now_ms: int
-    lineage: Lineage  # of the new generation, its own link last
+    lineage: Lineage
     cluster_id: str
     cluster_name: str
     parent: Configuration
@@ -60,56 +85,59 @@ class RestorePlan:
     revived_tokens: int
     warnings: tuple[str, ...]
     refusals: tuple[Refusal, ...]
-    nodes: Mapping[str, str]  # name → what becomes of it
+    nodes: Mapping[str, str]
     next_steps: tuple[str, ...]
-    was_shown: bool = False  # to who said yes: nothing may be lost that it does not say
+    was_shown: bool = False
     stored: StoredEnds = _NOT_LISTED
 
     @property
     def generation(self) -> int:
+        """The number of the generation after the restore."""
         return self.lineage[-1][0]
 
     @property
     def copy_name(self) -> str:
-        """The file name of the archive of the state before."""
+        """The file name of the safety copy of the previous state."""
         return f"{COPY_PREFIX}{self.generation}-{self.restore_id}.tar.gz"
 
     @property
     def is_foreign(self) -> bool:
-        """Whether the archive is of another cluster than the folder."""
+        """Whether the archive and the data directory belong to different clusters."""
         return is_foreign(self.archive, self.present)
 
     @property
     def is_rehearsal(self) -> bool:
-        """Whether the restored cluster is a rehearsal. One that was stays one."""
+        """Whether the restored cluster is a rehearsal. A rehearsal always stays one."""
         return self.options.rehearsal or self.present.is_rehearsal
 
     @property
     def is_finishing(self) -> bool:
-        """Whether an earlier run did all of this, or all but the receipt."""
+        """Whether an earlier run already did this restore, except perhaps for the receipt."""
         return is_finishing(self.archive, self.present, self.options)
 
     @property
-    def done(self) -> Mapping[str, Any]:
-        """The receipt that counts afterwards: an earlier run's when nothing else is to do."""
+    def effective_receipt(self) -> Mapping[str, Any]:
+        """The receipt that applies afterwards: an earlier run's if this one only finishes it."""
         if self.is_finishing:
             return self.present.unfinished or self.present.receipt
         return self.receipt()
 
+    done = DeprecatedAlias("effective_receipt")
+
     @property
     def age_s(self) -> int:
-        """How old the archive is."""
+        """The age of the archive, in seconds."""
         return max(0, self.now_ms - self.archive.header.created_ms) // 1000
 
     def receipt(self) -> dict[str, Any]:
-        """What receipt.json says afterwards."""
+        """Return the contents of receipt.json for this restore."""
         return {
             "archive": self.archive.path,
             "archive_sha256": self.archive.sha256,
             "cluster_id": self.cluster_id,
             "epoch": self.epoch,
             "forced": self.options.force_bootstrap,
-            "former": self._former,
+            "former": self._previous_generation_name,
             "generation": self.generation,
             "paused": self.options.paused,
             **({"rehearsal": True} if self.is_rehearsal else {}),
@@ -122,8 +150,8 @@ class RestorePlan:
         }
 
     @property
-    def _former(self) -> str | None:
-        """The folder of the generation that an undo takes its rows from."""
+    def _previous_generation_name(self) -> str | None:
+        """The directory name of the generation that an undo would restore."""
         if self.options.undo:
             return (self.present.unfinished or self.present.receipt).get("former")
         if not self.present.lineage:
@@ -144,24 +172,29 @@ def make_plan(
     warnings: tuple[str, ...] = (),
     stored: StoredEnds = _NOT_LISTED,
 ) -> RestorePlan:
-    """The plan for these facts; `refusals` is empty when it may be executed."""
+    """Build the restore plan from the given facts. It is executable if it has no refusals."""
     head = archive.header
     foreign = is_foreign(archive, present)
-    time_ms, told = _time_of(head, present, options, now_ms)
-    ours = [peer for peer in peers if peer.cluster_id in (head.cluster_id, present.cluster_id)]
-    parent_lineage = head.lineage if foreign else _parent_lineage(present, archive)
-    parent = EMPTY if foreign else _parent(present, parent_lineage)
+    time_ms, time_warnings = _choose_start_time(head, present, options, now_ms)
+    cluster_peers = [
+        peer for peer in peers if peer.cluster_id in (head.cluster_id, present.cluster_id)
+    ]
+    parent_lineage = head.lineage if foreign else _choose_parent_lineage(present, archive)
+    parent = EMPTY if foreign else _choose_parent_members(present, parent_lineage)
     plan = RestorePlan(
         archive=archive,
         present=present,
         options=options,
         restore_id=restore_id,
         now_ms=now_ms,
-        lineage=(*parent_lineage, (_next_number(archive, present, ours, stored), restore_id)),
+        lineage=(
+            *parent_lineage,
+            (_choose_generation_number(archive, present, cluster_peers, stored), restore_id),
+        ),
         cluster_id=head.cluster_id,
         cluster_name=present.cluster_name or head.cluster_name,
         parent=parent,
-        revision=_revision_of(archive, present, stored, options, now_ms),
+        revision=_choose_start_revision(archive, present, stored, options, now_ms),
         stored=stored,
         epoch=max(head.epoch, present.epoch) + 1,
         time_ms=time_ms,
@@ -172,38 +205,38 @@ def make_plan(
             *warnings_of(archive, present),
             *stored.warnings,
             *_find_newer_state(head, stored, options),
-            *told,
+            *time_warnings,
         ),
-        refusals=refusals_of(archive, present, ours, options),
-        nodes=_fates(present, parent, foreign=foreign),
-        next_steps=_next_steps(
+        refusals=refusals_of(archive, present, cluster_peers, options),
+        nodes=_describe_node_outcomes(present, parent, foreign=foreign),
+        next_steps=_build_next_steps(
             present, parent, options, start_and_stop(archive, present, options)[0], foreign=foreign
         ),
     )
-    return _online(plan) if options.online else plan
+    return _adapt_to_online(plan) if options.online else plan
 
 
 def _find_newer_state(
     head: ManifestHeader, stored: StoredEnds, options: RestoreOptions
 ) -> list[str]:
     """Return a warning if a destination has a later state of the archive's cluster."""
-    given_up, generation = dict(head.replaces), head.lineage[-1][0] if head.lineage else 0
+    abandoned, generation = dict(head.replaces), head.lineage[-1][0] if head.lineage else 0
     newer = [
         end
         for end in stored.ends
         if end.timeline.startswith(f"{head.cluster_id[:12]}-")
         and (end.generation, end.revision) > (generation, head.revision)
-        and end.revision > given_up.get(end.timeline, 0)
+        and end.revision > abandoned.get(end.timeline, 0)
     ]
     if options.newest:
         # --latest has weighed the timelines and reported gaps, but --dest hides other destinations.
         has_gap = head.made_of is not None and head.made_of.behind_hole
-        own = list_ancestry(head.cluster_id, head.lineage)[-1:]
-        newer = [end for end in newer if end.timeline in own and not has_gap]
+        own_timeline = list_ancestry(head.cluster_id, head.lineage)[-1:]
+        newer = [end for end in newer if end.timeline in own_timeline and not has_gap]
     if not newer or options.undo:
         return []
     end = max(newer)
-    text = f"{end.destination} has a newer state, revision {end.revision} of {rfc3339(end.time_ms)}"
+    text = f"{end.destination} has a newer state, revision {end.revision} at {rfc3339(end.time_ms)}"
     return [text if options.newest else f"{text}; --latest restores the newest one"]
 
 
@@ -213,15 +246,17 @@ def stays_in_timeline(archive: ArchiveFacts, present: Present, options: RestoreO
     return options.online and is_same and archive.lineage[-1:] == present.lineage[-1:]
 
 
-def _revision_of(
+def _choose_start_revision(
     archive: ArchiveFacts,
     present: Present,
     stored: StoredEnds,
     options: RestoreOptions,
     now_ms: int,
 ) -> int:
-    """Return the revision at which the state continues. Only a running cluster knows how far its
-    own timeline got; every other restore has to jump."""
+    """Return the revision at which the restored state continues.
+
+    Only a running cluster knows how far its own timeline got. Every other restore must skip ahead.
+    """
     head = archive.header
     if stays_in_timeline(archive, present, options):
         return max(head.revision, present.revision)
@@ -234,99 +269,119 @@ def _revision_of(
     return choose_revision(now_ms, [*known, *((e.revision, e.time_ms) for e in stored.ends)])
 
 
-def _time_of(
+def _choose_start_time(
     head: ManifestHeader, present: Present, options: RestoreOptions, now_ms: int
 ) -> tuple[int, list[str]]:
-    """The time of the restored state, and what is to be told of it. It goes on from where it was,
-    unless a wrong clock had put it far ahead: then the new generation begins at the real time. That
-    is not before the archive was made, for it may be this clock that is wrong."""
+    """Return the time of the restored state and any warnings about it.
+
+    The time continues from where it was, unless a wrong clock moved it far ahead. The new
+    generation then starts at the real time, but not before the archive was created, because the
+    local clock may be the wrong one.
+    """
     state_ms, real_ms = max(head.time_ms, present.time_ms), max(now_ms, head.created_ms)
     if is_misdated(state_ms, real_ms) and not options.online:
         ahead = age((state_ms - real_ms) // 1000)
-        back = f"it begins at {rfc3339(real_ms)}, and metrics dated later are left out"
-        return real_ms, [f"the state's time was {ahead} ahead: {back}"]
+        correction = f"it is reset to {rfc3339(real_ms)}, and later metrics are dropped"
+        return real_ms, [f"the state's time was {ahead} ahead: {correction}"]
     if is_misdated(state_ms, now_ms):
         ahead = age((state_ms - now_ms) // 1000)
         return state_ms, [f"the state's time will be {ahead} ahead of this machine's clock"]
     return state_ms, []
 
 
-def _online(plan: RestorePlan) -> RestorePlan:
-    """The same for a cluster that runs: it stays what it is, with other rows."""
+def _adapt_to_online(plan: RestorePlan) -> RestorePlan:
+    """Adapt a plan to a running cluster, which keeps its generation, id and members."""
     present, options = plan.present, plan.options
-    tokens = "no token is valid afterwards" if options.revoke_tokens else "tokens are the archive's"
-    fate = "takes the restored state and goes on"
-    steps = [f"{tokens}: on the machine of a node, without one, heroctl acl token list"]
+    tokens = "no token is valid" if options.revoke_tokens else "only the archive's tokens are valid"
+    outcome = "switches to the restored state and keeps running"
+    steps = [f"{tokens}; to list tokens without one, run on a node: heroctl acl token list"]
     if options.paused:
-        steps.append("when all is as it should be: heroctl cluster resume")
+        steps.append("after checking the restored state: heroctl cluster resume")
     return replace(
         plan,
         lineage=present.lineage,
         cluster_id=present.cluster_id or "",
         parent=EMPTY,
-        nodes=dict.fromkeys(sorted({present.node_name, *present.others}), fate),
+        nodes=dict.fromkeys(sorted({present.node_name, *present.others}), outcome),
         next_steps=tuple(steps),
     )
 
 
-def _next_number(
+def _choose_generation_number(
     archive: ArchiveFacts, present: Present, peers: Sequence[Peer], stored: StoredEnds
 ) -> int:
-    """Return a generation above all that the archive, directory, peers and destinations show."""
+    """Return a generation number above all in the archive, target, peers and destinations."""
     lineages = [present.lineage, archive.lineage, *(peer.lineage for peer in peers)]
     numbers = [number for lineage in lineages for number, _ in lineage]
     numbers += [end.generation for end in stored.ends]
     return max(*numbers, int(present.receipt.get("generation", 0)), 0) + 1
 
 
-def _parent(present: Present, lineage: Lineage) -> Configuration:
-    """Who must not go on beside the new generation. An archive that continues the folder's lineage
-    comes from a generation whose voters nobody here knows: then the folder's are only asked."""
+def _choose_parent_members(present: Present, lineage: Lineage) -> Configuration:
+    """Return the members that must not keep running next to the new generation.
+
+    If the archive continues the directory's lineage, it comes from a generation whose voters are
+    unknown here. The directory's members are then only probed and do not count as voters.
+    """
     if lineage == present.lineage:
         return present.fence
     members = present.fence.members.items()
     return Configuration({m: replace(s, voter=False) for m, s in members})
 
 
-def _parent_lineage(present: Present, archive: ArchiveFacts) -> Lineage:
-    """The longer lineage when one contains the other. Otherwise the folder's: its old peers must
-    see that the new generation continues theirs."""
+def _choose_parent_lineage(present: Present, archive: ArchiveFacts) -> Lineage:
+    """Return the lineage that the new generation extends.
+
+    If one lineage contains the other, that is the longer one. Otherwise it is the data directory's,
+    so that its old peers see that the new generation continues theirs.
+    """
     if not present.lineage or contains(archive.lineage, present.lineage):
         return archive.lineage
     return present.lineage
 
 
-def _others(present: Present, parent: Configuration) -> list[str]:
-    """The names of all nodes that are known here, but this one."""
+def _list_other_nodes(present: Present, parent: Configuration) -> list[str]:
+    """Return the names of all known nodes except this one."""
     configurations = (present.members, parent)
-    names = {spec.name for each in configurations for spec in each.members.values()}
+    names = {
+        spec.name for configuration in configurations for spec in configuration.members.values()
+    }
     return sorted(names - {present.node_name})
 
 
-def _fates(present: Present, parent: Configuration, *, foreign: bool) -> dict[str, str]:
-    """What becomes of each known node. Members of another cluster follow no restore of this one."""
-    here = "takes the restored state, as the only voter until others join"
-    other = "puts its data into quarantine and joins as a new member"
+def _describe_node_outcomes(
+    present: Present, parent: Configuration, *, foreign: bool
+) -> dict[str, str]:
+    """Describe what happens to each known node. Members of another cluster do not follow."""
+    local_outcome = "gets the restored state and is the only voter until others join"
+    peer_outcome = "quarantines its data and joins as a new member"
     if foreign:
-        other = "stays in its cluster, until its data folder is moved away"
-    return {present.node_name: here, **dict.fromkeys(_others(present, parent), other)}
+        peer_outcome = "stays in its old cluster until its data directory is moved away"
+    return {
+        present.node_name: local_outcome,
+        **dict.fromkeys(_list_other_nodes(present, parent), peer_outcome),
+    }
 
 
 OTHERS_GONE: Final = (
     "if most of the other disks are lost: heroctl cluster resume --others-destroyed "
-    "(no backup begins before)"
+    "(backups wait until then)"
 )
 
 
-def _next_steps(
+def _build_next_steps(
     present: Present, parent: Configuration, options: RestoreOptions, start: str, *, foreign: bool
 ) -> tuple[str, ...]:
-    """One line for each node, in the order in which they must be done."""
-    here, then = present.node_name, "then: move its data folder away, " if foreign else "then: "
-    steps = [] if present.runs else [f"on {here}, first: {start}"]
-    if not present.is_alone:  # that one elects itself at once, and may not have a socket
-        steps.append(f"on {here}: heroctl status # wait for a leader")
-    others = [f"on {name}, {then}{start}" for name in _others(present, parent)]
+    """Return the commands that the operator must run on each node afterwards, in order."""
+    node, prefix = (
+        present.node_name,
+        "then: move its data directory away, " if foreign else "then: ",
+    )
+    steps = [] if present.runs else [f"on {node}, first: {start}"]
+    # A node without an address elects itself immediately and may have no socket.
+    if not present.is_alone:
+        steps.append(f"on {node}: heroctl status # wait for a leader")
+    others = [f"on {name}, {prefix}{start}" for name in _list_other_nodes(present, parent)]
     if present.is_empty:
         others.append(f"on each other node, then: {start}")
     if others and present.unapplied is not None:
@@ -335,25 +390,27 @@ def _next_steps(
     if others and not options.rehearsal:
         steps.append(OTHERS_GONE)
     if options.paused:
-        steps.append(f"on {here}, when all is as it should be: heroctl cluster resume")
+        steps.append(f"on {node}, after checking the restored state: heroctl cluster resume")
     return tuple(steps)
 
 
-def refuse_other_plan(shown: RestorePlan, plan: RestorePlan) -> None:
-    """CommandRejected conflict for a plan that does or loses something else than the shown one."""
-    refuse_more_losses(shown, plan.losses)
-    if _essence(shown) != _essence(plan):
+def refuse_other_plan(confirmed: RestorePlan, plan: RestorePlan) -> None:
+    """Raise CommandRejected if `plan` differs in effect from the confirmed plan."""
+    refuse_more_losses(confirmed, plan.losses)
+    if _build_comparison_key(confirmed) != _build_comparison_key(plan):
         raise CommandRejected(
             "conflict",
-            "the state is not as it was when this plan was made",
-            hint=_AGAIN,
+            "the state has changed since this plan was made",
+            hint=_REPLAN_HINT,
         )
 
 
-def refuse_more_losses(shown: RestorePlan, losses: Sequence[Loss]) -> None:
-    """CommandRejected conflict for losses that the shown plan does not have; those of metrics,
-    which come every minute, do not count."""
-    before, now = _missed(shown.losses), _missed(losses)
+def refuse_more_losses(confirmed: RestorePlan, losses: Sequence[Loss]) -> None:
+    """Raise CommandRejected if `losses` differ from those of the confirmed plan.
+
+    Metrics are ignored, because they change every minute.
+    """
+    before, now = _index_non_metric_losses(confirmed.losses), _index_non_metric_losses(losses)
     kinds = sorted(before.keys() | now.keys(), key=lambda kind: (is_extension(kind), kind))
     changed = [
         "settings" if kind == SETTINGS else kind
@@ -364,17 +421,20 @@ def refuse_more_losses(shown: RestorePlan, losses: Sequence[Loss]) -> None:
         raise CommandRejected(
             "conflict",
             f"{' and '.join(changed)} changed since this plan was made",
-            hint=_AGAIN + (_OR_LOSE if shown.options.online else ""),
+            hint=_REPLAN_HINT + (_ACCEPT_LOSS_HINT if confirmed.options.online else ""),
         )
 
 
-def _missed(losses: Sequence[Loss]) -> dict[str, Loss]:
+def _index_non_metric_losses(losses: Sequence[Loss]) -> dict[str, Loss]:
     return {loss.kind: loss for loss in losses if loss.kind != METRICS}
 
 
-def _essence(plan: RestorePlan) -> object:
-    """What must be the same. A cluster that serves is written all the time, so only losses count
-    there. How much of a log is known to be committed says nothing about the state."""
+def _build_comparison_key(plan: RestorePlan) -> object:
+    """Return the parts of a plan that must not change after the operator confirms it.
+
+    A running cluster is written to constantly, so its state is compared only through the losses.
+    The commit position in a log says nothing about the state, so it is ignored.
+    """
     if plan.options.online:
         return plan.archive, plan.options, plan.lineage, plan.revived_tokens
     present = replace(plan.present, doubtful=0)

@@ -1,5 +1,4 @@
-"""The plan and the report of a restore as the API, the command line and people have them; the keys
-are stable. Pure."""
+"""Restore plans and reports as JSON for the API and the CLI. The keys are stable."""
 
 from __future__ import annotations
 
@@ -19,7 +18,7 @@ from .plan import NOT_IN_ARCHIVE, RestorePlan
 
 
 class LossJson(TypedDict):
-    """What one kind of rows loses: how many, and by fate the names, where they are few."""
+    """The numbers of rows of one kind that a restore affects, with names if there are few."""
 
     kind: str
     dropped: int
@@ -29,8 +28,11 @@ class LossJson(TypedDict):
 
 
 class MadeOfJson(TypedDict):
-    """The state of an archive that was made of a snapshot and the changes after it. `behind_hole`:
-    the newest revision that is stored and cannot be reached, else 0."""
+    """The origin of an archive that was rebuilt from a snapshot and change segments.
+
+    `pieces` is the number of segments. `behind_hole` is the newest stored revision that a gap makes
+    unreachable, or 0 if there is no gap.
+    """
 
     generation: int
     revision: int
@@ -42,14 +44,14 @@ class MadeOfJson(TypedDict):
 
 
 class RefusalJson(TypedDict):
-    """Why a restore is refused, and the way out."""
+    """A reason why a restore is refused, and what to do about it."""
 
     message: str
     hint: str | None
 
 
 class PlanJson(TypedDict):
-    """What a restore would do."""
+    """A restore plan as JSON."""
 
     archive: str
     archive_sha256: str
@@ -87,7 +89,17 @@ class PlanJson(TypedDict):
 
 
 class RestoreReportJson(PlanJson):
-    """What a restore did."""
+    """A restore report as JSON: the keys of the plan, and the result.
+
+    Attributes:
+        receipt: The contents of the restore's receipt.
+        safety_copy: The path of the archive of the previous state, if one was written.
+        no_safety_copy: The reason why there is no safety copy, or what it lacks.
+        finished: Whether this run only finished an earlier restore.
+        report: The path of the report stored on the node, if one was stored.
+        no_report: The reason why no report was stored.
+        evidence: The audit report.
+    """
 
     receipt: dict[str, Any]
     safety_copy: str | None
@@ -99,7 +111,7 @@ class RestoreReportJson(PlanJson):
 
 
 def shown_plan(plan: RestorePlan) -> PlanJson:
-    """The plan as JSON."""
+    """Serialize a restore plan as JSON."""
     head = plan.archive.header
     return {
         "archive": plan.archive.path,
@@ -113,17 +125,17 @@ def shown_plan(plan: RestorePlan) -> PlanJson:
         "cluster_id": plan.cluster_id,
         "archive_cluster_id": head.cluster_id,
         "foreign": plan.is_foreign,
-        "generation": plan.done["generation"],
-        "restore_id": plan.done["restore_id"],
-        "revision": plan.done["revision"],
+        "generation": plan.effective_receipt["generation"],
+        "restore_id": plan.effective_receipt["restore_id"],
+        "revision": plan.effective_receipt["revision"],
         "archive_revision": head.revision,
         "present_revision": plan.present.revision,
         "present_epoch": plan.present.epoch,
         "epoch": plan.present.epoch if plan.is_finishing else plan.epoch,
-        "restored_at": plan.done["restored_at"],
+        "restored_at": plan.effective_receipt["restored_at"],
         "counts": dict(plan.archive.counts),
         "present_counts": dict(plan.present.counts),
-        "lost": [_shown_loss(loss) for loss in plan.losses],
+        "lost": [_serialize_loss(loss) for loss in plan.losses],
         "without": dict(plan.archive.left_out),
         "revived_tokens": plan.revived_tokens,
         "paused": plan.options.paused,
@@ -139,7 +151,7 @@ def shown_plan(plan: RestorePlan) -> PlanJson:
 
 
 def made_of(head: ManifestHeader) -> MadeOfJson | None:
-    """What is said of an archive that nobody saved as it is; None for all others."""
+    """Describe how a rebuilt archive was assembled, or return None for a plain snapshot."""
     if head.made_of is None:
         return None
     return {
@@ -153,42 +165,52 @@ def made_of(head: ManifestHeader) -> MadeOfJson | None:
     }
 
 
-def made_of_lines(made: MadeOfJson | None) -> dict[str, str]:
-    """The same for people: what it is called, and the words."""
-    if made is None:
+def made_of_lines(origin: MadeOfJson | None) -> dict[str, str]:
+    """Return the lines of a plan or report that describe a rebuilt archive, by label."""
+    if origin is None:
         return {}
-    state = f"revision {made['revision']} of {made['time']}, generation {made['generation']}"
-    if abs(_minutes(made["real_time"]) - _minutes(made["time"])) > 1:
-        state += f"; the real time was {made['real_time']}"
-    hole = "no hole"
-    if made["behind_hole"]:
-        hole = f"then a hole: changes up to revision {made['behind_hole']} cannot be reached"
-    snapshot = made["snapshot_time"]
+    state = f"revision {origin['revision']} at {origin['time']}, generation {origin['generation']}"
+    if abs(_to_epoch_minutes(origin["real_time"]) - _to_epoch_minutes(origin["time"])) > 1:
+        state += f"; the real time was {origin['real_time']}"
+    gaps = "no gaps"
+    if origin["behind_hole"]:
+        gaps = f"then a gap: changes up to revision {origin['behind_hole']} cannot be restored"
+    snapshot_time, segments = origin["snapshot_time"], counted(origin["pieces"], "change segment")
     return {
         "state": state,
-        "made of": f"snapshot of {snapshot} and {counted(made['pieces'], 'piece')}, {hole}",
-        "metrics": f"until {snapshot}",
+        "made of": f"snapshot of {snapshot_time} + {segments}, {gaps}",
+        "metrics": f"until {snapshot_time}",
     }
 
 
-def _minutes(time: str) -> float:
+def _to_epoch_minutes(time: str) -> float:
     return datetime.fromisoformat(time).timestamp() / 60
 
 
-def _shown_loss(loss: Loss) -> LossJson:
+def _serialize_loss(loss: Loss) -> LossJson:
     return {
         "kind": loss.kind,
         "dropped": loss.dropped,
         "changed": loss.changed,
         "returned": loss.returned,
-        "names": {fate: list(names) for fate, names in loss.names.items()},
+        "names": {outcome: list(names) for outcome, names in loss.names.items()},
     }
 
 
 @dataclass(frozen=True, slots=True)
 class RestoreReport:
-    """What was done. `finished` when an earlier run had done it, maybe all but its last step. With
-    a safety copy `no_safety_copy` says what is not in it. `kept` is this report on the node."""
+    """The result of a completed restore.
+
+    Attributes:
+        receipt: The contents of the restore's receipt.
+        plan: The executed plan, with the losses as of the switch.
+        ended_ms: The end time, in milliseconds since 1970.
+        safety_copy: The path of the archive of the previous state, if one was written.
+        no_safety_copy: The reason why there is no safety copy, or what the safety copy lacks.
+        finished: Whether an earlier run had already done the restore, except perhaps its last step.
+        kept: The path of this report on the node, if it was stored.
+        not_kept: The reason why the report could not be stored.
+    """
 
     receipt: Mapping[str, Any]
     plan: RestorePlan
@@ -197,10 +219,10 @@ class RestoreReport:
     no_safety_copy: str | None = None
     finished: bool = False
     kept: Path | None = None
-    not_kept: str | None = None  # why
+    not_kept: str | None = None
 
     def to_json(self) -> RestoreReportJson:
-        """For the API and for -o json."""
+        """Return the report as the API and `-o json` present it."""
         return {
             **shown_plan(self.plan),
             "receipt": dict(self.receipt),
@@ -213,8 +235,11 @@ class RestoreReport:
         }
 
     def evidence(self) -> Evidence:
-        """The same for an auditor. The checks are those without which a restore ends with an error
-        before it changes anything."""
+        """Return the audit report of this restore.
+
+        Its checks always pass, because a restore that fails one of them stops before changing
+        anything.
+        """
         plan, receipt, left_out = self.plan, self.receipt, self.plan.archive.left_out
         secrets = counted(plan.archive.counts["secrets"], "secret")
         return Evidence(
@@ -228,8 +253,8 @@ class RestoreReport:
             ended_ms=self.ended_ms,
             counts=plan.archive.counts,
             checks=(
-                Check("archive", True, "every sum, chunk and row is what was saved"),
-                Check("secrets", True, f"{secrets} opened, in memory"),
+                Check("archive", True, "all checksums, chunks and rows verified"),
+                Check("secrets", True, f"{secrets} decrypted in memory"),
                 Check("restored rows", True, "read back after they were written"),
             ),
             facts={
@@ -238,20 +263,25 @@ class RestoreReport:
                 "cluster id": plan.cluster_id,
                 "generation": str(receipt["generation"]),
                 "restore id": receipt["restore_id"],
-                "state before": self._state_before(),
+                "state before": self._describe_previous_state(),
                 **({"left out": rows_of(left_out)} if left_out else {}),
-                **{f"{loss.kind} lost, changed, returned": _numbers(loss) for loss in plan.losses},
+                **{
+                    f"{loss.kind} lost, changed, returned": _format_loss_counts(loss)
+                    for loss in plan.losses
+                },
             },
         )
 
-    def _state_before(self) -> str:
+    def _describe_previous_state(self) -> str:
         if self.finished:
-            return "an earlier run had replaced it"
+            return "already replaced by an earlier run"
         if self.safety_copy is None:
             return f"no safety copy: {self.no_safety_copy}"
-        lacks = f", without {self.no_safety_copy}" if self.no_safety_copy else ""
-        return f"{self.safety_copy}{lacks}"
+        missing = f", without {self.no_safety_copy}" if self.no_safety_copy else ""
+        return f"{self.safety_copy}{missing}"
 
 
-def _numbers(loss: Loss) -> str:
-    return ", ".join(named(getattr(loss, fate), loss.names.get(fate, ())) for fate in FATES)
+def _format_loss_counts(loss: Loss) -> str:
+    return ", ".join(
+        named(getattr(loss, outcome), loss.names.get(outcome, ())) for outcome in FATES
+    )

@@ -1,4 +1,4 @@
-"""What speaks against a restore, and the way out of each: reasons and warnings. Pure."""
+"""Preflight checks for a restore: reasons to refuse it, with hints, and warnings."""
 
 from __future__ import annotations
 
@@ -10,20 +10,22 @@ from ..raft.network.handshake import contains
 from ..state.extensions import PREFIX, is_opaque
 from .facts import ArchiveFacts, Peer, Present, Refusal, RestoreOptions
 
-# By RestoreOptions.has_unit.
+# These are keyed by RestoreOptions.has_unit.
 START: Final = {True: "sudo systemctl start heroctl-server", False: "heroctl server --config FILE"}
-STOP: Final = {True: "sudo systemctl stop heroctl-server", False: "end its process, heroctl server"}
-# Of nodes that live in another program.
-START_SERVICE: Final = "start the service that carries it"
-STOP_SERVICE: Final = "end the service that carries it"
+STOP: Final = {True: "sudo systemctl stop heroctl-server", False: "stop the heroctl server process"}
+# These apply to nodes that are embedded in another program.
+START_SERVICE: Final = "start the service that embeds the node"
+STOP_SERVICE: Final = "stop the service that embeds the node"
 ID_CHARACTERS_MIN: Final = 8
 
 
 def start_and_stop(
     archive: ArchiveFacts, present: Present, options: RestoreOptions
 ) -> tuple[str, str]:
-    """How people start and stop a node. One that nobody can reach, or whose rows only an extension
-    understands, is carried by another program."""
+    """Return the instructions for starting and for stopping a node of this cluster.
+
+    A node is assumed to be embedded in another program if it has no address or has extension rows.
+    """
     has_extension = any(map(is_opaque, (*archive.counts, *present.counts)))
     if options.in_service or present.is_alone or has_extension:
         return START_SERVICE, STOP_SERVICE
@@ -31,14 +33,17 @@ def start_and_stop(
 
 
 def is_foreign(archive: ArchiveFacts, present: Present) -> bool:
-    """Whether the folder belongs to another cluster than the archive."""
+    """Return whether the data directory and the archive belong to different clusters."""
     return present.cluster_id not in (None, archive.header.cluster_id)
 
 
 def confirms(given: str, name: str, cluster_id: str, *, foreign: bool) -> bool:
-    """Whether these words mean the restored cluster. `cluster_id` is the archive's, and its first
-    characters always do. The name does where both sides are the same cluster: a script says it
-    each time, and two clusters may have one name, so it never means a foreign archive."""
+    """Return whether the operator's confirmation identifies the cluster to restore.
+
+    A prefix of the archive's `cluster_id` is always accepted. The name is accepted only if the
+    archive is not foreign, because a script passes the same name every time and two clusters can
+    share a name.
+    """
     if given == name and not foreign:
         return True
     return len(given) >= ID_CHARACTERS_MIN and cluster_id.startswith(given)
@@ -47,20 +52,30 @@ def confirms(given: str, name: str, cluster_id: str, *, foreign: bool) -> bool:
 def refusals_of(
     archive: ArchiveFacts, present: Present, peers: Sequence[Peer], options: RestoreOptions
 ) -> tuple[Refusal, ...]:
-    found = [_refuse_digest(archive, options), _refuse_name(archive, present, options)]
-    found += [_refuse_sections(archive, options), _refuse_versions(archive, options)]
-    found += [_refuse_rehearsal_change(present, options)]
+    """Run all preflight checks and return the reasons to refuse the restore."""
+    results = [
+        _check_sha256(archive, options),
+        _check_cluster_confirmation(archive, present, options),
+    ]
+    results += [
+        _check_excluded_sections(archive, options),
+        _check_extension_versions(archive, options),
+    ]
+    results += [_check_rehearsal_change(present, options)]
     start, stop = start_and_stop(archive, present, options)
     if not is_finishing(archive, present, options):
-        found += [_refuse_peers(peers, options, stop)]
-        found += [_refuse_again(archive, present, options, start)]
-        found += [_refuse_joined(present, options)]
-    return tuple(refusal for refusal in found if refusal is not None)
+        results += [_check_running_peers(peers, options, stop)]
+        results += [_check_repeated_forced_restore(archive, present, options, start)]
+        results += [_check_undo_after_join(present, options)]
+    return tuple(refusal for refusal in results if refusal is not None)
 
 
 def is_finishing(archive: ArchiveFacts, present: Present, options: RestoreOptions) -> bool:
-    """Whether the same restore was done before and no node was started since. A plain one that has
-    its receipt is done anew: the operator asked, and nothing is lost by it."""
+    """Return whether this restore was already done and no node has been started since.
+
+    A plain restore that has its receipt is repeated instead: the operator asked for it, and it
+    loses nothing.
+    """
     if not present.untouched or not (present.unfinished or options.force_bootstrap):
         return False
     receipt = present.unfinished or present.receipt
@@ -72,7 +87,7 @@ def is_finishing(archive: ArchiveFacts, present: Present, options: RestoreOption
     )
 
 
-def _refuse_rehearsal_change(present: Present, options: RestoreOptions) -> Refusal | None:
+def _check_rehearsal_change(present: Present, options: RestoreOptions) -> Refusal | None:
     """Refuse to turn a real cluster into a rehearsal, or to mistake a rehearsal for a real one."""
     if options.rehearsal and not (present.is_empty or present.is_rehearsal):
         return Refusal(
@@ -88,42 +103,45 @@ def _refuse_rehearsal_change(present: Present, options: RestoreOptions) -> Refus
     return None
 
 
-def _refuse_digest(archive: ArchiveFacts, options: RestoreOptions) -> Refusal | None:
-    wanted = options.expect_sha256
-    if wanted is None or wanted.lower() == archive.sha256:
+def _check_sha256(archive: ArchiveFacts, options: RestoreOptions) -> Refusal | None:
+    expected = options.expect_sha256
+    if expected is None or expected.lower() == archive.sha256:
         return None
     return Refusal(
-        f"{archive.path} has the sha256 {archive.sha256}, expected was {wanted}",
-        "this is another file than the one you mean: compare with heroctl snapshot inspect",
+        f"{archive.path} has the sha256 {archive.sha256}, but {expected} was expected",
+        "this is not the expected file: check it with heroctl snapshot inspect",
     )
 
 
-def _refuse_sections(archive: ArchiveFacts, options: RestoreOptions) -> Refusal | None:
+def _check_excluded_sections(archive: ArchiveFacts, options: RestoreOptions) -> Refusal | None:
     missing = sorted({*options.without} - {*archive.left_out})
     if not missing:
         return None
     return Refusal(
         f"there is no {' and no '.join(missing)} in the archive",
-        "heroctl snapshot inspect FILE shows those that it has; leave the --without out",
+        "remove it from --without; heroctl snapshot inspect FILE lists the archive's sections",
     )
 
 
-def _refuse_versions(archive: ArchiveFacts, options: RestoreOptions) -> Refusal | None:
-    """A running node would stop over rows that its extension misreads. A stopped one says so at its
-    start: only the service knows its versions."""
+def _check_extension_versions(archive: ArchiveFacts, options: RestoreOptions) -> Refusal | None:
+    """Refuse rows written by a newer version of an extension than the node runs.
+
+    A running node would stop on rows that its extension misreads. A stopped node reports this at
+    its next start, because only the embedding service knows its extension versions.
+    """
     for section, version in archive.versions.items():
         name, known = section.removeprefix(PREFIX), options.extensions.get(section, version)
         if known < version:
             return Refusal(
-                f"rows of extension {name} were written by version {version}, this node has "
+                f"rows of extension {name} were written by version {version}, but this node has "
                 f"version {known}",
-                f"start it with version {version} or a newer one, or restore "
+                f"start the node with version {version} or later, or restore "
                 f"--without {in_command(section)}",
             )
     return None
 
 
-def _refuse_name(
+def _check_cluster_confirmation(
     archive: ArchiveFacts, present: Present, options: RestoreOptions
 ) -> Refusal | None:
     name, head = present.cluster_name or archive.header.cluster_name, archive.header
@@ -134,99 +152,106 @@ def _refuse_name(
         return None
     if not foreign:
         return Refusal(
-            f"--confirm-cluster says {given}, this is cluster {name}",
-            "check that you are on the right machine and in the right data folder",
+            f"--confirm-cluster is {given}, but this is cluster {name}",
+            "check that you are on the right machine and in the right data directory",
         )
     return Refusal(
-        f"the archive is of another cluster: id {head.cluster_id} ({head.cluster_name}), "
-        f"the folder has {present.cluster_id} ({name})",
-        f"if all of {name} shall be replaced by it, give the archive's id, as a name is not "
-        f"enough: --confirm-cluster {in_command(head.cluster_id[:ID_CHARACTERS_MIN])}",
+        f"the archive is from another cluster: id {head.cluster_id} ({head.cluster_name}), "
+        f"but the data directory has {present.cluster_id} ({name})",
+        f"to replace all of {name} with it, confirm with the archive's cluster id instead of a "
+        f"name: --confirm-cluster {in_command(head.cluster_id[:ID_CHARACTERS_MIN])}",
     )
 
 
-def _refuse_peers(peers: Sequence[Peer], options: RestoreOptions, stop: str) -> Refusal | None:
+def _check_running_peers(
+    peers: Sequence[Peer], options: RestoreOptions, stop: str
+) -> Refusal | None:
     serving = [f"{peer.name} ({peer.address})" for peer in peers if peer.has_quorum]
     if serving:
         return Refusal(
-            f"the cluster serves with a quorum: {', '.join(serving)}", _around_quorum(options, stop)
+            f"the cluster is running with a quorum: {', '.join(serving)}",
+            _build_quorum_hint(options, stop),
         )
     if peers and not options.force_bootstrap:
-        up = ", ".join(f"{peer.name} ({peer.address})" for peer in peers)
+        running = ", ".join(f"{peer.name} ({peer.address})" for peer in peers)
         return Refusal(
-            f"nodes of this cluster are running: {up}",
-            f"stop them first: {stop}; if they have lost their quorum for good: "
+            f"nodes of this cluster are running: {running}",
+            f"stop them first: {stop}; if they have permanently lost their quorum: "
             f"{'--force' if options.undo else '--force-bootstrap'}",
         )
     return None
 
 
-def _around_quorum(options: RestoreOptions, stop: str) -> str:
-    """How to go back although the cluster serves, which nothing overrides."""
+def _build_quorum_hint(options: RestoreOptions, stop: str) -> str:
+    """Return the hint for a restore refused because the cluster still has a quorum."""
     if options.undo:
-        return f"nothing overrides a serving quorum; stop them first: {stop}"
-    instead = " in place of --force-bootstrap" if options.force_bootstrap else ""
-    return f"say --online on one of them{instead}: nobody has to stop; or stop them first: {stop}"
+        return f"no option overrides a running quorum; stop the nodes first: {stop}"
+    instead = " instead of --force-bootstrap" if options.force_bootstrap else ""
+    return f"use --online{instead} on one of these nodes, or stop them all first: {stop}"
 
 
-def _refuse_joined(present: Present, options: RestoreOptions) -> Refusal | None:
-    """Others have put their old data away for the restored generation, and may have written."""
+def _check_undo_after_join(present: Present, options: RestoreOptions) -> Refusal | None:
+    """Refuse an undo after other nodes have joined the restored generation.
+
+    They have quarantined their old data and may have accepted writes.
+    """
     if not options.undo or options.force_bootstrap or not present.others:
         return None
     return Refusal(
-        f"{', '.join(present.others)} joined the restored generation: what was written there since "
+        f"{', '.join(present.others)} joined the restored generation: writes since the restore "
         "would be lost",
-        "if that is what you want, stop all nodes and say --force; the safety copy keeps it",
+        "to undo it anyway, stop all nodes and pass --force; the safety copy keeps those writes",
     )
 
 
-def _refuse_again(
+def _check_repeated_forced_restore(
     archive: ArchiveFacts, present: Present, options: RestoreOptions, start: str
 ) -> Refusal | None:
-    """The same forced restore twice is an accident: a unit file with the flag in it."""
+    """Refuse to repeat a forced restore, as when the flag was left in a systemd unit."""
     receipt = present.unfinished or present.receipt
     link = (receipt.get("generation"), receipt.get("restore_id"))
-    # --latest finds another archive each time: the backups that were made since.
+    # --latest finds a different archive each time, because new backups have been taken since.
     newest = options.newest and not present.runs and link in archive.lineage
     is_same = receipt.get("archive_sha256") == archive.sha256
-    again = is_same or (newest and receipt.get("forced"))
-    if not options.force_bootstrap or not again or link not in present.lineage:
+    is_repeat = is_same or (newest and receipt.get("forced"))
+    if not options.force_bootstrap or not is_repeat or link not in present.lineage:
         return None
-    look = "heroctl status shows it" if present.runs else f"start it: {start}"
-    which = "this" if is_same else "the then newest"
+    next_step = "check it with heroctl status" if present.runs else f"start it: {start}"
+    which = "this archive" if is_same else "the newest archive at the time"
     when = receipt.get("restored_at")
     return Refusal(
-        f"{which} archive was restored here at {when} as generation {link[0]}, which this folder "
-        "still holds; once more would drop what was written since",
-        f"{look}. If you do mean it: stop all nodes and restore without --force-bootstrap",
+        f"{which} was restored here at {when} as generation {link[0]}, which this data directory "
+        "still holds; restoring again would discard the writes since then",
+        f"{next_step}. To restore anyway, stop all nodes and restore without --force-bootstrap",
     )
 
 
 def warnings_of(archive: ArchiveFacts, present: Present) -> list[str]:
-    found = []
+    """Return warnings about the archive and the target that do not prevent a restore."""
+    warnings = []
     if archive.header.stale:
-        found.append(
+        warnings.append(
             "the archive was saved without a quorum: it may lack writes that were acknowledged"
         )
     if not archive.encrypted:
-        found.append("the archive is not encrypted: nothing proves who wrote it")
+        warnings.append("the archive is not encrypted: its origin cannot be verified")
     if present.cluster_name not in ("", archive.header.cluster_name):
-        found.append(
-            f"the archive was saved in cluster {archive.header.cluster_name}: here the name stays "
-            f"{present.cluster_name}"
+        warnings.append(
+            f"the archive was saved in cluster {archive.header.cluster_name}; this cluster keeps "
+            f"the name {present.cluster_name}"
         )
     if present.unreadable is not None:
-        found.append(
-            f"the present state cannot be read ({present.unreadable}): "
-            "what is lost is not known, and there is no safety copy"
+        warnings.append(
+            f"the current state cannot be read ({present.unreadable}): "
+            "the losses are unknown, and there is no safety copy"
         )
     if present.unapplied is not None:
-        found.append(
-            f"the present state is known only up to revision {present.revision}: the list of "
+        warnings.append(
+            f"the current state is known only up to revision {present.revision}: the list of "
             f"losses and the safety copy do not cover {present.unapplied}"
         )
     if present.doubtful:
-        found.append(
+        warnings.append(
             f"{counted(present.doubtful, 'write')} may not have been acknowledged; "
             f"{'it is' if present.doubtful == 1 else 'they are'} kept in the safety copy"
         )
@@ -234,5 +259,7 @@ def warnings_of(archive: ArchiveFacts, present: Present) -> list[str]:
         present.lineage, archive.lineage
     )
     if not present.is_empty and present.cluster_id == archive.header.cluster_id and not related:
-        found.append("the archive comes from a restore that this folder knows nothing of")
-    return found
+        warnings.append(
+            "the archive comes from a restore that is not in this data directory's history"
+        )
+    return warnings

@@ -1,8 +1,8 @@
-"""Preparing a restore or a forced bootstrap: everything is read and verified, nothing is changed.
+"""Prepare a restore or forced bootstrap: read and verify everything, and change nothing.
 
-What it gives back is done by recovery/execution.py. The way back from a restore is a restore like
-any other, of the rows that the folder had before: the next generation, the same fences, the same
-steps, and a safety copy of what was restored.
+recovery/execution.py executes the result. Undoing a restore is an ordinary restore of the rows that
+the data directory had before. It creates the next generation with the same fencing and steps, and
+writes a safety copy of the restored state.
 """
 
 from __future__ import annotations
@@ -29,16 +29,17 @@ from .facts import METRICS, ArchiveFacts, Peer, Present, RestoreOptions, StoredE
 from .plan import RestorePlan, make_plan, refuse_other_plan
 from .target import RestoreTarget, Stored
 
-Probe = Callable[[Sequence[str]], Sequence[Peer]]  # addresses → the nodes that answer there
-Source = Callable[[Stored], tuple[ArchiveFacts, Content]]  # what the folder holds → what comes
+Probe = Callable[[Sequence[str]], Sequence[Peer]]  # Returns the nodes that respond at addresses.
+# Given the target's state, returns the state to restore.
+Source = Callable[[Stored], tuple[ArchiveFacts, Content]]
 FindEnds = Callable[[], StoredEnds]
 _WARNINGS_MAX: Final = 5
 
 
 def from_archive(archive: Archive, name: str, keys: Sequence[BackupKey]) -> Source:
-    """The rows of an archive, which the operator knows by `name`."""
+    """Return a restore source that reads an archive, shown to the operator as `name`."""
 
-    def read(_: Stored) -> tuple[ArchiveFacts, Content]:
+    def read_archive(_: Stored) -> tuple[ArchiveFacts, Content]:
         content, outline = read_content(archive, keys), archive.outline
         facts = ArchiveFacts(
             name,
@@ -47,13 +48,14 @@ def from_archive(archive: Archive, name: str, keys: Sequence[BackupKey]) -> Sour
             outline.manifest.header,
             outline.manifest.encryption is not None,
             counts_of(content.view),
-            # Without any of these somebody gave the archive's own key, and has one of them.
+            # If no key matches, the caller supplied the archive's file key and so holds one of its
+            # keys.
             tuple(i for i in outline.key_ids if i in {key.key_id for key in keys})
             or outline.key_ids,
         )
         return facts, content
 
-    return read
+    return read_archive
 
 
 def prepare(
@@ -66,66 +68,83 @@ def prepare(
     peers: Sequence[str] = (),
     *,
     thorough: bool = False,
-    shown: RestorePlan | None = None,
+    confirmed_plan: RestorePlan | None = None,
     find_ends: FindEnds = StoredEnds,
 ) -> PreparedRestore:
-    """Reads and verifies everything and asks the peers; changes nothing. ArchiveError, NoKey,
-    WrongKey when the archive cannot be used. `keys` open the folder; `peers` are addresses to ask
-    beside those that the folder knows.
+    """Read and verify the source, probe the peers, and build the restore plan.
 
-    `thorough` also looks for rows that a sound state would not have, which takes as long as all the
-    rest: for a dry run. `shown` is the plan that the operator said yes to, CommandRejected conflict
-    when it does not hold any more. `find_ends` lists the destinations."""
+    Nothing is changed.
+
+    Args:
+        source: Reads the state to restore.
+        target: The data directory or running cluster to restore into.
+        keys: The keys that decrypt the target's keyring.
+        options: The restore options.
+        clock: The clock that dates the plan.
+        probe: Returns the nodes that respond at the given addresses.
+        peers: Addresses to probe in addition to those that the target knows.
+        thorough: Also check the rows against the state invariants. This doubles the time, so it is
+            meant for dry runs.
+        confirmed_plan: The plan that the operator confirmed, if any.
+        find_ends: Lists the end of each timeline at the destinations.
+
+    Raises:
+        ArchiveError: The archive cannot be used. This includes NoKey and WrongKey.
+        CommandRejected: The confirmed plan is no longer valid (`conflict`).
+    """
     stored = target.stored()
-    facts, content = _without(*source(stored), options.without)
-    now_ms, restored = clock.time_ms() if shown is None else shown.now_ms, content.view
+    facts, content = _exclude_sections(*source(stored), options.without)
+    now_ms, restored = (
+        clock.time_ms() if confirmed_plan is None else confirmed_plan.now_ms,
+        content.view,
+    )
     try:
         losses = losses_of(stored, content, keys)
         revived = revived_tokens(stored.view, restored, now_ms)
     except Exception as error:
-        if options.online:  # without a safety copy an online restore leaves no way back
+        if options.online:  # Without a safety copy, an online restore cannot be undone.
             raise
         # Rows that cannot be compared must not block the restore that replaces them.
         present = replace(stored.facts, unreadable=describe_error(error), unapplied=None)
         stored = replace(stored, facts=present, view=None)
         losses, revived = (), revived_tokens(None, restored, now_ms)
-    ends = find_ends() if shown is None else shown.stored
+    ends = find_ends() if confirmed_plan is None else confirmed_plan.stored
     plan = make_plan(
         facts,
         stored.facts,
-        probe(sorted(_addresses(stored) | set(peers))),
+        probe(sorted(_list_peer_addresses(stored) | set(peers))),
         options,
-        restore_id=secrets.token_hex(8) if shown is None else shown.restore_id,
+        restore_id=secrets.token_hex(8) if confirmed_plan is None else confirmed_plan.restore_id,
         now_ms=now_ms,
         losses=losses,
         revived_tokens=revived,
         warnings=tuple(violations(restored)[:_WARNINGS_MAX]) if thorough else (),
         stored=ends,
     )
-    if shown is not None and not plan.refusals:  # those say why themselves
-        refuse_other_plan(shown, plan)
+    if confirmed_plan is not None and not plan.refusals:  # A refusal gives a more specific reason.
+        refuse_other_plan(confirmed_plan, plan)
         plan = replace(plan, was_shown=True)
     return PreparedRestore(plan, content, stored, target, keys, clock)
 
 
-def _without(
+def _exclude_sections(
     facts: ArchiveFacts, content: Content, sections: Sequence[str]
 ) -> tuple[ArchiveFacts, Content]:
-    """What comes back, without the sections that shall not."""
+    """Remove `sections` from the content, and update the archive's facts to match."""
     tables = content.view.tables
     left_out = {name: tables[name].count for name in sections if name in tables}
     content = without(content, left_out)
-    more = {
+    extra_counts = {
         kind: table.count
         for kind, table in content.view.tables.items()
         if table.count and (kind in ("ingress", METRICS) or is_extension(kind))
     }
-    counts, versions = {**facts.counts, **more}, content.view.versions
+    counts, versions = {**facts.counts, **extra_counts}, content.view.versions
     return replace(facts, left_out=left_out, counts=counts, versions=versions), content
 
 
-def _addresses(stored: Stored) -> set[str]:
-    """Everybody who may serve the cluster that is about to be replaced."""
+def _list_peer_addresses(stored: Stored) -> set[str]:
+    """Return the addresses of other nodes that may be serving the cluster being replaced."""
     facts = stored.facts
     return {
         spec.address
@@ -136,10 +155,13 @@ def _addresses(stored: Stored) -> set[str]:
 
 
 def from_former(target: RestoreTarget, keys: Sequence[BackupKey]) -> Source:
-    """The rows of the generation before the newest restore; `keys` open its keyring. RecoveryError
-    when there is nothing to undo."""
+    """Return a restore source that reads the generation replaced by the latest restore.
 
-    def read(stored: Stored) -> tuple[ArchiveFacts, Content]:
+    `keys` decrypt that generation's keyring. The source raises RecoveryError if there is nothing to
+    undo.
+    """
+
+    def read_previous_generation(stored: Stored) -> tuple[ArchiveFacts, Content]:
         name = former_of(stored.facts)
         former = target.former(name)
         receipt = stored.facts.receipt or stored.facts.unfinished
@@ -149,19 +171,19 @@ def from_former(target: RestoreTarget, keys: Sequence[BackupKey]) -> Source:
         )
         if former is None or former.view is None:
             raise RecoveryError(
-                f"generation {name}, which the restore replaced, is not kept here any more",
+                f"generation {name}, which the restore replaced, is no longer on this node",
                 hint=hint,
             )
         if former.facts.unapplied is not None:
             raise RecoveryError(
-                f"generation {name} cannot be brought back completely: it would lack "
+                f"generation {name} cannot be restored completely: it would lack "
                 f"{former.facts.unapplied}",
                 hint=hint,
             )
         view = former.view
         facts = ArchiveFacts(
             path=f"generation {name}",
-            sha256=_digest(view),
+            sha256=_compute_state_digest(view),
             size_bytes=0,
             header=replace(header_of(former, view, view.time_ms), stale=False),
             encrypted=True,
@@ -169,41 +191,41 @@ def from_former(target: RestoreTarget, keys: Sequence[BackupKey]) -> Source:
         )
         return facts, Content(view, keyring_of(view, keys), former.audit.head())
 
-    return read
+    return read_previous_generation
 
 
 def former_of(present: Present) -> str:
-    """The folder name of the generation that the newest restore replaced."""
+    """Return the directory name of the generation that the latest restore replaced."""
     receipt = present.unfinished or present.receipt
     link = (receipt.get("generation"), receipt.get("restore_id"))
     if not present.lineage or link != present.lineage[-1]:
         raise RecoveryError(
-            "the present generation was not restored in this folder: there is nothing to undo",
+            "the current generation was not restored on this node: there is nothing to undo",
             hint="run it on the node where the restore was done",
         )
     if receipt.get("undo") and not present.unfinished:
         raise RecoveryError(
-            f"the restore was undone already at {receipt['restored_at']}",
-            hint="to have the restored state again, restore its archive or the safety copy",
+            f"the restore was already undone at {receipt['restored_at']}",
+            hint="to return to the restored state, restore its archive or the safety copy",
         )
     if present.epoch > receipt.get("epoch", present.epoch):
         raise RecoveryError(
-            f"the cluster was restored into while it ran, after the restore of "
-            f"{receipt['restored_at']}: no generation was replaced then",
-            hint="restore the safety copy of that: the newest "
-            f"before-restore-{receipt['generation']}-*.tar.gz in backups/ of the node that did it",
+            f"an online restore followed the restore of {receipt['restored_at']}, and it cannot be "
+            "undone because it replaced no generation",
+            hint="restore its safety copy: the newest "
+            f"before-restore-{receipt['generation']}-*.tar.gz in backups/ on the node that ran it",
         )
     former = receipt.get("former")
     if former is None:
         raise RecoveryError(
-            f"the folder was empty before the restore of {receipt['restored_at']}: there is "
-            "nothing to go back to",
+            f"the data directory was empty before the restore of {receipt['restored_at']}: there "
+            "is no earlier state to return to",
             hint="restore another archive: heroctl snapshot restore FILE",
         )
     return str(former)
 
 
-def _digest(view: View) -> str:
-    """What stands for these rows, as the sha256 of a file does for an archive."""
-    prints = (f"{kind} {view.fingerprint(kind):064x}\n" for kind in view.kinds)
-    return sha256("".join(prints).encode()).hexdigest()
+def _compute_state_digest(view: View) -> str:
+    """Return a SHA-256 digest of a state's rows, used in place of an archive's checksum."""
+    fingerprints = (f"{kind} {view.fingerprint(kind):064x}\n" for kind in view.kinds)
+    return sha256("".join(fingerprints).encode()).hexdigest()

@@ -1,8 +1,9 @@
-"""Choose the revision at which a restored cluster continues. Pure.
+"""Choose the revision at which a restored cluster continues.
 
-Fencing tokens and `expect` need revisions that never repeat, but nobody knows how far a lost
-cluster got. The clock bounds that if the cluster averaged under one write per millisecond. It also
-keeps revisions at twelve digits or fewer until 2057, which the order of segment names relies on.
+Fencing tokens and `expect` need revisions that never repeat, but the last revision of a lost
+cluster is unknown. The clock bounds it if the cluster averaged under one write per millisecond. The
+clock also keeps revisions at twelve digits or fewer until 2057, which the order of segment names
+relies on.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""What a restore needs of the place where it writes: the port, and the values that cross it.
+"""The interfaces of restore targets and restore test targets, and the values they use.
 
-The adapter is recovery/offline_target.py, for a stopped folder and for one whose node is frozen.
+recovery/offline_target.py implements `RestoreTarget` for a stopped or frozen node, and
+recovery/online_target.py for a running cluster.
 """
 
 from __future__ import annotations
@@ -21,8 +22,15 @@ from .plan import RestorePlan
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """What the folder holds now. `view` is None when there is nothing, or nothing that can be read;
-    `index` and `term` are those of the last log entry in it."""
+    """The state that a restore target holds.
+
+    Attributes:
+        facts: The target's identity, members and restore history.
+        view: The rows, or None if the target is empty or unreadable.
+        index: The index of the last log entry included in `view`.
+        term: The term of that entry.
+        audit: The audit log.
+    """
 
     facts: Present
     view: View | None = None
@@ -32,84 +40,109 @@ class Stored:
 
 
 class RestoreTarget(Protocol):
-    """A data folder, or the place where one will be. Each step may be killed and done again."""
+    """A data directory or running cluster that a restore writes to.
+
+    Each step can be killed and repeated.
+    """
 
     def stored(self) -> Stored:
-        """The present state; changes nothing."""
+        """Read the current state without changing anything."""
 
     def latest(self, stored: Stored) -> Stored:
-        """The present state as it is by now, `stored` before: a running cluster is written on."""
+        """Return the current state, which in a running cluster may be newer than `stored`."""
 
     def former(self, name: str) -> Stored | None:
-        """The state of a generation that this folder had before; None when it is not kept any more.
-        ArchiveError or NodeFault when it cannot be read."""
+        """Read the earlier generation `name`, or return None if it is no longer kept.
+
+        Raises ArchiveError or NodeFault if it cannot be read.
+        """
 
     def prepare(self) -> None:
-        """Makes folder and spool where there are none."""
+        """Create the data directory and the spool if they do not exist."""
 
     @property
-    def spool(self) -> Path: ...
+    def spool(self) -> Path:
+        """The directory for temporary files."""
 
     @property
-    def backups(self) -> Path: ...
+    def backups(self) -> Path:
+        """The directory for the safety copy."""
 
     @property
     def reports(self) -> Path | None:
-        """Where reports of restores are kept; None for a test, which leaves nothing behind."""
+        """The directory for restore reports, or None for a restore test, which leaves none."""
 
     def wrapping_key(self) -> BackupKey:
-        """The key that this node will open the keyring with."""
+        """Return the key that this node will open the keyring with."""
 
     def stage(self, plan: RestorePlan, state: DumpState) -> None:
-        """Writes the new generation where nothing looks, durably and verified."""
+        """Write the new generation to a staging location, durably and verified."""
 
     def publish(self, plan: RestorePlan) -> None:
-        """Moves it to its place in one rename; still nothing uses it."""
+        """Move the staged generation into place with one rename, without activating it."""
 
     def switch(self, plan: RestorePlan, over: Stored | None = None) -> bool:
-        """The one rename after which the new generation counts. With `over` only while the state is
-        what it was there: False, and nothing is changed, when rows were written since."""
+        """Activate the new generation in one atomic step, and return whether that was done.
+
+        With `over`, return False and change nothing if rows were written since that state.
+        """
 
     def replaced(self, before: Stored) -> Stored | None:
-        """What the switch found; `before` itself when nothing was written since that. None when it
-        cannot be said any more."""
+        """Return the state that the switch replaced, or None if it is no longer known.
+
+        This is `before` itself if nothing was written in between.
+        """
 
     def write_receipt(self, receipt: Mapping[str, Any]) -> None:
-        """Notes what was done; the last step."""
+        """Record that the restore is complete. This is the last step."""
 
 
-KEY_HEADER: Final = "X-Heroctl-Archive-Key"  # of a test in another cluster: no log has it
-FILE_KEY_HEADER: Final = "X-Heroctl-File-Key"  # opens the archive that is sent, and no other
+# The one-time key of a restore test on another cluster. It is a header so that it is never logged.
+KEY_HEADER: Final = "X-Heroctl-Archive-Key"
+FILE_KEY_HEADER: Final = "X-Heroctl-File-Key"  # Its key decrypts only the uploaded archive.
 
 
 @dataclass(frozen=True, slots=True)
 class DrillResult:
-    """What a target found in an archive, and the seconds of each phase up to the first write; none
-    when it could not be restored."""
+    """The checks of a restore test, and the seconds of each phase up to the first write.
+
+    `seconds` is empty if the archive could not be restored.
+    """
 
     checks: tuple[Check, ...]
     seconds: Mapping[str, float]
 
 
 class DrillTarget(Protocol):
-    """Where restore tests restore: never the cluster whose backup is tested."""
+    """A node or cluster that restore tests restore into, never the cluster being tested."""
 
     @property
-    def name(self) -> str: ...
+    def name(self) -> str:
+        """The name of the target in reports."""
 
     def test(self, archive: Path) -> DrillResult:
-        """Restores, checks, and leaves nothing behind. A bad archive is a check that did not pass;
-        raises WrongKey when no key here opens it, another HeroctlError when there is no verdict."""
+        """Restore and check an archive, leaving nothing behind.
+
+        A bad archive results in a failed check.
+
+        Raises:
+            WrongKey: No available key decrypts the archive.
+            HeroctlError: The test could not reach a verdict.
+        """
 
     def close(self) -> None:
-        """Ends a test that is under way: it has no verdict then. Any thread."""
+        """Stop a running test, which gets no verdict. This is thread-safe."""
 
 
 class AddsChanges(Protocol):
-    """Makes an archive of a snapshot and the pieces in a folder, where it burdens nobody."""
+    """A builder of an archive from a snapshot and change segments, outside the live node."""
 
     def add(self, snapshot: Path, pieces: Path, file: Path) -> MadeOf | None:
-        """What the new archive `file` is made of; errors and None as of recovery/replay.py."""
+        """Replay the segments in `pieces` onto `snapshot` and write the archive `file`.
+
+        Return what the archive was built from. See recovery/replay.py for the errors and for when
+        the result is None.
+        """
 
     def close(self) -> None:
-        """Ends what is under way. Any thread."""
+        """Stop any work in progress. This is thread-safe."""

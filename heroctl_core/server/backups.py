@@ -147,7 +147,7 @@ def list_tests(node: Node, actor: Actor, _: Call) -> Reply:
 
 def ask_test(node: Node, actor: Actor, _: Call) -> Reply:
     """Start a restore test on this node and return the name under which it will be listed."""
-    return Reply({"name": node.restore_tests.ask(actor=actor)})
+    return Reply({"name": node.restore_tests.start(actor=actor)})
 
 
 def shown_test(test: RestoreTest, cluster: str) -> dict[str, Any]:

@@ -105,7 +105,7 @@ def test_a_running_cluster_goes_back(
     done = at("node-2", *words, "--yes", "--confirm-cluster", CLUSTER)
     assert done.returncode == 0, done.stderr
     assert "restored: cluster local, generation 1" in done.stdout
-    assert "tokens are the archive's" in done.stdout
+    assert "only the archive's tokens are valid" in done.stdout
     cluster.start("node-3")
     cluster.wait_ready()
     for name in cluster.nodes:
@@ -219,7 +219,7 @@ def test_a_restore_is_undone(
     assert done.returncode == 0, done.stderr
     assert "undone: cluster local, generation 3" in done.stdout
     again = at("node-1", "snapshot", "undo-restore", *yes)
-    assert again.returncode == 9 and "undone already" in again.stderr
+    assert again.returncode == 9 and "already undone" in again.stderr
     cluster.start()
     cluster.wait_ready()
     assert jobs(cluster, "node-1") == ["b", "c", "later"]

@@ -53,7 +53,7 @@ def test_one_is_done_and_the_other_is_told(tmp_path: Path) -> None:
         codes = {process.returncode: name for name, process in operators.items()}
         done, told = codes.pop(0), codes.popitem()
         assert told[0] in (9, 13), said
-        words = {9: "this node has a quorum", 13: "another restore into this node is under way"}
+        words = {9: "this node has a quorum", 13: "another restore into this node is in progress"}
         assert words[told[0]] in said[told[1]]
         cluster.start("node-2", "node-3")
         cluster.wait_whole()

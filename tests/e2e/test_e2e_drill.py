@@ -156,7 +156,7 @@ def test_a_target_without_an_address_is_no_silence(clusters: tuple[LocalNode, Lo
 
         (found,) = wait(ended)
     assert found["verdict"] == "cannot_test"
-    assert "which clusters: does not name; add it: " in found["error"]
+    assert "which is not defined in clusters; add it: " in found["error"]
 
 
 def test_a_cluster_that_does_not_say_so_is_never_wiped(
@@ -167,7 +167,7 @@ def test_a_cluster_that_does_not_say_so_is_never_wiped(
     for node, token in ((production, "let-me-test"), (staging, "another")):
         with (
             over_tls(node, token) as client,
-            pytest.raises(CommandRejected, match=r"does not say|is not the token"),
+            pytest.raises(CommandRejected, match=r"does not allow|does not match"),
         ):
             client.upload("/v1/drill", {}, io.BytesIO(b"x"), 1)
     with production.client() as client:
@@ -185,7 +185,7 @@ def test_a_cluster_is_never_wiped_for_the_test_of_its_own_backup(
     archive, key = (tmp_path / "own").read_bytes(), staging.folder.parent / "backup.key"
     with (
         over_tls(staging, "let-me-test") as client,
-        pytest.raises(RecoveryError, match="is of the cluster that should be wiped"),
+        pytest.raises(RecoveryError, match="would wipe the cluster that the archive"),
     ):
         headers = {KEY_HEADER: key.read_text().strip()}
         client.upload("/v1/drill", {}, io.BytesIO(archive), len(archive), headers=headers)

@@ -39,7 +39,7 @@ WRITER = Path(__file__).with_name("embedded_writer.py")
 def test_a_folder_or_key_beside_a_configuration_is_refused(tmp_path: Path, given: str) -> None:
     """It would be dropped, and the service write into the folder that the configuration names."""
     config = Config(node=Node(data_dir=tmp_path / "configured"))
-    with pytest.raises(UsageError, match="data_dir and key_file are for a node without a config"):
+    with pytest.raises(UsageError, match="data_dir and key_file cannot be combined with a config"):
         ControlPlane.open(config, **{given: tmp_path / "meant"})  # type: ignore[arg-type]
     assert not (tmp_path / "configured").exists()
 

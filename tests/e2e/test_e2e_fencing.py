@@ -208,7 +208,7 @@ def test_a_scratch_restore_does_not_disturb_a_healthy_cluster(
     is there."""
     archive = three.begin()
     config = three.scratch()
-    with pytest.raises(RecoveryError, match="serves with a quorum"):
+    with pytest.raises(RecoveryError, match="is running with a quorum"):
         three.restore("scratch", archive, config)
     three.restore("scratch", archive, replace(config, raft=replace(config.raft, peers={})))
     three.nodes["scratch"] = ControlPlane.open(config, wait_s=0)

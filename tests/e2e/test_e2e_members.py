@@ -307,7 +307,7 @@ def test_a_waiting_node_is_told_whom_to_join(growing: Growing, tmp_path: Path) -
     assert (tmp_path / "n1" / "join.json").exists()
     wait(lambda: growing.voters(growing.nodes["n0"]) == 2 and plane.status().is_ready)
     wait(lambda: not (tmp_path / "n1" / "join.json").exists())
-    with pytest.raises(RecoveryError, match="belongs to cluster test already"):
+    with pytest.raises(RecoveryError, match="already belongs to cluster test"):
         plane.lifecycle.join(growing.addresses["n2"])
 
 

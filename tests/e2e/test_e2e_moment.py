@@ -63,7 +63,7 @@ def test_a_mistake_is_undone_and_a_lost_machine_rebuilt(tmp_path: Path) -> None:
             client.write("PUT", "/v1/jobs/last", {"spec": {}})
         cluster.stop()
         cluster.destroy(node.name)
-        assert "no hole" in run("snapshot", "restore", "--latest", "--dry-run")
+        assert "no gaps" in run("snapshot", "restore", "--latest", "--dry-run")
         run("snapshot", "restore", "--latest", *confirmed)
         cluster.start()
         cluster.wait_ready()

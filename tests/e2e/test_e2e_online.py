@@ -182,8 +182,8 @@ def test_two_operators_at_once(cluster: LocalCluster, archive: Path) -> None:
         said = {count: process.communicate(timeout=WAIT_S)[0] for count, process in runs.items()}
     codes = {count: process.returncode for count, process in runs.items()}
     done = {count for count, code in codes.items() if code == 0}  # both, had one ended before
-    overtaken = "another restore into this cluster|was restored into .*, after this restore began"
-    refusals = {4: "broke off before anything was changed", 14: overtaken}
+    overtaken = "another restore into this cluster|was restored by .*, after this restore began"
+    refusals = {4: "was interrupted before anything was changed", 14: overtaken}
     for count in archives.keys() - done:
         assert re.search(refusals[codes[count]], said[count]), said
     assert done

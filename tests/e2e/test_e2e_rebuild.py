@@ -27,7 +27,7 @@ def test_a_cluster_is_built_anew_from_the_bucket_and_the_key() -> None:
     assert re.findall(r"(new-\d): all 244 rows are as before", done.stdout) == [
         *("new-1", "new-2", "new-3")
     ]
-    assert re.search(r"made of +snapshot of \S+Z and \d+ pieces?, no hole\n", done.stdout)
+    assert re.search(r"made of +snapshot of \S+Z \+ \d+ change segments?, no gaps\n", done.stdout)
     assert re.search(r"missing are those of the last \d+\.\d s: ", done.stdout)
     assert "node new-1, generation 2: serving" in done.stdout
     assert re.search(r"heroctl-\S+-g2-\S+ .* far=ok", done.stdout)

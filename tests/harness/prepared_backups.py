@@ -73,21 +73,21 @@ class Bad:
 BAD: Final = {
     "restore": Bad(
         lambda row: ("ingress", "shop", pack({})) if row[0] == "ingress" else row,
-        "the archive's rows make no state",
+        "the archive's rows do not form a valid state",
     ),
     "jobs": Bad(edited("jobs", "web", spec=b"\xc1"), "job web: the spec cannot be read"),
     "secrets": Bad(
         edited("secrets", "db", sealed=KEYRING.seal("another", b"x")),
         "secret db: tag mismatch",
     ),
-    "acl": Bad(edited("acl", "token/a1", expires_ms=SAVED_MS + 9), "no token that does not expire"),
+    "acl": Bad(edited("acl", "token/a1", expires_ms=SAVED_MS + 9), "no non-expiring token"),
     "ingress": Bad(without("jobs", "web"), "ingress shop: its job web does not exist"),
     "nodes": Bad(
         lambda row: ("nodes", "n1", row[2]) if row[0] == "metrics" else row,
         "the row's fields are not those of its kind",
     ),
     "metrics": Bad(
-        as_it_is, "the newest sample is of 2023-11-13T16:13:20Z", SAVED_MS - 30 * 3600 * 1000
+        as_it_is, "the newest sample is from 2023-11-13T16:13:20Z", SAVED_MS - 30 * 3600 * 1000
     ),
 }
 

@@ -37,7 +37,7 @@ GAP = "\0"  # what is only known when it is said
 # What neither a file, an option nor a neighbour can cause: the pages are for operators, who could
 # only report it.
 DEFECTS = [
-    "the data folder is not open",
+    "the data directory is not open",
     "has no section",
     "revision and time_ms must be numbers from 0",
     "versions must be numbers by kind",

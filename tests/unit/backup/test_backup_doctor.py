@@ -240,7 +240,7 @@ def test_a_channel_that_took_nothing_tells_nobody(tmp_path: Path) -> None:
     with ControlPlane.open(config, bootstrap=True) as plane:
         plane.alerts.test()
         [text] = [f.text for f in plane.doctor.examine(actor=OPERATOR) if f.subject == "alerts"]
-    assert text == "hook took nothing: connection refused"
+    assert text == "delivery to hook failed: connection refused"
 
 
 def test_everything_is_examined_without_a_node(tmp_path: Path) -> None:

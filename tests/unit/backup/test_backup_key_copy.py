@@ -42,4 +42,4 @@ def test_status_warns_until_somebody_shows_a_copy(tmp_path: Path) -> None:
         (tmp_path / "key").unlink()
         generate_key_file(tmp_path / "key")
         found = [f for f in plane.doctor.examine(actor=OPERATOR) if f.subject == "key"]
-        assert "the node runs with another one" in found[0].text
+        assert "the node is running with a different key" in found[0].text

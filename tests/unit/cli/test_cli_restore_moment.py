@@ -57,7 +57,7 @@ def test_the_plan_says_of_when_the_state_is(
     machine = cluster.machine
     lines = dict(line.split(maxsplit=1) for line in done.out.splitlines())
     assert lines["state"] == (
-        f"revision {machine.revision} of {rfc3339(machine.time_ms)}, generation 1"
+        f"revision {machine.revision} at {rfc3339(machine.time_ms)}, generation 1"
     )
     assert "and 10 pieces, no hole" in done.out
     assert lines["metrics"].startswith("until ")

@@ -172,4 +172,4 @@ def test_exact_name_wins_over_a_pattern(
 def test_mistyped_object_is_not_taken_for_an_archive(cli: Any, word: str) -> None:
     refused = cli("snapshot", "restore-object", "--latest", word)
     assert refused.code == 2
-    assert f"{word} is no object" in refused.err and "the kinds are" in refused.err
+    assert f"{word} is not a valid object name" in refused.err and "the kinds are" in refused.err

@@ -359,6 +359,6 @@ def test_save_never_writes_among_the_files_of_a_node(
         target.parent.symlink_to(folder)
     target.write_text("as it was")
     done = cli("snapshot", "save", target, "--overwrite")
-    assert done.code == 2 and "among the node's own files" in done.err
+    assert done.code == 2 and "inside the node's data directory" in done.err
     assert target.read_text() == "as it was"
     assert cli("snapshot", "save", folder / "backups" / "now.tar.gz").code == 0

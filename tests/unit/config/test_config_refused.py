@@ -63,7 +63,10 @@ def test_the_address_of_another_cluster(tmp_path: Path, address: str, said: str 
         ("cluster: {bootstrap_expect: 3}\nraft: {peers: {b: '127.0.0.1:2'}}", "1:29: cluster.boot"),
         ("raft: {peers: {b: '127.0.0.1:2', c: '127.0.0.1:2'}}", "of two nodes, b and c"),
         ("node: {name: a}\nraft: {peers: {b: '127.0.0.1:7101'}}", "of two nodes, a and b"),
-        ("api: {listen: '127.0.0.1:7101'}", "1:15: api.listen: 127.0.0.1:7101 is also the address of"),
+        (
+            "api: {listen: '127.0.0.1:7101'}",
+            "1:15: api.listen: 127.0.0.1:7101 is also the address of",
+        ),
         ("node: {name: a}\nraft: {advertise: '127.0.0.1:9', peers: {a: '127.0.0.1:8'}}", "a is at"),
     ],
 )
@@ -167,7 +170,10 @@ def test_a_channel_that_could_reach_nobody_is_refused(
         ("type: local", "needs the key path"),
         ("type: local, path: /srv, prefix: prod/", "type local does not accept prefix"),
         ("type: s3, bucket: abc, access_key_id: AKIA", "must be set together"),
-        ("type: s3, bucket: 's3://name'", "'s3://name' is not a bucket name; allowed: only the name"),
+        (
+            "type: s3, bucket: 's3://name'",
+            "'s3://name' is not a bucket name; allowed: only the name",
+        ),
         ("type: s3, bucket: name/sub", "'name/sub' is not a bucket name; allowed: only the name"),
         ("type: s3, bucket: https://s3.example.org/name", "is not a bucket name"),
         ("type: s3, bucket: 'my backups'", "'my backups' is not a bucket name"),

@@ -108,7 +108,7 @@ def test_restore_replaces_a_log_that_cannot_be_applied(
     assert rows(node.view()) == archived
     assert files_of(old) == old_files
     assert any(f"log entry {index} " in warning for warning in report.plan.warnings)
-    assert str(report.no_safety_copy).endswith(f"stay in generations/{old.name}")
+    assert str(report.no_safety_copy).endswith(f"kept for inspection in generations/{old.name}")
     assert report.safety_copy is not None
     assert read_rows(report.safety_copy, tmp_path / "new") == before
     assert report.plan.parent.voters >= set(list(VOTERS)[1:])
@@ -128,7 +128,7 @@ def test_restore_proceeds_when_the_present_rows_cannot_be_processed(
     assert rows(node.view()) == archived
     assert report.safety_copy is None
     assert str(report.no_safety_copy).startswith("RecursionError")
-    assert str(report.no_safety_copy).endswith(f"stay in generations/{old.name}")
+    assert str(report.no_safety_copy).endswith(f"kept for inspection in generations/{old.name}")
     assert old.exists()
 
 
@@ -136,7 +136,7 @@ def test_undo_refuses_to_bring_back_part_of_a_state(node: StoppedNode, archive: 
     break_log(node)
     report = restore(archive, node.local())
     with (
-        pytest.raises(RecoveryError, match="cannot be brought back completely") as refusal,
+        pytest.raises(RecoveryError, match="cannot be restored completely") as refusal,
         offline.open_undo(node.local(), RestoreOptions(), probe=nobody, clock=LATER),
     ):
         pass

@@ -38,11 +38,11 @@ def test_what_differs_in_nothing_that_matters_holds(options: RestoreOptions) -> 
 @pytest.mark.parametrize(
     ("options", "present", "losses", "words"),
     [
-        (FORCED, replace(PRESENT, revision=118), (), "the state is not as it was"),
-        (FORCED, replace(PRESENT, known_index=131), (), "the state is not as it was"),
+        (FORCED, replace(PRESENT, revision=118), (), "the state has changed"),
+        (FORCED, replace(PRESENT, known_index=131), (), "the state has changed"),
         (FORCED, PRESENT, (Loss("secrets", 0, 1, 0),), "secrets changed since"),
         (ONLINE, PRESENT, (Loss("acl", 0, 0, 1), Loss("ext-notes", 1, 0, 0)), "acl and ext-notes"),
-        (ONLINE, replace(PRESENT, lineage=((1, "x"),)), (), "the state is not as it was"),
+        (ONLINE, replace(PRESENT, lineage=((1, "x"),)), (), "the state has changed"),
     ],
 )
 def test_another_plan_is_a_conflict(
@@ -52,7 +52,7 @@ def test_another_plan_is_a_conflict(
     with pytest.raises(CommandRejected, match=words) as caught:
         refuse_other_plan(plan(options), plan(options, present, losses))
     assert caught.value.exit_code == 14
-    assert "look at the new plan" in str(caught.value.hint)
+    assert "review the new plan" in str(caught.value.hint)
     assert options.online or "--yes" not in str(caught.value.hint)
 
 

@@ -33,7 +33,7 @@ def test_nothing_is_dated_later_than_the_restore(ahead: StoppedNode, tmp_path: P
     before = ahead.view()
     report = restore(ahead.save(tmp_path / "now.tar.gz"), ahead.local())
     after = ahead.view()
-    assert "begins at" in report.plan.warnings[-1]
+    assert "is reset to" in report.plan.warnings[-1]
     assert before.time_ms > T0 + YEAR_MS and after.time_ms == LATER.time_ms()
     assert violations(after) == []
     for (kind, key), row in rows(after).items():

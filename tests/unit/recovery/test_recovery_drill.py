@@ -62,7 +62,10 @@ def test_tokens_that_came_after_the_last_administrator() -> None:
 def test_rows_that_did_not_come_back() -> None:
     """Told with both numbers; equal numbers of other rows are found by their content."""
     view = small_state().view()
-    for expected, told in (((2, 0), "1 row came back, the archive has 2"), ((1, 0), "not those")):
+    for expected, told in (
+        ((2, 0), "restored 1 row, but the archive has 2"),
+        ((1, 0), "differ from those"),
+    ):
         (found,) = check_state(view, {"jobs": expected}, KEYRING, SAVED_MS)
         assert not found.passed
         assert told in found.told

@@ -71,7 +71,7 @@ def test_of_two_restores_at_once_the_later_one_is_told(
     saw = plane.lifecycle.restore_online(archive, RestoreOptions(dry_run=True), OPERATOR).to_json()
     plane.snapshot.restore(archive, confirm_cluster="heroctl")
     answered = RestoreOptions(confirm_cluster="heroctl", present_epoch=saw["present_epoch"])
-    with pytest.raises(CommandRejected, match=r"was restored into by operator at 20\d\d-"):
+    with pytest.raises(CommandRejected, match=r"was restored by operator at 20\d\d-"):
         plane.lifecycle.restore_online(other, answered, OPERATOR)
 
     def slow(*given: Any, **more: Any) -> PreparedRestore:
@@ -81,7 +81,7 @@ def test_of_two_restores_at_once_the_later_one_is_told(
         return prepared
 
     monkeypatch.setattr(preparing, "prepare", slow)
-    with pytest.raises(CommandRejected, match="was restored into") as caught:
+    with pytest.raises(CommandRejected, match="was restored by") as caught:
         plane.snapshot.restore(other, confirm_cluster="heroctl")
     assert caught.value.reason == "conflict" and jobs(plane) == ["kept"]
     plane.snapshot.restore(other, confirm_cluster="heroctl")
@@ -91,9 +91,9 @@ def test_of_two_restores_at_once_the_later_one_is_told(
 @pytest.mark.parametrize(
     ("given", "error", "words"),
     [
-        ({"confirm_cluster": "staging"}, RecoveryError, "staging, this is cluster heroctl"),
+        ({"confirm_cluster": "staging"}, RecoveryError, "staging, but this is cluster heroctl"),
         ({"confirm_cluster": None}, UsageError, "not the name of a cluster"),
-        ({"expect_sha256": "ab" * 32}, RecoveryError, "expected was"),
+        ({"expect_sha256": "ab" * 32}, RecoveryError, "was expected"),
         ({"without": ["jobs"]}, UsageError, "jobs cannot be left out"),
         ({"force_bootstrap": True}, RecoveryError, "has a quorum"),
         ({"actor": Actor("ci")}, CommandRejected, "ci may not"),
@@ -126,7 +126,9 @@ def test_a_program_restores_a_folder_that_is_not_open(
         with pytest.raises(RecoveryError, match="this is cluster heroctl"):
             restore(archive, data_dir=data_dir, key_file=key_file, confirm_cluster="staging")
         report = restore(archive, data_dir=data_dir, key_file=key_file, confirm_cluster="heroctl")
-        assert report.plan.next_steps[0] == "on node-1, first: start the service that carries it"
+        assert (
+            report.plan.next_steps[0] == "on node-1, first: start the service that embeds the node"
+        )
         with ControlPlane.open(data_dir=data_dir, key_file=key_file) as again:
             assert jobs(again) == ["kept"]
             again.secrets.put("db-password", b"fake")

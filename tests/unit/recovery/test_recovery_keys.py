@@ -66,7 +66,7 @@ def test_a_save_from_a_folder_asks_for_the_key_of_the_cluster(tmp_path: Path) ->
     StoppedNode(tmp_path / "source").begin().fill()
     with pytest.raises(NoKey) as caught:
         offline.save(Local(tmp_path / "source"), tmp_path / "snap.tar.gz")
-    assert caught.value.hint == "give the cluster's key file: --key-file FILE"
+    assert caught.value.hint == "pass the cluster's key file: --key-file FILE"
 
 
 def test_without_secrets_a_new_key_does_no_harm(tmp_path: Path) -> None:

@@ -143,9 +143,9 @@ def check_undo(path: Path, restored: Path, prepared: Path) -> None:
     try:
         assert undo(path).finished == (found == former)
     except RecoveryError as error:  # killed after its last step
-        assert "undone already" in error.message
+        assert "already undone" in error.message
     assert rows(node.view()) == former
-    with pytest.raises(RecoveryError, match="undone already"):
+    with pytest.raises(RecoveryError, match="already undone"):
         undo(path)
 
 

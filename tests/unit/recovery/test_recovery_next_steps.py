@@ -45,22 +45,24 @@ def test_a_node_in_another_program_is_started_by_that() -> None:
     only = Configuration({PRESENT.member_id: MemberSpec("node-1", "", voter=True)})
     alone = replace(PRESENT, members=only, fence=only)
     assert plan(present=alone).next_steps == (
-        "on node-1, first: start the service that carries it",
+        "on node-1, first: start the service that embeds the node",
     )
     made = plan(replace(ARCHIVE, counts={"ext-flags": 3}), peers=(UP,))
-    assert made.next_steps[0] == "on node-1, first: start the service that carries it"
+    assert made.next_steps[0] == "on node-1, first: start the service that embeds the node"
     assert made.next_steps[1] == "on node-1: heroctl status # wait for a leader"
-    assert "stop them first: end the service that carries it" in refusal(made)
+    assert "stop them first: stop the service that embeds the node" in refusal(made)
 
 
 def test_what_becomes_of_each_node() -> None:
     """The others follow a restore of their cluster, and none of another one."""
-    here = "takes the restored state, as the only voter until others join"
-    joins = "puts its data into quarantine and joins as a new member"
+    here = "gets the restored state and is the only voter until others join"
+    joins = "quarantines its data and joins as a new member"
     assert plan().nodes == {"node-1": here, "node-2": joins, "node-3": joins}
     foreign = plan(FOREIGN, options=RestoreOptions(confirm_cluster=FAR))
-    assert foreign.nodes["node-2"] == "stays in its cluster, until its data folder is moved away"
-    assert "on node-2, then: move its data folder away, sudo" in foreign.next_steps[2]
+    assert (
+        foreign.nodes["node-2"] == "stays in its old cluster until its data directory is moved away"
+    )
+    assert "on node-2, then: move its data directory away, sudo" in foreign.next_steps[2]
     assert plan(present=NEW_DISK).nodes == {"node-1": here}
 
 
@@ -73,4 +75,4 @@ def test_a_node_that_runs_is_not_told_to_start() -> None:
         OTHERS_GONE,
     )
     again = plan(present=replace(RESTORED, runs=True), options=RestoreOptions(force_bootstrap=True))
-    assert "| heroctl status shows it. If you do mean it" in refusal(again)
+    assert "| check it with heroctl status. To restore anyway" in refusal(again)

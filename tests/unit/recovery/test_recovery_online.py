@@ -116,11 +116,11 @@ def test_who_may_and_what_is_asked_first(plane: ControlPlane, archive: Path) -> 
     changes nothing."""
     with pytest.raises(CommandRejected, match="may not restore snapshot"):
         plane.lifecycle.restore_online(archive, RestoreOptions(), Actor("ci"))
-    with pytest.raises(RecoveryError, match="the archive is of another cluster"):
+    with pytest.raises(RecoveryError, match="the archive is from another cluster"):
         plane.lifecycle.restore_online(archive, RestoreOptions(), ROOT)
     revision = plane.revision
     plan = plane.lifecycle.restore_online(archive, confirmed(archive, dry_run=True), ROOT)
-    assert plan.to_json()["nodes"] == {"node-1": "takes the restored state and goes on"}
+    assert plan.to_json()["nodes"] == {"node-1": "switches to the restored state and keeps running"}
     assert plane.revision == revision
 
 
@@ -277,9 +277,9 @@ def test_who_is_always_written_needs_another_yes(
     shown = plane.lifecycle.restore_online(archive, confirmed(archive, dry_run=True), ROOT)
     plan = replace(confirmed(archive), plan=shown.to_json()["restore_id"])
     at_the_end += [partial(plane.jobs.put_status, "mine", {"n": n}) for n in range(99)]
-    with pytest.raises(CommandRejected, match="written faster than"):
+    with pytest.raises(CommandRejected, match="too many writes to compare"):
         plane.lifecycle.restore_online(archive, plan, ROOT)
-    with pytest.raises(CommandRejected, match="this node knows no plan x any more"):
+    with pytest.raises(CommandRejected, match="this node no longer has restore plan x"):
         plane.lifecycle.restore_online(archive, replace(plan, plan="x"), ROOT)
     assert [job.name for job in plane.jobs.list()] == ["mine"]
 

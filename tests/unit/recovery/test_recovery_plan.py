@@ -117,7 +117,7 @@ def test_a_state_whose_time_was_ahead_begins_at_the_real_one() -> None:
     ahead = replace(ARCHIVE, header=replace(HEAD, time_ms=NOW + year_ms))
     for made in (plan(ahead), plan(present=replace(PRESENT, time_ms=NOW + year_ms))):
         assert made.time_ms == NOW
-        assert "the state's time was 365 days ahead: it begins at" in " ".join(made.warnings)
+        assert "the state's time was 365 days ahead: it is reset to" in " ".join(made.warnings)
     behind = make_plan(
         ARCHIVE, PRESENT, (), RestoreOptions(), restore_id="mine", now_ms=NOW - year_ms
     )
@@ -173,7 +173,7 @@ def test_lineage_continues_what_old_peers_know(
     )
     assert made.lineage == expected
     assert made.refusals == ()
-    told = any("a restore that this folder knows nothing of" in text for text in made.warnings)
+    told = any("a restore that is not in this data directory's" in text for text in made.warnings)
     assert told == (expected[-1][0] == 5)
 
 
@@ -194,8 +194,12 @@ def test_number_is_above_everything_seen() -> None:
     [
         ((UP,), False, "nodes of this cluster are running: node-2 (127.0.0.1:7102) | stop them"),
         ((UP,), True, None),
-        ((SERVING,), False, "the cluster serves with a quorum: node-2 (127.0.0.1:7102) | say --o"),
-        ((UP, SERVING), True, "the cluster serves with a quorum: node-2 (127.0.0.1:7102)"),
+        (
+            (SERVING,),
+            False,
+            "the cluster is running with a quorum: node-2 (127.0.0.1:7102) | use --o",
+        ),
+        ((UP, SERVING), True, "the cluster is running with a quorum: node-2 (127.0.0.1:7102)"),
         ((replace(SERVING, cluster_id="another"),), False, None),
     ],
 )
@@ -213,8 +217,8 @@ def test_live_peers(peers: tuple[Peer, ...], force: bool, words: str | None) -> 
 def test_a_cluster_that_serves_is_restored_without_a_stop(force: bool) -> None:
     """That is said first, then which nodes to stop; an undo has only the second way."""
     words = refusal(plan(peers=(SERVING,), options=RestoreOptions(force_bootstrap=force)))
-    assert words.index("say --online on one of them") < words.index("or stop them")
-    assert ("in place of --force-bootstrap" in words) == force
+    assert words.index("use --online") < words.index("or stop them")
+    assert ("instead of --force-bootstrap" in words) == force
     undo = RestoreOptions(undo=True, force_bootstrap=True)
     assert "--online" not in refusal(plan(peers=(SERVING,), options=undo))
 
@@ -232,8 +236,11 @@ def test_archive_of_another_cluster() -> None:
     """A foreign archive needs its cluster's id typed; then its id counts, its lineage is continued
     and nobody is fenced."""
     text = refusal(plan(FOREIGN))
-    assert f"the archive is of another cluster: id {FAR} (prod), the folder has c1 (prod)" in text
-    assert "enough: --confirm-cluster c9c9c9c9" in text
+    assert (
+        f"the archive is from another cluster: id {FAR} (prod), "
+        "but the data directory has c1 (prod)" in text
+    )
+    assert "name: --confirm-cluster c9c9c9c9" in text
     made = plan(FOREIGN, options=RestoreOptions(confirm_cluster="c9c9c9c9"))
     assert made.refusals == ()
     assert made.is_foreign
@@ -265,21 +272,21 @@ def test_a_name_that_differs_is_told() -> None:
     foreign = replace(FOREIGN, header=replace(FOREIGN.header, cluster_name="staging"))
     for present in (PRESENT, NEW_DISK):
         (text,) = plan(foreign, present).warnings
-        assert text == "the archive was saved in cluster staging: here the name stays prod"
+        assert text == "the archive was saved in cluster staging; this cluster keeps the name prod"
     assert plan(FOREIGN).warnings == ()
 
 
 def test_wrong_name_typed() -> None:
     """A name that is not this cluster's stops everything."""
     text = refusal(plan(options=RestoreOptions(confirm_cluster="staging")))
-    assert "--confirm-cluster says staging, this is cluster prod" in text
+    assert "--confirm-cluster is staging, but this is cluster prod" in text
 
 
 def test_pinned_digest() -> None:
     """--expect-sha256 takes exactly one file, in either case of letters."""
     assert plan(options=RestoreOptions(expect_sha256=SHA.upper())).refusals == ()
     text = refusal(plan(options=RestoreOptions(expect_sha256="00" * 32)))
-    assert f"has the sha256 {SHA}, expected was 0000" in text
+    assert f"has the sha256 {SHA}, but 0000" in text
 
 
 RECEIPT = {

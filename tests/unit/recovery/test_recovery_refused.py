@@ -38,7 +38,7 @@ def test_a_plan_for_an_empty_folder_is_not_executed_in_a_full_one(
     with offline.open_restore(archive, local, PLAIN, probe=nobody, clock=LATER) as opened:
         restore(archive, local)
         before = files_of(local.data_dir)
-        with pytest.raises(RecoveryError, match="was empty when this was planned"):
+        with pytest.raises(RecoveryError, match="was empty when the restore was planned"):
             opened.execute()
     assert files_of(local.data_dir) == before
     assert restore(archive, local).plan.generation == 3
@@ -61,7 +61,7 @@ def test_no_archive_is_saved_among_the_nodes_files(node: StoppedNode, name: str)
     way = node.path.parent / "way"
     way.symlink_to(node.path)
     for folder in (node.path, way):
-        with pytest.raises(UsageError, match="among the node's own files"):
+        with pytest.raises(UsageError, match="inside the node's data directory"):
             offline.save(node.local(), folder / name, overwrite=True)
     assert files_of(node.path) == before
     offline.save(node.local(), node.path / "backups" / "mine.tar.gz")
@@ -87,7 +87,7 @@ def test_live_peers_are_asked_and_respected(node: StoppedNode, archive: Path) ->
 
     before = files_of(node.path)
     local = Local(node.path, [KEY], peers={"node-4": "127.0.0.1:7104"})
-    with pytest.raises(RecoveryError, match="the cluster serves with a quorum: node-2"):
+    with pytest.raises(RecoveryError, match="the cluster is running with a quorum: node-2"):
         restore(archive, local, RestoreOptions(force_bootstrap=True), probe=serving)
     assert asked == ["127.0.0.1:7102", "127.0.0.1:7103", "127.0.0.1:7104"]
     assert files_of(node.path) == before
@@ -100,9 +100,9 @@ def test_foreign_archive(node: StoppedNode, tmp_path: Path) -> None:
     foreign = other.save(tmp_path / "foreign.tar.gz")
     before = files_of(node.path)
     for options in (PLAIN, RestoreOptions(confirm_cluster=CLUSTER)):
-        with pytest.raises(RecoveryError, match="the archive is of another cluster") as caught:
+        with pytest.raises(RecoveryError, match="the archive is from another cluster") as caught:
             restore(foreign, node.local(), options)
-        assert f"enough: --confirm-cluster {other.cluster_id[:8]}" in str(caught.value.hint)
+        assert f"name: --confirm-cluster {other.cluster_id[:8]}" in str(caught.value.hint)
     assert files_of(node.path) == before
     restore(foreign, node.local(), RestoreOptions(confirm_cluster=other.cluster_id[:8]))
     folder = DataFolder.open(node.path, node_name="node-1", cluster_name=CLUSTER)

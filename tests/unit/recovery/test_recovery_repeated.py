@@ -54,7 +54,7 @@ def test_the_newest_archive_by_force_again(
     made = plan(since, present, options=RestoreOptions(force_bootstrap=True, newest=newest))
     assert bool(made.refusals) == refused
     if refused:
-        assert "the then newest archive was restored here at 2026-05-28" in refusal(made)
+        assert "the newest archive at the time was restored here at 2026-05-28" in refusal(made)
 
 
 def test_unfinished_restore_is_only_finished() -> None:
@@ -100,7 +100,7 @@ def test_a_restore_that_was_done_shows_what_it_made() -> None:
         assert shown[key] == RECEIPT[key]
     assert shown["epoch"] == RESTORED.epoch
     wrong = replace(options, confirm_cluster="staging")
-    assert "--confirm-cluster says staging" in refusal(
+    assert "--confirm-cluster is staging" in refusal(
         plan(present=replace(RESTORED, untouched=True), options=wrong)
     )
 

@@ -227,7 +227,9 @@ def test_damaged_present_state_does_not_stop_a_restore(node: StoppedNode, archiv
     report = restore(archive, node.local())
     assert report.no_safety_copy is not None
     assert "but a later frame follows" in report.no_safety_copy
-    assert report.no_safety_copy.endswith(f"stay in generations/{segment.parents[1].name}")
+    assert report.no_safety_copy.endswith(
+        f"kept for inspection in generations/{segment.parents[1].name}"
+    )
     assert any("cannot be read" in text for text in report.plan.warnings)
     assert report.plan.parent.voters >= set(list(VOTERS)[1:])
     assert rows(node.view()) == saved

@@ -41,7 +41,7 @@ def test_a_test_that_has_not_begun_to_listen_is_ended(tmp_path: Path) -> None:
 
     node, starting = MemoryNode(tmp_path), Starting()
     tests = RestoreTests(node.replicator, node.backups, Backup(), lambda: cast(Drills, starting))
-    tests.ask()
+    tests.start()
     tests.close()
     assert starting.ended.is_set()
 

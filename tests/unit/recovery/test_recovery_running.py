@@ -40,7 +40,7 @@ def test_two_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         first = pool.submit(plane.lifecycle.force_bootstrap, archive, RestoreOptions())
         try:
             assert planning.wait(WAIT_S), first.exception(0)
-            with pytest.raises(Busy, match="another restore into this node is under way"):
+            with pytest.raises(Busy, match="another restore into this node is in progress"):
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions())
         finally:
             go_on.set()
@@ -56,17 +56,20 @@ def test_what_was_shown_is_what_is_done(tmp_path: Path, monkeypatch: pytest.Monk
     with ControlPlane.open(config, wait_s=0) as plane:
         shown = plane.lifecycle.force_bootstrap(archive, RestoreOptions(dry_run=True)).to_json()
         restore_id = shown["restore_id"]
-        plan = plane.lifecycle._shown[restore_id]
+        plan = plane.lifecycle._pending_plans[restore_id]
         saw_less = replace(plan, present=replace(plan.present, revision=1))
-        plane.lifecycle._shown["older"] = saw_less
-        for name, words in (("older", "not as it was"), ("none", "this node knows no plan none")):
+        plane.lifecycle._pending_plans["older"] = saw_less
+        for name, words in (
+            ("older", "has changed since"),
+            ("none", "this node no longer has restore plan none"),
+        ):
             with pytest.raises(CommandRejected, match=words):
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions(plan=name))
             assert _generation(plane) == 1
         assert plane._runtime.call(lambda: plane._folder.mark("frozen")).result(WAIT_S) is None
         serving = Peer("127.0.0.1:1", "node-2", shown["cluster_id"], has_quorum=True)
-        plane.lifecycle._shown["now"] = plan
-        with monkeypatch.context() as patch, pytest.raises(RecoveryError, match="serves with a"):
+        plane.lifecycle._pending_plans["now"] = plan
+        with monkeypatch.context() as patch, pytest.raises(RecoveryError, match="running with a"):
             patch.setattr(probing, "probe_peers", lambda *_: [serving])
             plane.lifecycle.force_bootstrap(archive, RestoreOptions(plan="now"))
         done = plane.lifecycle.force_bootstrap(archive, RestoreOptions(plan=restore_id)).to_json()
@@ -79,7 +82,7 @@ def test_an_engine_without_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     """A forced bootstrap that the engine's thread does not come to is Busy, and does not begin
     later: the node is not frozen."""
     archive, config = _lonely(tmp_path)
-    monkeypatch.setattr(lifecycle, "_CALL_S", 0.05)
+    monkeypatch.setattr(lifecycle, "_ENGINE_TIMEOUT_S", 0.05)
     go_on = Event()
     with ControlPlane.open(config, wait_s=0) as plane:
         plane._runtime.call(lambda: go_on.wait(WAIT_S))
@@ -110,10 +113,10 @@ def test_a_freeze_that_takes_too_long(tmp_path: Path, monkeypatch: pytest.Monkey
 
     with ControlPlane.open(config, wait_s=0) as plane:
         with monkeypatch.context() as patch:
-            patch.setattr(lifecycle, "_CALL_S", 0.05)
+            patch.setattr(lifecycle, "_ENGINE_TIMEOUT_S", 0.05)
             patch.setattr(Runtime, "freeze", slow)
             patch.setattr(Runtime, "call", begin)
-            with pytest.raises(OutcomeUnknown, match="not done with it"):
+            with pytest.raises(OutcomeUnknown, match="has not finished the operation"):
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions())
             go_on.set()
         assert plane._runtime.call(lambda: plane._folder.mark("frozen")).result(WAIT_S) is None

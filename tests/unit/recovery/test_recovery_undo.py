@@ -67,7 +67,7 @@ def test_the_former_rows_are_back_in_a_new_generation(tmp_path: Path) -> None:
 def test_it_is_done_once(restored: StoppedNode) -> None:
     """A second one does not bring the restored state back by accident."""
     undo(restored)
-    with pytest.raises(RecoveryError, match="undone already at 2026-") as caught:
+    with pytest.raises(RecoveryError, match="already undone at 2026-") as caught:
         undo(restored)
     assert "safety copy" in str(caught.value.hint)
 
@@ -104,7 +104,7 @@ def test_what_was_restored_online_since_is_not_jumped_over(
         restore(archive, replace(new.local(), cluster_name=Cluster().name))
     with ControlPlane.open(data_dir=new.path, key_file=key_file) as plane:
         plane.lifecycle.restore_online(archive, RestoreOptions(), OPERATOR)
-    with pytest.raises(RecoveryError, match="was restored into while it ran") as caught:
+    with pytest.raises(RecoveryError, match="an online restore followed") as caught:
         undo(new)
     assert "before-restore-3-*.tar.gz" in str(caught.value.hint)
 
@@ -116,10 +116,10 @@ PRESENT = Present("node-1", "m", "prod", "c", lineage=((1, "a"), (2, "b")), rece
 @pytest.mark.parametrize(
     ("receipt", "words"),
     [
-        ({}, "not restored in this folder"),
-        ({**RECEIPT, "restore_id": "other"}, "not restored in this folder"),
+        ({}, "not restored on this node"),
+        ({**RECEIPT, "restore_id": "other"}, "not restored on this node"),
         ({**RECEIPT, "former": None}, "was empty before the restore of then"),
-        ({**RECEIPT, "undo": True}, "undone already at then"),
+        ({**RECEIPT, "undo": True}, "already undone at then"),
     ],
 )
 def test_nothing_to_undo(receipt: Mapping[str, Any], words: str) -> None:
