@@ -1,7 +1,7 @@
-"""The rules of policies, roles and tokens, which share the table `acl`.
+"""Apply commands to policies, roles and tokens, which share the `acl` table.
 
-A token's row holds the hash of its secret, never the secret. Who may do what is decided in the
-catalogue; here a policy only has to be one that can be decided on.
+A token's row stores the hash of its secret, never the secret itself. Authorization happens in the
+catalog layer; this module only ensures that each policy is well-formed.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from .rows import (
 )
 from .table_view import TableView
 
-BOOTSTRAP: Final = "operator"  # name of the first token and of its policy
+BOOTSTRAP: Final = "operator"  # the name of the first token and of its policy
 EVERYTHING: Final = {"actions": ["*"], "effect": "allow", "name": "*", "resource": "*"}
 
 _ACCESSOR: Final = re.compile(r"[a-z0-9]{1,64}")
@@ -30,7 +30,7 @@ _HASH_BYTES: Final = 32
 
 
 def put_policy(rows: Rows, body: list[Any]) -> None:
-    """Writes a policy: [name, rules, expect]."""
+    """Write a policy. The body is [name, rules, expect]."""
     name, rules, expect = body
     check_name("policy", name)
     if type(rules) is not list:
@@ -48,71 +48,76 @@ def put_policy(rows: Rows, body: list[Any]) -> None:
 
 
 def put_role(rows: Rows, body: list[Any]) -> None:
-    """Writes a role: [name, policies, expect]."""
+    """Write a role. The body is [name, policies, expect]."""
     name, policies, expect = body
     check_name("role", name)
-    policies = _existing(rows, f"role {name}", "policy", policies)
+    policies = _require_existing(rows, f"role {name}", "policy", policies)
     key = ROLE_PREFIX + name
     old = rows.current("acl", key, expect)
     row = rows.stamped(old, {"policies": policies})
-    before = old["policies"] if old else []
-    changed = permissions.rules_of(rows, {*policies, *before})
+    old_policies = old["policies"] if old else []
+    changed = permissions.rules_of(rows, {*policies, *old_policies})
     with permissions.kept(rows, permissions.affected(rows, key, changed)):
         rows.put("acl", key, row)
-        _refer(rows, old, {"policies": policies})
+        _update_references(rows, old, {"policies": policies})
 
 
 def put_token(rows: Rows, body: list[Any]) -> None:
-    """Writes a token: [accessor, name, secret_hash, policies, expires_ms, expect, roles]. A body of
-    before there were roles ends with `expect`."""
-    accessor, name, secret_hash, policies, expires_ms, expect, *more = body
-    _check_secret(accessor, secret_hash)
+    """Write a token.
+
+    The body is [accessor, name, secret_hash, policies, expires_ms, expect, roles]. A body from a
+    release without roles ends with `expect`.
+    """
+    accessor, name, secret_hash, policies, expires_ms, expect, *optional = body
+    _check_token_identity(accessor, secret_hash)
     check_name("token", name)
     if expires_ms is not None and (type(expires_ms) is not int or expires_ms < 0):
         raise Refused("invalid", f"token {accessor}: expires_ms must be milliseconds since 1970")
     if rows.rules >= 2 and (name == "anonymous" or name.startswith("local:")):
         raise Refused("invalid", f"token name {name} is kept for callers without a token")
-    place, key = f"token {accessor}", TOKEN_PREFIX + accessor
+    context, key = f"token {accessor}", TOKEN_PREFIX + accessor
     old = rows.current("acl", key, expect)
     fields = {
         "expires_ms": expires_ms,
         "name": name,
-        "policies": _existing(rows, place, "policy", policies),
+        "policies": _require_existing(rows, context, "policy", policies),
         "secret_hash": secret_hash,
     }
-    if roles := _existing(rows, place, "role", more[0] if more else []):
+    if roles := _require_existing(rows, context, "role", optional[0] if optional else []):
         fields["roles"] = roles
-    touched = map(permissions.holding_of, (old, fields))
-    with permissions.kept(rows, touched):
+    affected_grants = map(permissions.holding_of, (old, fields))
+    with permissions.kept(rows, affected_grants):
         rows.put("acl", key, rows.stamped(old, fields))
-        _refer(rows, old, fields)
+        _update_references(rows, old, fields)
 
 
 def delete_token(rows: Rows, body: list[Any]) -> None:
-    """Drops a token: [accessor, expect]."""
+    """Delete a token. The body is [accessor, expect]."""
     accessor, expect = body
     _check_accessor(accessor)
     old = rows.existing("acl", TOKEN_PREFIX + accessor, expect)
     with permissions.kept(rows, [permissions.holding_of(old)]):
         rows.delete("acl", TOKEN_PREFIX + accessor)
-        _refer(rows, old, None)
+        _update_references(rows, old, None)
 
 
 def bootstrap(rows: Rows, body: list[Any]) -> None:
-    """Writes the first token and its policy, which allow everything: [accessor, secret_hash,
-    revoke]. With `revoke` it takes the place of all tokens, without it there must be no
-    administrator yet."""
+    """Write the first token and its policy, which allows everything.
+
+    The body is [accessor, secret_hash, revoke]. With `revoke`, the new token replaces all others.
+    Without it, the command is rejected if an administrator already exists.
+    """
     accessor, secret_hash, revoke = body
-    _check_secret(accessor, secret_hash)
+    _check_token_identity(accessor, secret_hash)
     if type(revoke) is not bool:
         raise Refused("invalid", "revoke must be true or false")
     key = TOKEN_PREFIX + accessor
     if not revoke and (rows.administrators or rows.tables["acl"].get(key) is not None):
         raise Refused("conflict", "the first token was made already")
-    rows.check_room(2)  # what follows must not be refused in the middle
+    rows.check_room(2)  # The writes below must not be rejected halfway.
     put_policy(rows, [BOOTSTRAP, [EVERYTHING], None])
     put_token(rows, [accessor, BOOTSTRAP, secret_hash, [BOOTSTRAP], None, None])
-    if revoke:  # not one by one as delete_token: there may be tens of thousands
+    if revoke:  # There may be tens of thousands, too many to call delete_token for each.
         for other in sorted(permissions.tokens(rows)):
             if other != accessor:
                 rows.delete("acl", TOKEN_PREFIX + other)
@@ -120,64 +125,69 @@ def bootstrap(rows: Rows, body: list[Any]) -> None:
 
 
 def has_first_token(table: TableView) -> bool:
-    """Whether a token that `bootstrap` made is among the rows of `acl`: nothing else writes a token
-    and a policy at one revision."""
+    """Check whether the `acl` table contains a token that `bootstrap` created.
+
+    No other command writes a token and a policy at the same revision.
+    """
     policy = table.get(POLICY_PREFIX + BOOTSTRAP)
     if policy is None:
         return False
     fields = unpack(policy)
-    made = (fields.get("created_revision"), fields.get("revision"))
-    return any(unpack(row).get("created_revision") in made for _, row in table.items(TOKEN_PREFIX))
+    policy_revisions = (fields.get("created_revision"), fields.get("revision"))
+    return any(
+        unpack(row).get("created_revision") in policy_revisions
+        for _, row in table.items(TOKEN_PREFIX)
+    )
 
 
 def rebuild_references(rows: Rows) -> None:
-    """Counts the uses of policies and roles anew and finds the administrators, after many rows came
-    or went."""
+    """Recount policy and role references and find the administrators after a bulk change."""
     rows.acl_references, rows.holdings = References(), References()
     for part in rows.tables["acl"].parts:
         for key, row in part.items():
             if not key.startswith(POLICY_PREFIX):
-                _refer(rows, None, decode_row("acl", key, row))
+                _update_references(rows, None, decode_row("acl", key, row))
     rows.administrators = permissions.among(rows, rows.holdings.counts)
 
 
 def drop_unused(rows: Rows, noun: str, body: list[Any]) -> None:
-    """Drops a policy that no token and no role uses, or a role that no token uses: [name,
-    expect]."""
+    """Delete a policy or role unless a token or role uses it. The body is [name, expect]."""
     name, expect = body
     check_name(noun, name)
     key = f"{noun}/{name}"
     old = rows.existing("acl", key, expect)
     if key in rows.acl_references:
-        raise Refused("conflict", f"{noun} {name} is used by {_user(rows, key)}")
+        raise Refused("conflict", f"{noun} {name} is used by {_describe_first_referrer(rows, key)}")
     rows.delete("acl", key)
-    _refer(rows, old, None)
+    _update_references(rows, old, None)
 
 
-def _refer(rows: Rows, before: dict[str, Any] | None, after: dict[str, Any] | None) -> None:
+def _update_references(
+    rows: Rows, before: dict[str, Any] | None, after: dict[str, Any] | None
+) -> None:
     for key in uses(before or {}):
         rows.acl_references.drop(key)
-    if (holding := permissions.holding_of(before)) is not None:
-        rows.holdings.drop(holding)
+    if (grant_set := permissions.holding_of(before)) is not None:
+        rows.holdings.drop(grant_set)
     for key in uses(after or {}):
         rows.acl_references.add(key)
-    if (holding := permissions.holding_of(after)) is not None:
-        rows.holdings.add(holding)
+    if (grant_set := permissions.holding_of(after)) is not None:
+        rows.holdings.add(grant_set)
 
 
-def _existing(rows: Rows, place: str, noun: str, names: object) -> list[str]:
-    """The names of policies or roles, each of which exists, sorted and once each."""
+def _require_existing(rows: Rows, context: str, noun: str, names: object) -> list[str]:
+    """Check that the named policies or roles exist, and return the names sorted and unique."""
     if type(names) is not list:
         plural = "policies" if noun == "policy" else "roles"
-        raise Refused("invalid", f"{place}: {plural} must be a list")
+        raise Refused("invalid", f"{context}: {plural} must be a list")
     for name in names:
         check_name(noun, name)
         if rows.tables["acl"].get(f"{noun}/{name}") is None:
-            raise Refused("invalid", f"{place}: {noun} {name} does not exist")
+            raise Refused("invalid", f"{context}: {noun} {name} does not exist")
     return sorted(set(names))
 
 
-def _check_secret(accessor: object, secret_hash: object) -> None:
+def _check_token_identity(accessor: object, secret_hash: object) -> None:
     _check_accessor(accessor)
     if type(secret_hash) is not bytes or len(secret_hash) != _HASH_BYTES:
         raise Refused("invalid", f"token {accessor}: secret_hash must be {_HASH_BYTES} bytes")
@@ -188,9 +198,9 @@ def _check_accessor(accessor: object) -> None:
         raise Refused("invalid", "a token's accessor is 1 to 64 small letters and digits")
 
 
-def _user(rows: Rows, used: str) -> str:
-    """The first role or token that uses a policy or role; a scan, for the message only."""
-    name = used.partition("/")[2].encode()  # decode only the rows that contain it
+def _describe_first_referrer(rows: Rows, used: str) -> str:
+    """Scan for the first role or token that uses a policy or role, for an error message."""
+    name = used.partition("/")[2].encode()  # Only rows that contain the name are decoded.
     return min(
         f"token {fields['name']}" if key.startswith(TOKEN_PREFIX) else label("acl", key)
         for part in rows.tables["acl"].parts

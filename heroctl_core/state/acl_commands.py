@@ -1,4 +1,4 @@
-"""The commands that change who may do what; see state/commands.py."""
+"""The commands that change access control. See state/commands.py for the conventions."""
 
 from __future__ import annotations
 
@@ -7,14 +7,13 @@ from typing import Any, Final
 
 from .commands import Command, Deletion, command
 
-RESOURCES_OF_3: Final = frozenset(
-    {"lock", "setting", "task"}
-)  # nodes of version 2 refuse such rules
+# Nodes that know only command version 2 reject rules for these resources.
+RESOURCES_OF_3: Final = frozenset({"lock", "setting", "task"})
 
 
 @command(5)
 class PutPolicy(Command):
-    """Write a policy; each rule has resource, name, actions and effect."""
+    """Write a policy. Each rule has a resource, a name, actions and an effect."""
 
     name: str
     rules: list[dict[str, Any]]
@@ -23,12 +22,12 @@ class PutPolicy(Command):
 
 @command(6)
 class DeletePolicy(Deletion):
-    """Drop a policy that no token and no role uses."""
+    """Delete a policy that no token or role uses."""
 
 
 @command(7)
 class PutToken(Command):
-    """Write a token; `secret_hash` is sha256 of its secret."""
+    """Write a token. `secret_hash` is the SHA-256 hash of its secret."""
 
     accessor: str
     name: str
@@ -41,7 +40,7 @@ class PutToken(Command):
 
 @command(8)
 class DeleteToken(Command):
-    """Drop a token: revoke it."""
+    """Delete a token, which revokes it."""
 
     accessor: str
     expect: int | None = None
@@ -49,7 +48,7 @@ class DeleteToken(Command):
 
 @command(23)
 class PutRole(Command):
-    """Write a role: a named list of policies."""
+    """Write a role, which is a named list of policies."""
 
     name: str
     policies: list[str]
@@ -58,12 +57,12 @@ class PutRole(Command):
 
 @command(24)
 class DeleteRole(Deletion):
-    """Drop a role that no token uses."""
+    """Delete a role that no token uses."""
 
 
 @command(25)
 class Bootstrap(Command):
-    """Write the first token, which may do everything; with `revoke` in place of all tokens."""
+    """Create the first administrator token. With `revoke`, also delete all other tokens."""
 
     accessor: str
     secret_hash: bytes

@@ -1,5 +1,8 @@
-"""The rules of what the cluster remembers of its backups: named records, whose inside is the matter
-of catalogue/backup_records.py. They are in dumps and in fingerprints, but in no archive."""
+"""Apply commands to the cluster's backup records.
+
+The content of a record is defined in catalogue/backup_records.py. Records are included in Raft
+snapshots and fingerprints, but not in backup archives.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +12,17 @@ from .. import limits
 from ..base.codec import unpack
 from .rows import BACKUPS, Refused, Rows, check_name, check_size, checked_bytes
 
-PAUSED: Final = "paused"  # a record while a restored cluster rests: see StateMachine.is_paused
-REHEARSAL: Final = "rehearsal"  # a record that is never deleted: see StateMachine.is_rehearsal
+PAUSED: Final = "paused"  # exists while a restored cluster is paused: see StateMachine.is_paused
+REHEARSAL: Final = "rehearsal"  # never deleted: see StateMachine.is_rehearsal
 NOUN: Final = "backup record"
 
 
 def put_record(rows: Rows, body: list[Any]) -> None:
-    """Writes a record: [name, record, expect]. The sort of a record is what its name has before the
-    first "/"; when there are too many of one, the one that was written first goes."""
+    """Write a backup record. The body is [name, record, expect].
+
+    The part of the name before the first "/" is the record's category. If the category is full, its
+    oldest record is deleted.
+    """
     name, record, expect = body
     check_name(NOUN, name)
     record = checked_bytes(f"{NOUN} {name}", record)
@@ -29,11 +35,11 @@ def put_record(rows: Rows, body: list[Any]) -> None:
     row = rows.stamped(old, {"record": record})
     check_size(BACKUPS, name, row)
     if old is None:
-        _make_room(rows, name.partition("/")[0] + "/")
+        _evict_oldest_if_full(rows, name.partition("/")[0] + "/")
     rows.put(BACKUPS, name, row)
 
 
-def _make_room(rows: Rows, sort: str) -> None:
-    kept = list(rows.tables[BACKUPS].current_rows().items(sort))
-    if len(kept) >= limits.BACKUP_RECORDS:
-        rows.delete(BACKUPS, min(kept, key=lambda item: unpack(item[1])["created_revision"])[0])
+def _evict_oldest_if_full(rows: Rows, category_prefix: str) -> None:
+    records = list(rows.tables[BACKUPS].current_rows().items(category_prefix))
+    if len(records) >= limits.BACKUP_RECORDS:
+        rows.delete(BACKUPS, min(records, key=lambda item: unpack(item[1])["created_revision"])[0])

@@ -1,5 +1,4 @@
-"""The commands about the cluster as a whole: its members, its backups, a restore into it; see
-state/commands.py."""
+"""The commands for membership, backup records and online restores. See state/commands.py."""
 
 from __future__ import annotations
 
@@ -10,30 +9,34 @@ from .commands import Command, Deletion, command
 
 @command(27)
 class SaveSnapshot(Command):
-    """Note that somebody takes all that there is, from that node. Like the two below it changes no
-    row: it is for the audit log."""
+    """Record in the audit log that a snapshot is saved from `node`. No row changes."""
 
     node: str
 
 
 @command(28)
 class RemoveMember(Command):
-    """Note that somebody asks the leader to remove a member."""
+    """Record in the audit log that the removal of a member was requested. No row changes."""
 
     name: str
 
 
 @command(29)
 class TransferLeader(Command):
-    """Note that somebody asks the leader to hand over to a member; "*": to any."""
+    """Record in the audit log that a leadership transfer was requested. No row changes.
+
+    The name "*" stands for any member.
+    """
 
     name: str
 
 
 @command(26)
 class PutBackupRecord(Command):
-    """Write what is known of a run, an archive or a test of the backups
-    (catalogue/backup_records.py)."""
+    """Write the record of a backup run, archive or restore test.
+
+    See catalogue/backup_records.py for the content.
+    """
 
     name: str
     record: bytes
@@ -42,13 +45,15 @@ class PutBackupRecord(Command):
 
 @command(32)
 class DeleteBackupRecord(Deletion):
-    """Forget it."""
+    """Delete a backup record."""
 
 
 @command(33)
 class StageRows(Command):
-    """Lay rows of an archive, [[key, row], ...], beside the present ones; without a kind: begin a
-    restore into the running cluster (state/staging.py)."""
+    """Stage rows of an archive, given as [[key, row], ...], for an online restore.
+
+    An empty `table` starts the restore. See state/staging.py.
+    """
 
     name: str
     table: str
@@ -69,9 +74,17 @@ class StageEmptyRows(Command):
 
 @command(34)
 class CommitRestore(Command):
-    """Put the staged rows in place of all. `fingerprints` by kind, 32 bytes each; `paused`: see
-    StateMachine.is_paused. `seen`: only while the present rows have these fingerprints, by
-    staging.seen(). `versions`: of the extensions that wrote the rows, by kind."""
+    """Replace the current rows with the staged rows of an online restore.
+
+    Attributes:
+        name: The id of the restore.
+        revision: The revision of the archive.
+        time_ms: The time of the archive.
+        fingerprints: The 32-byte fingerprint of each staged table.
+        paused: Whether to pause the cluster. See StateMachine.is_paused.
+        seen: If given, commit only if `staging.user_data_fingerprints` still returns this.
+        versions: The version of the extension that wrote each table.
+    """
 
     name: str
     revision: int
@@ -84,6 +97,6 @@ class CommitRestore(Command):
 
 @command(36)
 class AbortRestore(Command):
-    """Forget the staged rows."""
+    """Abort an online restore and discard its staged rows."""
 
     name: str

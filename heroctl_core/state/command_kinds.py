@@ -1,4 +1,4 @@
-"""Every command by its number in the log, and as a part of a transaction."""
+"""Look up commands by their kind number, and convert them to and from [kind, body] lists."""
 
 from __future__ import annotations
 
@@ -25,46 +25,46 @@ from .commands import (
     Transaction,
 )
 
-# What a caller may fill the state with. The rest makes it smaller, has a bound of its own, or is
-# needed to lead a full cluster out of it.
-_FILLING: Final = frozenset(
+# The commands with which a caller can fill the state. All others shrink it, have their own bound,
+# or are needed to recover a full cluster.
+_GROWING_COMMANDS: Final = frozenset(
     {
         *(CallExtension, PutIngress, PutJob, PutJobStatus, PutNode, PutSecret),
         *(PutSetting, PutTask, RevertJob, RevertSecret, RevertSetting),
     }
 )
 KINDS: Final[dict[int, type[Command]]] = {
-    each.kind: each
+    member.kind: member
     for module in (commands, acl_commands, cluster_commands, lock_commands)
-    for each in vars(module).values()
-    if isinstance(each, type) and issubclass(each, Command) and hasattr(each, "kind")
+    for member in vars(module).values()
+    if isinstance(member, type) and issubclass(member, Command) and hasattr(member, "kind")
 }
 FIELD_COUNTS: Final = {kind: len(command.__match_args__) for kind, command in KINDS.items()}
-# Field values in order; attrgetter with one name gives the bare value.
-_BODIES: Final[dict[type[Command], Callable[[Command], Any]]] = {
+# Getters for the field values in order. An attrgetter with one name returns the bare value.
+_FIELD_GETTERS: Final[dict[type[Command], Callable[[Command], Any]]] = {
     command: attrgetter(*command.__match_args__) for command in KINDS.values()
 }
 
 
 def operation(command: Any) -> list[Any]:
-    """The command or expectation as a part of a Transaction; TypeError for anything else."""
+    """Convert a command or expectation to [kind, body], or raise TypeError."""
     if isinstance(command, Expectation):
         return [EXPECT, [command.table, command.key, command.revision]]
-    if type(command) not in _BODIES:
-        raise TypeError(f"{type(command).__name__} is no command")
-    values = _BODIES[type(command)](command)
+    if type(command) not in _FIELD_GETTERS:
+        raise TypeError(f"{type(command).__name__} is not a command")
+    values = _FIELD_GETTERS[type(command)](command)
     return [command.kind, [values] if len(command.__match_args__) == 1 else list(values)]
 
 
 def part_of(operation: list[Any]) -> Command:
-    """The command again; KeyError or TypeError for what `operation` did not make."""
+    """Convert [kind, body] back to a command. Invalid input raises KeyError or TypeError."""
     kind, body = operation
-    made: Callable[..., Command] = KINDS[kind]
-    return made(*body)
+    command_class: Callable[..., Command] = KINDS[kind]
+    return command_class(*body)
 
 
 def fills(command: Command) -> bool:
-    """Whether callers can fill the state with such commands, alone or in a transaction."""
+    """Check whether a command, or any operation of a transaction, can fill up the state."""
     if isinstance(command, Transaction):
-        return any(KINDS.get(kind) in _FILLING for kind, _ in command.operations)
-    return type(command) in _FILLING
+        return any(KINDS.get(kind) in _GROWING_COMMANDS for kind, _ in command.operations)
+    return type(command) in _GROWING_COMMANDS

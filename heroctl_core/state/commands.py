@@ -1,8 +1,8 @@
-"""The commands that the log may carry, one frozen dataclass each: here those of the catalogue.
+"""The catalog commands that the Raft log can carry, each as a frozen dataclass.
 
-The body of a command is the list of its fields in order, so fields are only ever added at the end:
-docs/architecture.md has the steps. `expect` is None (do not care), 0 (must not exist) or the
-revision that the row must have.
+The body of a command is the list of its fields in order, so new fields must be added at the end
+(docs/architecture.md lists the steps). `expect` is the revision that the row must have, 0 if the
+row must not exist, or None for no check.
 """
 
 from __future__ import annotations
@@ -11,12 +11,16 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, dataclass_transform
 
-EXPECT: Final = 0  # an Expectation in a Transaction has it in place of a kind
+EXPECT: Final = 0  # used instead of a command kind for an Expectation in a Transaction
 
 
 class Command:
-    """What all commands are. `kind` is the number in the log; `name` is that of the row, where the
-    command is about one."""
+    """The base class of all state machine commands.
+
+    Attributes:
+        kind: The number that identifies the command in the Raft log.
+        name: The name of the affected row, if the command affects a single row.
+    """
 
     __slots__ = ()
     if TYPE_CHECKING:
@@ -30,19 +34,22 @@ C = TypeVar("C", bound=Command)
 
 @dataclass_transform(frozen_default=True)
 def command(kind: int) -> Callable[[type[C]], type[C]]:
-    """Makes a command of a class. `kind` is its number in the log: given once, never used again."""
+    """Return a decorator that turns a class into a frozen command dataclass.
 
-    def numbered(cls: type[C]) -> type[C]:
-        made = dataclass(frozen=True, slots=True)(cls)
-        made.kind = kind
-        return made
+    `kind` identifies the command in the Raft log and must never be reused.
+    """
 
-    return numbered
+    def decorate(cls: type[C]) -> type[C]:
+        command_class = dataclass(frozen=True, slots=True)(cls)
+        command_class.kind = kind
+        return command_class
+
+    return decorate
 
 
 @dataclass(frozen=True, slots=True)
 class Deletion(Command):
-    """What drops one row by its name."""
+    """The base class of commands that delete one row by name."""
 
     name: str
     expect: int | None = None
@@ -60,12 +67,12 @@ class PutJob(Command):
 
 @command(2)
 class DeleteJob(Deletion):
-    """Drop a job that no ingress points at."""
+    """Delete a job that no ingress route refers to."""
 
 
 @command(21)
 class RevertJob(Command):
-    """Write a former version of a job again; None: the one before."""
+    """Revert a job to an earlier version, or to the previous one if `version` is None."""
 
     name: str
     version: int | None = None
@@ -74,8 +81,7 @@ class RevertJob(Command):
 
 @command(18)
 class PutJobStatus(Command):
-    """Write what was observed of a job; `status` is canonical msgpack. The spec stays, and with it
-    the job's revision."""
+    """Write a job's status, given as canonical msgpack, without changing its spec or revision."""
 
     name: str
     status: bytes
@@ -83,7 +89,7 @@ class PutJobStatus(Command):
 
 @command(3)
 class PutSecret(Command):
-    """Write a secret; `sealed` is cipher text."""
+    """Write a secret; `sealed` is its encrypted value."""
 
     name: str
     sealed: bytes
@@ -93,12 +99,12 @@ class PutSecret(Command):
 
 @command(4)
 class DeleteSecret(Deletion):
-    """Drop a secret."""
+    """Delete a secret."""
 
 
 @command(22)
 class RevertSecret(Command):
-    """Write a former version of a secret again; None: the one before."""
+    """Revert a secret to an earlier version, or to the previous one if `version` is None."""
 
     name: str
     version: int | None = None
@@ -107,7 +113,7 @@ class RevertSecret(Command):
 
 @command(20)
 class ResealSecret(Command):
-    """Exchange the cipher texts of a secret and of its former versions, whose values stay."""
+    """Replace the ciphertexts of a secret and its earlier versions, keeping their values."""
 
     name: str
     sealed: list[bytes]
@@ -125,12 +131,12 @@ class PutSetting(Command):
 
 @command(41)
 class DeleteSetting(Deletion):
-    """Drop a setting."""
+    """Delete a setting."""
 
 
 @command(42)
 class RevertSetting(Command):
-    """Write a former version of a setting again; None: the one before."""
+    """Revert a setting to an earlier version, or to the previous one if `version` is None."""
 
     name: str
     version: int | None = None
@@ -139,7 +145,7 @@ class RevertSetting(Command):
 
 @command(43)
 class PutTask(Command):
-    """Write the record of a scheduled task, as somebody asked for."""
+    """Write the record of a scheduled task at a user's request."""
 
     name: str
     record: bytes
@@ -148,8 +154,10 @@ class PutTask(Command):
 
 @command(44)
 class NoteTask(Command):
-    """The same by who has the task: what is to run now, and what came of it. With `fence` only
-    while the task's lock has it."""
+    """Write a task's current run and its result on behalf of the process that holds the task.
+
+    If `fence` is given, the task's lock must still have that fencing token.
+    """
 
     name: str
     record: bytes
@@ -159,7 +167,7 @@ class NoteTask(Command):
 
 @command(45)
 class DeleteTask(Deletion):
-    """Forget a scheduled task."""
+    """Delete a scheduled task."""
 
 
 @command(15)
@@ -172,7 +180,7 @@ class PutKeyring(Command):
 
 @command(19)
 class CloseKeyring(Command):
-    """Write the wrapped keyring; from now on only `data_key`, an id, may seal secrets."""
+    """Write the wrapped keyring, and accept only secrets sealed by the key id `data_key`."""
 
     wrapped: bytes
     data_key: bytes
@@ -190,12 +198,12 @@ class PutIngress(Command):
 
 @command(10)
 class DeleteIngress(Deletion):
-    """Drop an ingress route."""
+    """Delete an ingress route."""
 
 
 @command(11)
 class PutNode(Command):
-    """Write a catalogued node."""
+    """Write a catalog node."""
 
     name: str
     address: str
@@ -206,13 +214,15 @@ class PutNode(Command):
 
 @command(12)
 class DeleteNode(Deletion):
-    """Drop a catalogued node."""
+    """Delete a catalog node."""
 
 
 @command(30)
 class PutNodeState(Command):
-    """Write that a catalogued node, which was in the state `was`, is "ready" or "lost". A node with
-    `ttl_s` is dropped when it was lost for so long."""
+    """Change the state of a catalog node from `was` to "ready" or "lost".
+
+    A node with `ttl_s` is deleted after it has been lost for that many seconds.
+    """
 
     name: str
     state: str
@@ -222,7 +232,7 @@ class PutNodeState(Command):
 
 @command(31)
 class ExpireNode(Command):
-    """Drop a catalogued node that is lost since `lost_ms`."""
+    """Delete a catalog node if it has been lost since `lost_ms`."""
 
     name: str
     lost_ms: int
@@ -230,21 +240,21 @@ class ExpireNode(Command):
 
 @command(13)
 class AppendMetrics(Command):
-    """Add samples: a list of [series, labels, [[time_ms, value], ...]]."""
+    """Append metric samples, given as a list of [series, labels, [[time_ms, value], ...]]."""
 
     samples: list[list[Any]]
 
 
 @command(14)
 class ExpireMetrics(Command):
-    """Drop metric blocks that end at or before `before_ms`."""
+    """Delete the metric blocks that end at or before `before_ms`."""
 
     before_ms: int
 
 
 @command(16)
 class DeleteMetrics(Command):
-    """Drop every series of that name that has these labels."""
+    """Delete every metric series that has this name and these labels."""
 
     series: str
     labels: dict[str, str]
@@ -252,7 +262,7 @@ class DeleteMetrics(Command):
 
 @command(35)
 class CallExtension(Command):
-    """Hand a payload to an extension; `version` is that of who calls (state/extensions.py)."""
+    """Pass a payload to an extension. `version` is the extension's version on the caller."""
 
     name: str
     version: int
@@ -261,15 +271,20 @@ class CallExtension(Command):
 
 @command(17)
 class Transaction(Command):
-    """Write several rows, all or none: [[kind, body], ...], and expectations of others
-    (state/rules.py)."""
+    """Apply several writes and expectations atomically, given as [[kind, body], ...]."""
 
     operations: list[list[Any]]
 
 
 @dataclass(frozen=True, slots=True)
 class Expectation:
-    """A part of a Transaction that writes nothing: a row must be at `revision`, 0: not exist."""
+    """A precondition of a transaction: a row must be at a given revision.
+
+    Attributes:
+        table: The table of the row.
+        key: The key of the row.
+        revision: The required revision, or 0 if the row must not exist.
+    """
 
     table: str
     key: str

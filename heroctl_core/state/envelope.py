@@ -1,7 +1,7 @@
-"""The envelope that carries a command through the log, and who may read it.
+"""Encode commands for the Raft log, and determine which releases can apply them.
 
-A command is proposed only when every voter knows its schema; a replayed log of an older release
-keeps its effects.
+A command is proposed only when every voter knows its schema. Replaying the log of an older release
+must have the same effects as it had originally.
 """
 
 from __future__ import annotations
@@ -22,57 +22,58 @@ from .cluster_commands import (
 from .command_kinds import FIELD_COUNTS, KINDS, operation, part_of
 from .commands import EXPECT, CallExtension, Command, Transaction
 
-# The newest version of commands. A rule whose effect changes asks `Rows.rules`: a replayed log must
-# give the rows that the other nodes have, so an old command keeps its old effect. A command has the
-# oldest version whose nodes apply it as we do: see `_version_of`.
+# The newest command version. A rule whose effect changes must check `StateRows.command_version`:
+# replaying the log must produce the same rows as on other nodes, so an old command keeps its old
+# effect. Each command is encoded with the oldest version whose nodes apply it as this release does.
+# See `_required_version`.
 VERSION: Final = 3
-SCHEMA: Final = 9  # rises by one with every release that knows more commands than the one before
-LOCKS_SCHEMA: Final = 8  # who knows it knows the messages about locks, too
-OLDEST_SCHEMA: Final = 3  # nodes with an older one cannot be in a cluster with this release
+SCHEMA: Final = 9  # incremented by each release that adds commands
+LOCKS_SCHEMA: Final = 8  # Nodes with this schema also understand the lock messages.
+OLDEST_SCHEMA: Final = 3  # Nodes with an older schema cannot form a cluster with this release.
 REQUEST_ID_BYTES: Final = 16
-_STAMP_BYTES: Final = 6  # a request id has 10 random bytes behind them
+_STAMP_BYTES: Final = 6  # In a request id, 10 random bytes follow the timestamp.
 _STAMP_RANGE_MS: Final = 7 * 24 * 3600 * 1000
 
 
 def new_request_id(time_ms: int, random: bytes) -> bytes:
-    """A request id that carries when it was made (as UUIDv7 does), from 10 random bytes.
+    """Build a request id from a timestamp and 10 random bytes, as UUIDv7 does.
 
-    So a retry has the stamp of the first try by itself, and can be refused when its outcome is
-    not kept any more, instead of being applied twice.
+    A retry thus carries the time of the first attempt. If the outcome is no longer remembered, the
+    retry can be rejected instead of being applied twice.
     """
     return time_ms.to_bytes(_STAMP_BYTES) + random[: REQUEST_ID_BYTES - _STAMP_BYTES]
 
 
 def request_stamp_ms(request_id: bytes, now_ms: int) -> int:
-    """The stamp in a request id, or `now_ms` for an id of 16 random bytes that carries none."""
+    """Return the timestamp in a request id, or `now_ms` if the id is purely random."""
     stamp_ms = int.from_bytes(request_id[:_STAMP_BYTES])
     return stamp_ms if abs(stamp_ms - now_ms) <= _STAMP_RANGE_MS else now_ms
 
 
 class UnknownKind(ValueError):
-    """A command kind or version that this release does not know."""
+    """This release does not know the kind or version of a command."""
 
 
-_OF_VERSION_3: Final = 8  # the schema that brought it
+_VERSION_3_SCHEMA: Final = 8  # the schema that introduced command version 3
 
-# Kind → the bodies from before fields were added at the end: their length and their schema. Older
-# logs have them, and nodes of an older release write them during an upgrade.
-_FORMER: Final = {PutToken.kind: {6: OLDEST_SCHEMA}, CommitRestore.kind: {5: 5, 6: 6}}
+# For each kind, the length and schema of its bodies from before fields were appended. Older logs
+# contain them, and nodes of an older release write them during an upgrade.
+_LEGACY_BODIES: Final = {PutToken.kind: {6: OLDEST_SCHEMA}, CommitRestore.kind: {5: 5, 6: 6}}
 
 
 @dataclass(frozen=True, slots=True)
 class Envelope:
-    """A command with who asks, from where, since when, and the id that makes a retry safe."""
+    """A command with its actor, source address, request time and idempotent request id."""
 
     request_id: bytes  # 16 random bytes
-    request_ms: int  # when the request was made, by the clock of the node that took it
+    request_ms: int  # the time of the request, by the clock of the node that received it
     actor: str
     source: str
     command: Command
 
 
 def encode(envelope: Envelope) -> bytes:
-    """See encode_parts."""
+    """Encode an envelope for the Raft log. See `encode_parts` for the format."""
     kind, body = operation(envelope.command)
     return encode_parts(
         envelope.request_id, envelope.request_ms, envelope.actor, envelope.source, kind, body
@@ -82,36 +83,42 @@ def encode(envelope: Envelope) -> bytes:
 def encode_parts(
     request_id: bytes, request_ms: int, actor: str, source: str, kind: int, body: list[Any]
 ) -> bytes:
-    """The bytes that travel in the log: msgpack of [kind, version, id, ms, actor, source, body].
+    """Encode an envelope as the msgpack list [kind, version, id, ms, actor, source, body].
 
-    Raises TypeError or OverflowError for values that msgpack cannot hold.
+    Raises:
+        TypeError: msgpack cannot encode the type of a value.
+        OverflowError: An integer is out of range.
     """
-    version = _version_of(kind, body) if kind in _LOOKED_INTO else 2
+    version = _required_version(kind, body) if kind in _MAY_NEED_VERSION_3 else 2
     return pack([kind, version, request_id, request_ms, actor, source, body])
 
 
 KINDS_OF_2: Final = range(1, 37)
-EXPECTED_OF_2: Final = frozenset({"ingress", "jobs", "nodes", "secrets"})  # in transactions
-_LOOKED_INTO: Final = {PutPolicy.kind, Transaction.kind} | set(KINDS).difference(KINDS_OF_2)
+# The tables that an expectation may name in a transaction of command version 2.
+EXPECTED_OF_2: Final = frozenset({"ingress", "jobs", "nodes", "secrets"})
+_MAY_NEED_VERSION_3: Final = {PutPolicy.kind, Transaction.kind} | set(KINDS).difference(KINDS_OF_2)
 
 
-def _version_of(number: int, body: list[Any]) -> int:
-    """3 for what a node of version 2 does not know or would refuse, whatever is inside: so one byte
-    tells `schema_of` about rules of policies and parts of transactions."""
-    if number == PutPolicy.kind:
-        is_new = any(map(_is_new_rule, body[1]))
-    elif number == Transaction.kind:
-        is_new = type(body[0]) is list and any(map(_is_new_part, body[0]))
+def _required_version(kind: int, body: list[Any]) -> int:
+    """Return 3 if a version 2 node would not know or would reject the command, otherwise 2.
+
+    This covers policy rules and transaction operations, so `required_schema` only has to read the
+    version byte.
+    """
+    if kind == PutPolicy.kind:
+        is_new = any(map(_rule_needs_version_3, body[1]))
+    elif kind == Transaction.kind:
+        is_new = type(body[0]) is list and any(map(_operation_needs_version_3, body[0]))
     else:
         is_new = True
     return 3 if is_new else 2
 
 
-def _is_new_rule(rule: object) -> bool:
+def _rule_needs_version_3(rule: object) -> bool:
     return type(rule) is dict and rule.get("resource") in RESOURCES_OF_3
 
 
-def _is_new_part(part: object) -> bool:
+def _operation_needs_version_3(part: object) -> bool:
     match part:
         case [0, [table, *_]]:  # EXPECT
             return table not in EXPECTED_OF_2
@@ -120,39 +127,49 @@ def _is_new_part(part: object) -> bool:
     return False
 
 
-# Kind → the schema that brought it, or its present body, when that is newer than the oldest one.
-_SINCE: Final[dict[int, int]] = {
+# For each kind, the schema that introduced it or its current body, if newer than OLDEST_SCHEMA.
+_SCHEMA_BY_KIND: Final[dict[int, int]] = {
     kind: 4 for kind in KINDS if kind == PutToken.kind or kind > Transaction.kind
 } | {
-    **{each.kind: 5 for each in (PutBackupRecord, DeleteBackupRecord, StageRows, AbortRestore)},
+    **{cls.kind: 5 for cls in (PutBackupRecord, DeleteBackupRecord, StageRows, AbortRestore)},
     CommitRestore.kind: 7,
-    **dict.fromkeys(set(KINDS).difference(KINDS_OF_2), _OF_VERSION_3),
+    **dict.fromkeys(set(KINDS).difference(KINDS_OF_2), _VERSION_3_SCHEMA),
     StageEmptyRows.kind: 9,
 }
 
 
-_EXTENSIONS: Final = {CallExtension.kind, CommitRestore.kind}  # these name some
-_KNOWN_TO_ALL: Final = frozenset(KINDS).difference(_SINCE, _FORMER, _EXTENSIONS)
+_EXTENSION_KINDS: Final = {
+    CallExtension.kind,
+    CommitRestore.kind,
+}  # These commands refer to extensions.
+_KNOWN_TO_ALL: Final = frozenset(KINDS).difference(
+    _SCHEMA_BY_KIND, _LEGACY_BODIES, _EXTENSION_KINDS
+)
 
 
 def is_known_to_all(data: bytes) -> bool:
-    """Whether every node that can be in a cluster with this release applies an envelope: nearly
-    each write, so that nobody has to look closer."""
+    """Check whether every supported release can apply an encoded envelope.
+
+    This is true for nearly every write, which then needs no further compatibility check.
+    """
     return data[1] in _KNOWN_TO_ALL and data[2] <= 2
 
 
 def schema_of(data: bytes) -> int:
-    """The schema that a node must know to apply an envelope that `encode` made, here or in an older
-    release."""
-    newest = _SINCE.get(data[1], OLDEST_SCHEMA)
-    if data[2] > 2 and newest < _OF_VERSION_3:
-        return _OF_VERSION_3
-    former = _FORMER.get(data[1])
-    return newest if former is None else former.get(len(open_envelope(data)[6]), newest)
+    """Return the schema that a node needs to apply an envelope from this or an older release."""
+    newest = _SCHEMA_BY_KIND.get(data[1], OLDEST_SCHEMA)
+    if data[2] > 2 and newest < _VERSION_3_SCHEMA:
+        return _VERSION_3_SCHEMA
+    legacy_schemas = _LEGACY_BODIES.get(data[1])
+    return (
+        newest
+        if legacy_schemas is None
+        else legacy_schemas.get(len(open_envelope(data)[6]), newest)
+    )
 
 
 def extension_of(data: bytes) -> tuple[str, int] | None:
-    """Name and version of the extension that an envelope is for; None for every other one."""
+    """Return the name and version of the extension that an envelope calls, or None."""
     if KINDS.get(data[1]) is not CallExtension:
         return None
     name, version, _ = open_envelope(data)[6]
@@ -160,30 +177,37 @@ def extension_of(data: bytes) -> tuple[str, int] | None:
 
 
 def restored_versions(data: bytes) -> dict[str, int]:
-    """By kind the versions of the extensions whose rows an envelope puts in place."""
+    """Return the extension version of each table that a CommitRestore envelope installs."""
     if KINDS.get(data[1]) is not CommitRestore:
         return {}
-    versions = open_envelope(data)[6][-1]  # of an older body `seen`, whose values are bytes
+    # In an older body this is `seen`, whose values are bytes.
+    versions = open_envelope(data)[6][-1]
     return versions if are_versions(versions) else {}
 
 
-def are_versions(found: object) -> TypeGuard[dict[str, int]]:
-    """Whether these are numbers by kind."""
-    return type(found) is dict and all(
-        type(kind) is str and type(version) is int for kind, version in found.items()
+def are_versions(value: object) -> TypeGuard[dict[str, int]]:
+    """Check whether a value is a map from table names to integer versions."""
+    return type(value) is dict and all(
+        type(kind) is str and type(version) is int for kind, version in value.items()
     )
 
 
 def request_id_of(data: bytes) -> bytes:
-    """The request id of an envelope that `encode` made, without decoding it: it stands behind one
-    byte each for the list, the kind and the version, and two for its own length."""
+    """Return the request id of an encoded envelope without decoding the rest.
+
+    The id follows one byte each for the list header, kind and version, and two for its own length.
+    """
     return data[5:21]
 
 
 def open_envelope(data: bytes) -> list[Any]:
-    """The seven parts of an envelope, types checked; for the machine, which needs no dataclass.
+    """Decode an envelope into a type-checked list of its seven parts.
 
-    ValueError for bytes that are no envelope, UnknownKind for a kind or version from elsewhere.
+    The state machine uses this directly, because it does not need the dataclass.
+
+    Raises:
+        ValueError: The bytes are not an envelope.
+        UnknownKind: This release does not know the kind or version.
     """
     parts = unpack(data)
     if type(parts) is not list or len(parts) != 7:
@@ -203,13 +227,15 @@ def open_envelope(data: bytes) -> list[Any]:
     if count is None or not 1 <= version <= VERSION:
         if kind == EXPECT:  # Release 0.5.0 let a lone expectation into the log.
             raise ValueError("an expectation is only valid as a part of a transaction")
-        raise UnknownKind(f"command kind {kind} version {version} is not known here")
-    if type(body) is not list or (len(body) != count and len(body) not in _FORMER.get(kind, ())):
+        raise UnknownKind(f"command kind {kind} version {version} is not known to this release")
+    if type(body) is not list or (
+        len(body) != count and len(body) not in _LEGACY_BODIES.get(kind, ())
+    ):
         raise ValueError(f"command kind {kind} needs a list of {count} fields")
     return parts
 
 
 def decode(data: bytes) -> Envelope:
-    """The envelope in `data`; ValueError or UnknownKind. The machine checks the field types."""
+    """Decode an envelope, or raise ValueError or UnknownKind. Field types are not checked."""
     kind, _, request_id, request_ms, actor, source, body = open_envelope(data)
     return Envelope(request_id, request_ms, actor, source, part_of([kind, body]))

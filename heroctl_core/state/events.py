@@ -1,8 +1,8 @@
-"""The newest changes of rows, in the order of the log, for those who watch.
+"""The recent history of row changes, in log order, for watchers.
 
-One thread appends, any thread reads: what a reader has in hand is never changed, only left behind.
-Events are plain tuples of text and bytes, and a full chunk is a tuple of them: these do not burden
-Python's collector.
+One thread appends and any thread may read: data that a reader holds is replaced, never modified.
+Events are plain tuples of text and bytes, and a full chunk is a tuple of events, so they put no
+load on the garbage collector.
 """
 
 from __future__ import annotations
@@ -13,78 +13,83 @@ from typing import Final
 
 from .. import limits
 
-# (revision, kind, key, row, is_gone): the row after the command that made `revision`, or the one
-# that it deleted.
+# (revision, kind, key, row, is_deleted). The row is the one written by the command that created
+# `revision`, or the one that it deleted.
 Event = tuple[int, str, str, bytes, bool]
 
-# No events: no archive has backups, and samples of metrics come every minute by thousands.
+# These tables produce no events: archives do not contain backup records, and thousands of metric
+# samples arrive every minute.
 UNNOTED: Final = frozenset({"backups", "metrics"})
-UNKEPT: Final = UNNOTED | {"locks"}  # of locks watchers hear, and no backup has them
+UNKEPT: Final = UNNOTED | {"locks"}  # Watchers see locks, but backups do not contain them.
 _CHUNK_EVENTS: Final = 1000
 
 
 class History:
-    """The events above `floor`, bounded by limits.WATCH_EVENTS and WATCH_BYTES.
+    """The events after revision `floor`, bounded by limits.WATCH_EVENTS and WATCH_BYTES.
 
-    All events of one revision stand together: a reader sees all of them or none.
+    The events of one revision are kept together, so a reader sees all of them or none.
     """
 
-    __slots__ = ("_bytes", "_chunks", "_count", "_newest", "floor")
+    __slots__ = ("_chunk_bytes", "_chunks", "_count", "_current_chunk", "floor")
 
     def __init__(self, floor: int = 0) -> None:
-        """Nothing is known of the revisions up to `floor`."""
+        """Create an empty history that starts after revision `floor`."""
         self.floor = floor
-        self._newest: list[Event] = []
-        self._chunks: list[Sequence[Event]] = [self._newest]
+        self._current_chunk: list[Event] = []
+        self._chunks: list[Sequence[Event]] = [self._current_chunk]
         self._count = 0
-        self._bytes = [0]  # one sum for each chunk
+        self._chunk_bytes = [0]  # the size of each chunk
 
     def __len__(self) -> int:
         return self._count
 
     def extend(self, events: list[Event]) -> None:
-        """Adds the events of the next revision."""
-        is_large = self._bytes[-1] >= limits.WATCH_BYTES // 16
-        if is_large or len(self._newest) >= _CHUNK_EVENTS:
-            full, self._newest = tuple(self._newest), []
-            # Another list: a reader may have the old one in hand.
-            self._chunks = [*self._chunks[:-1], full, self._newest]
-            self._bytes.append(0)
-            self._trim()
-        self._newest += events
+        """Append the events of the next revision."""
+        is_large = self._chunk_bytes[-1] >= limits.WATCH_BYTES // 16
+        if is_large or len(self._current_chunk) >= _CHUNK_EVENTS:
+            full, self._current_chunk = tuple(self._current_chunk), []
+            # Build a new list, because a reader may be using the old one.
+            self._chunks = [*self._chunks[:-1], full, self._current_chunk]
+            self._chunk_bytes.append(0)
+            self._drop_oldest_chunks()
+        self._current_chunk += events
         self._count += len(events)
         for _, _, key, row, _ in events:
-            self._bytes[-1] += len(key) + len(row)
+            self._chunk_bytes[-1] += len(key) + len(row)
 
-    def after(self, revision: int, most: int) -> list[Event]:
-        """The first events above `revision`: about `most` of them, whole revisions. Those at or
-        below the floor are lost; ask `floor` after this, it may just have risen."""
+    def after(self, revision: int, limit: int) -> list[Event]:
+        """Return about `limit` of the first events after `revision`, in whole revisions.
+
+        Events at or below `floor` are lost. Check `floor` after this call, because it may have just
+        increased.
+        """
         chunks = self._chunks
         first = bisect_right(chunks, revision, key=_last_revision)
-        found: list[Event] = []
+        events: list[Event] = []
         for chunk in chunks[first:]:
-            start = bisect_right(chunk, revision, key=_revision) if not found else 0
-            stop = min(len(chunk), start + most - len(found))
+            start = bisect_right(chunk, revision, key=_event_revision) if not events else 0
+            stop = min(len(chunk), start + limit - len(events))
             if start < stop < len(chunk):
-                stop = bisect_right(chunk, chunk[stop - 1][0], key=_revision)
-            found += chunk[start:stop]
-            if len(found) >= most:
+                stop = bisect_right(chunk, chunk[stop - 1][0], key=_event_revision)
+            events += chunk[start:stop]
+            if len(events) >= limit:
                 break
-        return found
+        return events
 
-    def _trim(self) -> None:
-        """Forgets the oldest chunks when there is too much."""
+    def _drop_oldest_chunks(self) -> None:
+        """Drop the oldest chunks until the history is within its limits."""
         while len(self._chunks) > 2 and (
-            self._count > limits.WATCH_EVENTS or sum(self._bytes) > limits.WATCH_BYTES
+            self._count > limits.WATCH_EVENTS or sum(self._chunk_bytes) > limits.WATCH_BYTES
         ):
             oldest = self._chunks[0]
-            self.floor = oldest[-1][0]  # first: a reader who misses the chunk sees why
+            # Raise the floor first, so that a reader who misses the chunk detects the loss.
+            self.floor = oldest[-1][0]
             self._chunks = self._chunks[1:]
             self._count -= len(oldest)
-            del self._bytes[0]
+            del self._chunk_bytes[0]
 
 
-def _revision(event: Event) -> int:
+def _event_revision(event: Event) -> int:
     return event[0]
 
 

@@ -1,13 +1,14 @@
-"""Sections that an embedding service brings: rows named `ext-NAME`, written by its own rules.
+"""Extension tables: rows named `ext-NAME` that an embedding service writes with its own rules.
 
-The machine keeps, fingerprints, dumps and loads them like its own, whether the extension is there
-or not; only a command for it needs it.
+The state machine stores, fingerprints, saves and loads these tables like its own, whether or not
+the extension is registered. Only applying a call requires the extension.
 
-The log carries what a call was given, not the rows that it makes: made before their place in the
-log is known, those of two calls would undo each other. So every voter must have the extension
-before its first call, and a node that closes leaves a dump. Which version wrote the rows stands
-beside the table and in no row, or two releases would have different fingerprints. A refusal is a
-value; an exception stops the node, because it may have come from this machine alone.
+The Raft log carries the input of a call, not the resulting rows: rows computed before their
+position in the log is known would let two calls overwrite each other. Every voter must therefore
+have the extension before its first call, and a node writes a Raft snapshot when it closes. The
+version that wrote the rows is stored with the table, not in a row, so that different releases have
+the same fingerprints. A refusal is returned as a value. An exception stops the node, because it may
+have occurred on this machine only.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ from typing import Final
 from .table_view import TableView
 
 PREFIX: Final = "ext-"
-# Sections of ours beside the standard ones of an archive. They are called like those of
-# extensions, so that every reader of the format and every older node keeps their rows as they are;
-# commands write them.
+# Built-in tables beyond the standard sections of an archive. They are named like extension tables
+# so that older nodes and all readers of the format preserve their rows, but ordinary commands write
+# them.
 SETTINGS: Final = "ext-heroctl-settings"
 TASKS: Final = "ext-heroctl-tasks"
 OWN: Final = (SETTINGS, TASKS)
@@ -30,51 +31,63 @@ _NAME: Final = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
 
 
 def is_extension(kind: str) -> bool:
-    """True for the name of an extension's section."""
+    """Check whether a table name has the form `ext-NAME`."""
     return kind.startswith(PREFIX) and is_extension_name(kind.removeprefix(PREFIX))
 
 
 def is_opaque(kind: str) -> bool:
-    """True for the section of an embedding service: nobody else knows what its rows mean."""
+    """Check whether a table belongs to an embedding service, which alone can interpret it."""
     return kind not in OWN and is_extension(kind)
 
 
 def is_extension_name(name: str) -> bool:
-    """True for what stands behind `ext-`: small letters, digits and hyphens, 63 at most."""
+    """Check whether `name` consists of at most 63 lowercase letters, digits and hyphens."""
     return _NAME.fullmatch(name) is not None
 
 
 @dataclass(frozen=True, slots=True)
 class CallStamp:
-    """What every node knows alike of one call, in place of its own clock."""
+    """The deterministic context of an extension call. Use it instead of the local clock.
 
-    revision: int  # the state has it right after the call
-    time_ms: int  # the leader's, in milliseconds since 1970; never goes back
-    version: int  # the extension's, on the node that made the call
+    Attributes:
+        revision: The state revision right after the call.
+        time_ms: The leader's time in Unix milliseconds. It never decreases.
+        version: The version of the extension on the node that made the call.
+    """
+
+    revision: int
+    time_ms: int
+    version: int
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """The call must have no effect: its caller gets CommandRejected with these words.
+    """The value that an extension returns to reject a call, which then has no effect.
 
-    `reason` is `invalid`, `not_found` or `conflict`.
+    The caller receives CommandRejected with the same reason and message.
+
+    Attributes:
+        reason: One of `invalid`, `not_found` or `conflict`.
+        message: The explanation for the caller.
     """
 
     reason: str
     message: str
 
 
-Changes = Mapping[str, bytes | None]  # the new row of each key; None: the row goes
+Changes = Mapping[str, bytes | None]  # The new row for each key; None deletes the row.
 Apply = Callable[[TableView, bytes, CallStamp], Changes | Refusal]
 
 
-def _nothing(*_: object) -> None:
-    """The hook of an extension that has none."""
+def _do_nothing(*_: object) -> None:
+    """Do nothing. This is the default for every extension hook."""
 
 
 @dataclass(frozen=True, slots=True)
 class Extension:
-    """A replicated table of an embedding service: text to bytes, changed by `apply` alone.
+    """A replicated table of an embedding service, which maps text keys to bytes.
+
+    Only the `apply` function can change the table.
 
     ```python
     from heroctl_core import CallStamp, ControlPlane, Extension, Refusal, TableView
@@ -94,54 +107,72 @@ class Extension:
         print(table.get("dark-mode"))
     ```
 
-    `apply` gives the new row of each key that changes, None for one that goes, or a Refusal. Every
-    node runs it for every call, and again when it replays its log, so **it must be pure**: equal
-    rows, payload and stamp give equal changes in every process and release. No clock, randomness,
-    I/O or global state. `rows` are for reading, and only until it returns.
+    `apply` returns the new row of each changed key (None deletes the row), or a Refusal. Every node
+    runs it for every call, and again when replaying its log, so **it must be pure**: the same rows,
+    payload and stamp must produce the same changes in every process and release. It must not use
+    the clock, randomness, I/O or global state. `rows` is read-only and valid only during the call.
 
-    **An exception in `apply` stops the node, and so every node, again at each start**, until they
-    run an `apply` that copes with that call: nobody knows what it should have done. Each call is
-    tried before it is proposed, which keeps out most of them, not all.
+    **An exception in `apply` stops the node. It therefore stops every node, again after each
+    restart**, until they run an `apply` that can handle that call, because the intended effect is
+    unknown. Each call is tried before it is proposed, which catches most such calls but not all.
 
-    When the effect of a payload changes, raise `version`: a call carries the one of the node that
-    made it, and an old call must keep its old effect (`stamp.version`). A call waits until all
-    voters have the extension in its version or a newer one; so an ordinary call of the new version
-    can move the rows to a new form.
+    Increase `version` when the effect of a payload changes. A call carries the version of the node
+    that made it, and an old call must keep its old effect (check `stamp.version`). A call waits
+    until all voters have that version of the extension or a newer one, so an ordinary call of the
+    new version can migrate the rows to a new format.
 
-    The hooks are called on threads of this node, for this node only: see docs/embedding.md.
+    The hooks run on this node's threads and concern only this node. See docs/embedding.md.
+
+    Attributes:
+        name: The name of the extension. Its table is called ext-NAME.
+        apply: The function that computes the changes for a call.
+        version: The version of `apply`, starting at 1.
+        before_save: A hook that is called before a snapshot is saved.
+        after_save: A hook that is called with the revision of a saved snapshot.
+        after_restore: A hook that is called after a restore.
+        on_mode_change: A hook that is called with the node's new `Mode`, which is a string.
+
+    Raises:
+        ValueError: The name or version is invalid, or a function is not callable.
     """
 
-    name: str  # the section is called ext-NAME
+    name: str
     apply: Apply
     version: int = 1
-    before_save: Callable[[], None] = _nothing
-    after_save: Callable[[int], None] = _nothing  # with the revision that was saved
-    after_restore: Callable[[], None] = _nothing
-    on_mode_change: Callable[[str], None] = _nothing  # with a Mode, which is text
+    before_save: Callable[[], None] = _do_nothing
+    after_save: Callable[[int], None] = _do_nothing
+    after_restore: Callable[[], None] = _do_nothing
+    on_mode_change: Callable[[str], None] = _do_nothing
 
     def __post_init__(self) -> None:
         if type(self.name) is not str or not is_extension_name(self.name):
             raise ValueError(
-                f"extension name {self.name!r}: small letters, digits and hyphens, 63 at most"
+                f"extension name {self.name!r} must be at most 63 lowercase letters, digits "
+                "and hyphens"
             )
         if self.section in OWN:
-            raise ValueError(f"extension name {self.name} is taken: choose another one")
+            raise ValueError(f"extension name {self.name} is reserved: choose another one")
         if type(self.version) is not int or not 1 <= self.version < 2**63:
-            raise ValueError(f"extension {self.name}: version {self.version!r} is no number from 1")
-        for given in ("apply", "before_save", "after_save", "after_restore", "on_mode_change"):
-            if not callable(getattr(self, given)):  # a hook that is called by mistake gives None
-                raise ValueError(f"extension {self.name}: {given} is no function")
+            raise ValueError(
+                f"extension {self.name}: version {self.version!r} is not a positive integer"
+            )
+        for field in ("apply", "before_save", "after_save", "after_restore", "on_mode_change"):
+            if not callable(getattr(self, field)):  # Calling a hook by mistake passes None.
+                raise ValueError(f"extension {self.name}: {field} is not a function")
 
     @property
     def section(self) -> str:
-        """The name of its rows in archives, watches and views."""
+        """The name of the extension's table in archives, watches and views."""
         return PREFIX + self.name
 
 
 def answer_of(
     extension: Extension, rows: TableView, payload: bytes, stamp: CallStamp
 ) -> dict[str, bytes | None] | Refusal:
-    """What `apply` makes of a payload. Raises what it raises, and TypeError or ValueError when it
-    gives neither changes nor a Refusal: a forgotten `return` is easy to write."""
-    answer = extension.apply(rows, payload, stamp)
-    return answer if isinstance(answer, Refusal) else dict(answer)
+    """Call an extension's `apply` function and return its changes or its Refusal.
+
+    Exceptions from `apply` propagate. Any other return value, such as the None from a forgotten
+    `return`, raises TypeError or ValueError.
+    """
+    result = extension.apply(rows, payload, stamp)
+    return result if isinstance(result, Refusal) else dict(result)

@@ -1,9 +1,8 @@
-"""The rules of ingress routes: a host and path, which no two routes share, lead to a port of an
-existing job.
+"""Apply commands to ingress routes, which map a unique host and path to a port of a job.
 
-Host and path are written in one way, or two routes could hold one place. A place that has a more
-usual form is refused, not changed to it: `apply` compares what is declared with what is there, and
-would find a difference for ever.
+Hosts and paths must be in normal form, or two routes could claim the same location. Other forms are
+rejected, not normalized: `heroctl apply` compares the declared route with the stored one and would
+always find a difference.
 """
 
 from __future__ import annotations
@@ -15,31 +14,34 @@ from typing import Any, Final
 from .rows import Refused, Rows, check_name, checked_text, decode_row, quote_field
 
 SPEC_FIELDS: Final = frozenset({"host", "job", "path", "port", "tls"})
-_HOST: Final = re.compile(r"(\*\.)?[A-Za-z0-9]([A-Za-z0-9.-]*[A-Za-z0-9])?|\*")
-_PATH: Final = re.compile(r"/[!-~]*")  # ASCII; anything else is written %XX in a URL
+_HOST_V1: Final = re.compile(r"(\*\.)?[A-Za-z0-9]([A-Za-z0-9.-]*[A-Za-z0-9])?|\*")
+_PATH_V1: Final = re.compile(r"/[!-~]*")  # ASCII only; a URL writes other characters as %XX.
 _PATH_BYTES: Final = 1024
 _PORT_MAX: Final = 65_535
 _LABEL: Final = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
-_HOST_NOW: Final = re.compile(rf"\*|(?:\*\.)?{_LABEL}(?:\.{_LABEL})*")
-_CAPITALS: Final = re.compile(r"[!-~]*[A-Z][!-~]*")  # ASCII: the rest of Unicode depends on Python
-_PATH_NOW: Final = re.compile(r"(?:[A-Za-z0-9/._~!$&'()*+,;=:@-]|%[0-9A-Fa-f]{2})*")  # RFC 3986
+_HOST_V2: Final = re.compile(rf"\*|(?:\*\.)?{_LABEL}(?:\.{_LABEL})*")
+# ASCII only, because case rules for the rest of Unicode depend on the Python version.
+_HAS_UPPERCASE: Final = re.compile(r"[!-~]*[A-Z][!-~]*")
+_PATH_V2: Final = re.compile(r"(?:[A-Za-z0-9/._~!$&'()*+,;=:@-]|%[0-9A-Fa-f]{2})*")  # RFC 3986
 _ESCAPE: Final = re.compile(r"%..")
 _UNRESERVED: Final = re.compile(r"[A-Za-z0-9._~-]")
 
 
 def put_ingress(rows: Rows, body: list[Any]) -> None:
-    """Writes a route: [name, spec, expect]; spec has host, path, job, port, tls."""
+    """Write a route. The body is [name, spec, expect]; see SPEC_FIELDS for the spec."""
     name, spec, expect = body
     check_name("ingress", name)
-    spec = _checked_spec(f"ingress {name}", spec, rows.rules)
+    spec = _validate_spec(f"ingress {name}", spec, rows.rules)
     if rows.tables["jobs"].get(spec["job"]) is None:
         raise Refused("invalid", f"ingress {name}: job {spec['job']} does not exist")
     old = rows.current("ingress", name, expect)
-    if rows.rules >= 2 and (old is None or _place(old) != _place(spec)):
+    if rows.rules >= 2 and (old is None or _route_location(old) != _route_location(spec)):
         if rows.at_end is None:
-            _check_free(rows, name, _place(spec), own=0)
+            _check_location_free(rows, name, _route_location(spec), own=0)
         else:
-            rows.at_end.append(partial(_check_free, rows, name, _place(spec), own=1))
+            rows.at_end.append(
+                partial(_check_location_free, rows, name, _route_location(spec), own=1)
+            )
     rows.put("ingress", name, rows.stamped(old, spec))
     if old is not None:
         _drop_references(rows, name, old)
@@ -47,7 +49,7 @@ def put_ingress(rows: Rows, body: list[Any]) -> None:
 
 
 def delete_ingress(rows: Rows, body: list[Any]) -> None:
-    """Drops a route: [name, expect]."""
+    """Delete a route. The body is [name, expect]."""
     name, expect = body
     check_name("ingress", name)
     old = rows.existing("ingress", name, expect)
@@ -56,7 +58,7 @@ def delete_ingress(rows: Rows, body: list[Any]) -> None:
 
 
 def rebuild_references(rows: Rows) -> None:
-    """Counts the uses of jobs and places anew, after rows came from an archive or a dump."""
+    """Recount the routes for each job and location after a bulk load of rows."""
     for part in rows.tables["ingress"].parts:
         for key, row in part.items():
             _add_references(rows, key, decode_row("ingress", key, row))
@@ -64,76 +66,81 @@ def rebuild_references(rows: Rows) -> None:
 
 def _add_references(rows: Rows, name: str, route: dict[str, Any]) -> None:
     rows.job_references.link(route["job"], name)
-    rows.place_references.link(_place(route), name)
+    rows.place_references.link(_route_location(route), name)
 
 
 def _drop_references(rows: Rows, name: str, route: dict[str, Any]) -> None:
     rows.job_references.unlink(route["job"], name)
-    rows.place_references.unlink(_place(route), name)
+    rows.place_references.unlink(_route_location(route), name)
 
 
-def _place(route: dict[str, Any]) -> str:
-    """Where a route begins, as in shop.example.org/api."""
+def _route_location(route: dict[str, Any]) -> str:
+    """Return the host and path of a route, such as shop.example.org/api."""
     return f"{route['host']}{route['path']}"
 
 
-def _check_free(rows: Rows, name: str, place: str, *, own: int) -> None:
-    """Refuses a place that another route has; `own` is 1 once this one is written. Old rows may
-    share one."""
-    if rows.place_references.counts.get(place, 0) > own:
-        holder = min(key for key in rows.place_references.keys[place] if key != name)
-        raise Refused("conflict", f"ingress {name}: {place} is taken by ingress {holder}")
+def _check_location_free(rows: Rows, name: str, location: str, *, own: int) -> None:
+    """Reject a location that another route uses.
+
+    `own` is 1 if this route has already been written, otherwise 0. Rows from older releases may
+    share a location.
+    """
+    if rows.place_references.counts.get(location, 0) > own:
+        holder = min(key for key in rows.place_references.keys[location] if key != name)
+        raise Refused("conflict", f"ingress {name}: {location} is taken by ingress {holder}")
 
 
-def _checked_spec(place: str, spec: object, rules: int) -> dict[str, Any]:
+def _validate_spec(context: str, spec: object, command_version: int) -> dict[str, Any]:
     if type(spec) is not dict or set(spec) != SPEC_FIELDS:
-        raise Refused("invalid", f"{place} must have the fields {', '.join(sorted(SPEC_FIELDS))}")
-    host = checked_text(f"{place}: host", spec["host"])
-    if rules >= 2:
-        if (fault := host_fault(host)) is not None:
-            raise Refused("invalid", f"{place}: host {host!r} {fault}")
-    elif not _HOST.fullmatch(host) or ".." in host:
-        raise Refused("invalid", f"{place}: host {host!r} is no host name")
-    path = checked_text(f"{place}: path", spec["path"], max_bytes=_PATH_BYTES)
-    if rules >= 2:
-        if (fault := path_fault(path)) is not None:
-            raise Refused("invalid", f"{place}: path {path!r} {fault}")
-    elif not _PATH.fullmatch(path):
-        raise Refused("invalid", f'{place}: path {path!r} must begin with "/" and be plain ASCII')
-    check_name(f"{place}: job", spec["job"])
+        raise Refused("invalid", f"{context} must have the fields {', '.join(sorted(SPEC_FIELDS))}")
+    host = checked_text(f"{context}: host", spec["host"])
+    if command_version >= 2:
+        if (problem := host_fault(host)) is not None:
+            raise Refused("invalid", f"{context}: host {host!r} {problem}")
+    elif not _HOST_V1.fullmatch(host) or ".." in host:
+        raise Refused("invalid", f"{context}: host {host!r} is no host name")
+    path = checked_text(f"{context}: path", spec["path"], max_bytes=_PATH_BYTES)
+    if command_version >= 2:
+        if (problem := path_fault(path)) is not None:
+            raise Refused("invalid", f"{context}: path {path!r} {problem}")
+    elif not _PATH_V1.fullmatch(path):
+        raise Refused("invalid", f'{context}: path {path!r} must begin with "/" and be plain ASCII')
+    check_name(f"{context}: job", spec["job"])
     port = spec["port"]
     if type(port) is not int or not 1 <= port <= _PORT_MAX:
-        raise Refused("invalid", f"{place}: port is {quote_field(port)}, allowed: 1 to {_PORT_MAX}")
+        raise Refused(
+            "invalid", f"{context}: port is {quote_field(port)}, allowed: 1 to {_PORT_MAX}"
+        )
     if type(spec["tls"]) is not bool:
-        raise Refused("invalid", f"{place}: tls must be true or false")
+        raise Refused("invalid", f"{context}: tls must be true or false")
     return spec
 
 
 def host_fault(host: str) -> str | None:
-    """Why `host` cannot be one, with what is allowed; or None."""
-    if _CAPITALS.fullmatch(host):
+    """Return why `host` is not a valid route host and what is allowed, or None."""
+    if _HAS_UPPERCASE.fullmatch(host):
         return f"must be written {host.lower()!r}"
-    if not _HOST_NOW.fullmatch(host):
+    if not _HOST_V2.fullmatch(host):
         return "is no host name; allowed: example.org, *.example.org, * (beyond ASCII as xn--...)"
     return None
 
 
 def path_fault(path: str) -> str | None:
-    """Why `path` cannot be one, or how it must be written (RFC 3986, 6.2.2); or None."""
+    """Return why `path` is invalid or not in normal form (RFC 3986, 6.2.2), or None."""
     if not path.startswith("/"):
         return 'must begin with "/"'
-    fitting = _PATH_NOW.match(path)
-    if fitting is None or fitting.end() < len(path):
-        wrong = path[fitting.end() if fitting else 0]
-        return f"has {wrong!r} in it, which a URL's path writes as %XX"
-    parts = _ESCAPE.sub(_unescaped, path).split("/")
+    valid_prefix = _PATH_V2.match(path)
+    if valid_prefix is None or valid_prefix.end() < len(path):
+        invalid_character = path[valid_prefix.end() if valid_prefix else 0]
+        return f"has {invalid_character!r} in it, which a URL's path writes as %XX"
+    parts = _ESCAPE.sub(_normalize_escape, path).split("/")
     if ".." in parts:
         return 'has the segment ".."'
-    usual = "/" + "/".join(part for part in parts if part not in ("", "."))
-    return None if path == usual else f"must be written {usual!r}"
+    normalized = "/" + "/".join(part for part in parts if part not in ("", "."))
+    return None if path == normalized else f"must be written {normalized!r}"
 
 
-def _unescaped(escape: re.Match[str]) -> str:
-    """What %XX means where that needs no escape, else with capital digits."""
+def _normalize_escape(escape: re.Match[str]) -> str:
+    """Decode a %XX escape of an unreserved character, and uppercase any other escape."""
     character = chr(int(escape[0][1:], 16))
     return character if _UNRESERVED.fullmatch(character) else escape[0].upper()

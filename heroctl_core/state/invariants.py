@@ -1,6 +1,6 @@
-"""What must hold in every state, checked from outside: by tests, verify, restore and the drill.
+"""Check the invariants of a state. Tests, verification, restores and restore tests use this.
 
-Nothing here trusts the machine's own counters; each is counted again from the rows.
+The checks do not trust the state machine's counters; they recompute each one from the rows.
 """
 
 from __future__ import annotations
@@ -23,24 +23,24 @@ Fields = dict[str, Any]
 
 _PLAIN_TYPES: Final = frozenset({str, bytes, bool, type(None)})
 
-_STAMP: Final = {"created_ms", "created_revision", "modified_ms", "revision", "version"}
+_METADATA_FIELDS: Final = {"created_ms", "created_revision", "modified_ms", "revision", "version"}
 _FIELDS: Final = {
-    BACKUPS: _STAMP | {"record"},
-    "ingress": _STAMP | {"host", "job", "path", "port", "tls"},
-    "jobs": _STAMP | {"labels", "spec"},
-    "keyring": _STAMP | {"wrapped"},
-    LOCKS: _STAMP | {"holder", "lease", "note", "ttl_ms"},
-    "metrics": _STAMP
+    BACKUPS: _METADATA_FIELDS | {"record"},
+    "ingress": _METADATA_FIELDS | {"host", "job", "path", "port", "tls"},
+    "jobs": _METADATA_FIELDS | {"labels", "spec"},
+    "keyring": _METADATA_FIELDS | {"wrapped"},
+    LOCKS: _METADATA_FIELDS | {"holder", "lease", "note", "ttl_ms"},
+    "metrics": _METADATA_FIELDS
     | {"count", "labels", "last_ms", "last_units", "points", "scale", "series", "step_ms"},
-    "nodes": _STAMP | {"address", "labels", "resources"},
-    "policy": _STAMP | {"rules"},
-    "role": _STAMP | {"policies"},
-    "secrets": _STAMP | {"metadata", "sealed"},
-    SETTINGS: _STAMP | {"value"},
-    TASKS: _STAMP | {"record"},
-    "token": _STAMP | {"expires_ms", "name", "policies", "secret_hash"},
+    "nodes": _METADATA_FIELDS | {"address", "labels", "resources"},
+    "policy": _METADATA_FIELDS | {"rules"},
+    "role": _METADATA_FIELDS | {"policies"},
+    "secrets": _METADATA_FIELDS | {"metadata", "sealed"},
+    SETTINGS: _METADATA_FIELDS | {"value"},
+    TASKS: _METADATA_FIELDS | {"record"},
+    "token": _METADATA_FIELDS | {"expires_ms", "name", "policies", "secret_hash"},
 }
-# Only in rows that have them.
+# Fields that a row may omit.
 _OPTIONAL: Final = {
     "jobs": {"history", "status", "status_ms"},
     "keyring": {"data_key"},
@@ -56,33 +56,33 @@ _UNSIGNED: Final = {"acl": "expires_ms", "nodes": "ttl_s"}
 
 
 def violations(view: View) -> list[str]:
-    """A sentence for each thing that is wrong in `view`; empty for a sound state."""
-    found = [sentence for kind in view.kinds for sentence in table_violations(view, kind)]
+    """Return a message for each violated invariant in `view`; a valid state has none."""
+    messages = [message for kind in view.kinds for message in table_violations(view, kind)]
     series = {metrics.series_of(key) for key, _ in view.items("metrics")}
     if len(series) > limits.METRIC_SERIES:
-        found.append(f"{len(series)} metric series, the limit is {limits.METRIC_SERIES}")
+        messages.append(f"{len(series)} metric series, the limit is {limits.METRIC_SERIES}")
     total = sum(view.count(kind) for kind in view.kinds if not kind.startswith(STAGED))
     if total > limits.ROWS:
-        found.append(f"{total} rows, the limit is {limits.ROWS}")
-    return found
+        messages.append(f"{total} rows, the limit is {limits.ROWS}")
+    return messages
 
 
 def table_violations(view: View, kind: str) -> Iterator[str]:
-    """The same for the rows of one kind."""
+    """Yield a message for each violated invariant in one table."""
     count = fingerprint = 0
     for key, row in view.items(kind):
         count += 1
         fingerprint += row_digest(kind, key, row)
         if kind in (*KINDS, *OWN, *NOT_ARCHIVED):
-            for sentence in _row_violations(view, kind, key, row):
-                yield f"{label(kind, key)}: {sentence}"
+            for message in _find_row_violations(view, kind, key, row):
+                yield f"{label(kind, key)}: {message}"
     if count != view.count(kind):
-        yield f"{kind}: {count} rows, but {view.count(kind)} are counted"
+        yield f"{kind}: {count} rows, but the table's counter is {view.count(kind)}"
     if fingerprint & FINGERPRINT_MASK != view.fingerprint(kind):
-        yield f"{kind}: the fingerprint does not fit the rows"
+        yield f"{kind}: the fingerprint does not match the rows"
 
 
-def _row_violations(view: View, kind: str, key: str, row: bytes) -> Iterator[str]:
+def _find_row_violations(view: View, kind: str, key: str, row: bytes) -> Iterator[str]:
     if len(row) > limits.ROW_BYTES:
         yield f"{len(row)} bytes, the limit is {limits.ROW_BYTES}"
     try:
@@ -92,13 +92,13 @@ def _row_violations(view: View, kind: str, key: str, row: bytes) -> Iterator[str
         return
     if not _is_canonical(fields, row, unsigned=_UNSIGNED.get(kind)):
         yield "the row is not canonical"
-    shape = key.partition("/")[0] if kind == "acl" else kind
-    wanted = _FIELDS.get(shape, set())
-    if type(fields) is not dict or set(fields) - _OPTIONAL.get(shape, set()) != wanted:
-        yield "the row's fields are not those of its kind"
+    row_type = key.partition("/")[0] if kind == "acl" else kind
+    required = _FIELDS.get(row_type, set())
+    if type(fields) is not dict or set(fields) - _OPTIONAL.get(row_type, set()) != required:
+        yield "the row has missing or unexpected fields"
         return
-    yield from _stamp_violations(view, fields)
-    check = _CHECKS.get(shape)
+    yield from _find_metadata_violations(view, fields)
+    check = _CHECKS.get(row_type)
     if check is not None:
         yield from check(view, key, fields)
 
@@ -114,56 +114,59 @@ def has_required_fields(kind: str, key: str, row: bytes) -> bool:
 
 
 def _is_canonical(value: object, data: bytes, unsigned: str | None = None) -> bool:
-    """True when `data`, which `value` was unpacked from, is canonical; three times as fast as
-    making the canonical bytes, and a restore waits for it."""
+    """Check whether `data`, from which `value` was decoded, is in canonical form.
+
+    This is three times faster than building the canonical encoding, which matters during a restore.
+    """
     ordered = value
     if unsigned and isinstance(value, dict) and type(value.get(unsigned)) is int:
         ordered = {**value, unsigned: 0}
-    return _is_ordered(ordered) and pack(value) == data
+    return _has_canonical_structure(ordered) and pack(value) == data
 
 
-def _is_ordered(value: object) -> bool:
-    """True for JSON values (and bytes) whose maps have sorted text keys."""
+def _has_canonical_structure(value: object) -> bool:
+    """Check whether a value consists of JSON values or bytes, with sorted text keys in maps."""
     if type(value) in _PLAIN_TYPES:
         return True
     if isinstance(value, dict):
         keys = list(value)
         if any(type(key) is not str for key in keys) or keys != sorted(keys):
             return False
-        return all(map(_is_ordered, value.values()))
+        return all(map(_has_canonical_structure, value.values()))
     if isinstance(value, list):
-        return all(map(_is_ordered, value))
+        return all(map(_has_canonical_structure, value))
     if isinstance(value, int):
-        return value < 2**63  # msgpack has unsigned 64 bits, JSON values here have not
+        # msgpack allows unsigned 64-bit integers, but canonical values do not.
+        return value < 2**63
     return isinstance(value, float) and math.isfinite(value)
 
 
-def _stamp_violations(view: View, fields: Fields) -> Iterator[str]:
-    if any(type(fields[name]) is not int for name in _STAMP):
-        yield "its stamp is not made of integers"
+def _find_metadata_violations(view: View, fields: Fields) -> Iterator[str]:
+    if any(type(fields[name]) is not int for name in _METADATA_FIELDS):
+        yield "its revisions, timestamps and version are not all integers"
         return
     if not 0 < fields["created_revision"] <= fields["revision"] <= view.revision:
-        yield f"its revision {fields['revision']} does not fit the state's {view.revision}"
+        yield f"its revision {fields['revision']} conflicts with state revision {view.revision}"
     if not fields["created_ms"] <= fields["modified_ms"] <= view.time_ms:
-        yield "its times do not fit the state's time"
+        yield "its timestamps are inconsistent with the state's time"
 
 
-def _versions(fields: Fields) -> Iterator[str]:
-    """What is wrong with the former versions of a row that keeps them."""
+def _find_history_violations(fields: Fields) -> Iterator[str]:
+    """Yield a message for each problem in a row's version history."""
     try:
-        former = [unpack(data) for data in fields.get("history", [])]
-        if not all(map(_is_canonical, former, fields.get("history", []))):
-            yield "a former version is not canonical"
-        numbers = [version["version"] for version in former] + [fields["version"]]
+        history = [unpack(data) for data in fields.get("history", [])]
+        if not all(map(_is_canonical, history, fields.get("history", []))):
+            yield "an earlier version is not canonical"
+        numbers = [version["version"] for version in history] + [fields["version"]]
         if numbers != sorted(set(numbers)):
-            yield "its versions do not rise"
+            yield "its version numbers do not increase"
     except (KeyError, TypeError, ValueError) as error:
-        yield f"a former version cannot be read: {error}"
+        yield f"an earlier version cannot be read: {error}"
 
 
-def _described(_view: View, key: str, fields: Fields) -> Iterator[str]:
-    yield from _name(key)
-    yield from _versions(fields)
+def _find_document_violations(_view: View, key: str, fields: Fields) -> Iterator[str]:
+    yield from _find_name_violations(key)
+    yield from _find_history_violations(fields)
     for part in ("spec", "status", "value", "record"):
         try:
             if part in fields and not _is_canonical(unpack(fields[part]), fields[part]):
@@ -172,55 +175,55 @@ def _described(_view: View, key: str, fields: Fields) -> Iterator[str]:
             yield f"the {part} cannot be read: {error}"
 
 
-def _secret(_view: View, key: str, fields: Fields) -> Iterator[str]:
-    yield from _name(key)
-    yield from _versions(fields)
+def _find_secret_violations(_view: View, key: str, fields: Fields) -> Iterator[str]:
+    yield from _find_name_violations(key)
+    yield from _find_history_violations(fields)
     if type(fields["sealed"]) is not bytes:
         yield "the value is not sealed"
 
 
-def _named_well(_view: View, key: str, _fields: Fields) -> Iterator[str]:
-    yield from _name(key)
+def _find_key_violations(_view: View, key: str, _fields: Fields) -> Iterator[str]:
+    yield from _find_name_violations(key)
 
 
-def _ingress(view: View, key: str, fields: Fields) -> Iterator[str]:
-    yield from _name(key)
+def _find_ingress_violations(view: View, key: str, fields: Fields) -> Iterator[str]:
+    yield from _find_name_violations(key)
     if type(fields["job"]) is not str or view.get("jobs", fields["job"]) is None:
         yield f"its job {fields['job']} does not exist"
 
 
-def _policy(_view: View, key: str, fields: Fields) -> Iterator[str]:
-    yield from _name(key.removeprefix(POLICY_PREFIX))
+def _find_policy_violations(_view: View, key: str, fields: Fields) -> Iterator[str]:
+    yield from _find_name_violations(key.removeprefix(POLICY_PREFIX))
     if type(fields["rules"]) is not list:
-        yield "its rules are no list"
+        yield "its rules are not a list"
 
 
-def _role(view: View, key: str, fields: Fields) -> Iterator[str]:
-    yield from _name(key.removeprefix(ROLE_PREFIX))
-    yield from _named(view, "policy", fields["policies"])
+def _find_role_violations(view: View, key: str, fields: Fields) -> Iterator[str]:
+    yield from _find_name_violations(key.removeprefix(ROLE_PREFIX))
+    yield from _find_missing_references(view, "policy", fields["policies"])
 
 
-def _token(view: View, key: str, fields: Fields) -> Iterator[str]:
+def _find_token_violations(view: View, key: str, fields: Fields) -> Iterator[str]:
     if not key.removeprefix(TOKEN_PREFIX):
         yield "it has no accessor"
-    yield from _named(view, "policy", fields["policies"])
-    yield from _named(view, "role", fields.get("roles", []))
+    yield from _find_missing_references(view, "policy", fields["policies"])
+    yield from _find_missing_references(view, "role", fields.get("roles", []))
 
 
-def _named(view: View, noun: str, names: object) -> Iterator[str]:
-    """What a role or a token names has to exist."""
+def _find_missing_references(view: View, noun: str, names: object) -> Iterator[str]:
+    """Yield a message for each policy or role in `names` that does not exist."""
     if type(names) is not list:
-        yield f"what it names as {noun} is no list"
+        yield f"its {noun} references are not a list"
         return
     for name in names:
         if view.get("acl", f"{noun}/{name}") is None:
             yield f"its {noun} {name} does not exist"
 
 
-def _metrics(_view: View, key: str, fields: Fields) -> Iterator[str]:
+def _find_metric_violations(_view: View, key: str, fields: Fields) -> Iterator[str]:
     try:
         if not key.startswith(metrics.series_key(fields["series"], fields["labels"])):
-            yield "its key does not fit its series and labels"
+            yield "its key does not match its series and labels"
         samples = metrics.samples_of(key, fields)
     except (TypeError, ValueError) as error:
         yield f"its samples cannot be read: {error}"
@@ -228,29 +231,29 @@ def _metrics(_view: View, key: str, fields: Fields) -> Iterator[str]:
     times = [time_ms for time_ms, _ in samples]
     start_ms = metrics.block_start_ms(key)
     if times != sorted(set(times)) or not all(0 <= t - start_ms < metrics.BLOCK_MS for t in times):
-        yield "its times do not rise within its block"
+        yield "its sample times are out of order or outside its block"
     if not times or times[-1] != fields["last_ms"]:
         yield "its last time is not that of its last sample"
     elif fields.get("last", samples[-1][1]) != samples[-1][1]:
         yield "its last value is not that of its last sample"
 
 
-def _name(name: str) -> Iterator[str]:
-    fault = name_fault(name)
-    if fault is not None:
-        yield f"its name {fault}"
+def _find_name_violations(name: str) -> Iterator[str]:
+    problem = name_fault(name)
+    if problem is not None:
+        yield f"its name {problem}"
 
 
 _CHECKS: Final[dict[str, Callable[[View, str, Fields], Iterator[str]]]] = {
-    "ingress": _ingress,
-    "jobs": _described,
-    LOCKS: _named_well,
-    "metrics": _metrics,
-    "nodes": _named_well,
-    "policy": _policy,
-    "role": _role,
-    "secrets": _secret,
-    SETTINGS: _described,
-    TASKS: _described,
-    "token": _token,
+    "ingress": _find_ingress_violations,
+    "jobs": _find_document_violations,
+    LOCKS: _find_key_violations,
+    "metrics": _find_metric_violations,
+    "nodes": _find_key_violations,
+    "policy": _find_policy_violations,
+    "role": _find_role_violations,
+    "secrets": _find_secret_violations,
+    SETTINGS: _find_document_violations,
+    TASKS: _find_document_violations,
+    "token": _find_token_violations,
 }

@@ -1,6 +1,6 @@
-"""The commands about locks; see state/commands.py.
+"""The commands for distributed locks. See state/commands.py for the conventions.
 
-Nothing is written while a lock is held: that its holder lives, the leader keeps in memory
+Nothing is written to the log while a lock is held. The leader tracks lease renewals in memory
 (raft/leases.py).
 """
 
@@ -11,8 +11,10 @@ from .commands import Command, command
 
 @command(37)
 class TakeLock(Command):
-    """Take a lock that is free. `lease` has 16 random bytes, new for each attempt; `holder` and
-    `note` are for people. The revision that it makes is the fencing token."""
+    """Acquire a free lock. The resulting revision is the fencing token.
+
+    `lease` is 16 random bytes, new for each attempt. `holder` and `note` are only for display.
+    """
 
     name: str
     lease: bytes
@@ -23,15 +25,18 @@ class TakeLock(Command):
 
 @command(38)
 class DropLocks(Command):
-    """Free the locks that are held by these leases: [[name, lease], ...]."""
+    """Release the locks held by the given leases, listed as [[name, lease], ...]."""
 
     locks: list[list[str | bytes]]
 
 
 @command(39)
 class BreakLock(Command):
-    """Take a lock from its holder: from now on it cannot be renewed, so it is free after its ttl;
-    or `at_once`, when the holder may still believe that it has it."""
+    """Revoke a lock: it can no longer be renewed, and becomes free after its TTL.
+
+    With `at_once` it is released immediately, although the holder may still believe that it holds
+    it.
+    """
 
     name: str
     at_once: bool = False

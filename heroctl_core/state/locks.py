@@ -1,7 +1,7 @@
-"""The rules of locks: a row while somebody holds one, which does not change until it goes.
+"""Apply lock commands. A lock has a row while it is held; renewals do not change that row.
 
-Its revision is the fencing token. When a lease has run out only a leader can say, from its own
-memory; here no time counts.
+The revision of the row is the fencing token. Only the leader can tell from its memory when a lease
+has expired, so this module does not consider time.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ TTL_MS: Final = (5_000, 120_000)
 
 
 def take_lock(rows: Rows, body: list[Any]) -> None:
-    """Writes who holds a lock: [name, lease, holder, ttl_ms, note]; refused while it is held."""
+    """Acquire a lock unless it is held. The body is [name, lease, holder, ttl_ms, note]."""
     name, lease, holder, ttl_ms, note = body
     check_name("lock", name)
     _check_lease(name, lease)
@@ -42,10 +42,13 @@ def take_lock(rows: Rows, body: list[Any]) -> None:
 
 
 def drop_locks(rows: Rows, body: list[Any]) -> None:
-    """Frees the locks that are held by these leases: [[[name, lease], ...]]; refused when none is:
-    a repeated drop cannot hit the next holder."""
+    """Release the locks held by the given leases. The body is [[[name, lease], ...]].
+
+    The command is rejected if none of the leases holds its lock, so a repeated release cannot
+    affect the next holder.
+    """
     (locks,) = body
-    if type(locks) is not list or any(type(each) is not list or len(each) != 2 for each in locks):
+    if type(locks) is not list or any(type(pair) is not list or len(pair) != 2 for pair in locks):
         raise Refused("invalid", "the locks must be a list of [name, lease]")
     if len(locks) > limits.TRANSACTION_OPERATIONS:
         raise Refused(
@@ -55,16 +58,18 @@ def drop_locks(rows: Rows, body: list[Any]) -> None:
     for name, lease in locks:
         check_name("lock", name)
         _check_lease(name, lease)
-    found = [lease for name, lease in locks if rows.leases.get(lease, ("",))[0] == name]
-    if not found:
+    held_leases = [lease for name, lease in locks if rows.leases.get(lease, ("",))[0] == name]
+    if not held_leases:
         raise Refused("not_found", "no lock is held by such a lease")
-    for lease in dict.fromkeys(found):
-        _free(rows, lease)
+    for lease in dict.fromkeys(held_leases):
+        _release_lease(rows, lease)
 
 
 def break_lock(rows: Rows, body: list[Any]) -> None:
-    """Ends the renewals of a lock, or the lock itself: [name, at_once]. The revision stays, so that
-    what its holder still does under the lock goes through until the lock is free."""
+    """Block the renewal of a lock, or release it immediately. The body is [name, at_once].
+
+    The revision does not change, so the holder's fenced writes succeed until the lock is free.
+    """
     name, at_once = body
     check_name("lock", name)
     if type(at_once) is not bool:
@@ -73,20 +78,20 @@ def break_lock(rows: Rows, body: list[Any]) -> None:
         )
     row = rows.existing(LOCKS, name, None)
     if at_once:
-        _free(rows, row["lease"])
+        _release_lease(rows, row["lease"])
     elif "broken_ms" not in row:
         rows.put(LOCKS, name, pack(dict(sorted({**row, "broken_ms": rows.time_ms}.items()))))
         rows.leases[row["lease"]] = (name, row["ttl_ms"], True)
 
 
-def _free(rows: Rows, lease: bytes) -> None:
+def _release_lease(rows: Rows, lease: bytes) -> None:
     name, *_ = rows.leases.pop(lease)
     rows.delete(LOCKS, name)
     rows.lock_changes += 1
 
 
 def rebuild_leases(rows: Rows) -> None:
-    """Notes the leases of all rows, after these were loaded."""
+    """Rebuild the index of leases after the rows have been loaded."""
     rows.leases = {
         row["lease"]: (name, row["ttl_ms"], "broken_ms" in row)
         for part in rows.tables[LOCKS].parts
@@ -95,7 +100,7 @@ def rebuild_leases(rows: Rows) -> None:
 
 
 def held(name: str, row: dict[str, Any]) -> str:
-    """Why a lock cannot be taken, in words."""
+    """Return the message that says who holds a lock."""
     return f"{label(LOCKS, name)} is held by {row['holder']}"
 
 

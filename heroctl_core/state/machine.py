@@ -1,7 +1,7 @@
-"""The state machine: commands in the order of the log in, outcomes and rows out.
+"""The state machine, which applies commands in log order and produces outcomes and rows.
 
-Equal commands and stamps give equal rows, outcomes and fingerprints on every node. One thread
-applies; `get` and everything on a view are safe from any thread.
+The same commands and stamps produce the same rows, outcomes and fingerprints on every node. One
+thread applies commands. `get` and all methods of a view are safe to call from any thread.
 """
 
 from __future__ import annotations
@@ -32,19 +32,26 @@ from .tables import STAGED, Table
 
 Row = tuple[str, str, bytes]  # kind, key, row
 
-# What watchers do not hear of: keyring and cipher texts are nobody's business, and a restore begins
-# a new history.
+# Watchers are not notified of these commands: the keyring and ciphertexts are internal, and a
+# restore starts a new history.
 _UNWATCHED: Final = frozenset(
     command.kind for command in (CloseKeyring, CommitRestore, PutKeyring, ResealSecret)
 )
-_PLACES: Final = frozenset({*KINDS, *NOT_ARCHIVED, staging.RESTORE})  # of our own rows
-# What no backup has.
-_NOT_KEPT: Final = frozenset(command.kind for command in (BreakLock, DropLocks, TakeLock))
+_BUILTIN_TABLES: Final = frozenset({*KINDS, *NOT_ARCHIVED, staging.RESTORE})  # the built-in tables
+# Backups do not contain the effects of these commands.
+_NOT_JOURNALED: Final = frozenset(command.kind for command in (BreakLock, DropLocks, TakeLock))
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """Everything at one revision; immutable, for any thread."""
+    """An immutable, thread-safe view of the whole state at one revision.
+
+    Attributes:
+        revision: The revision of the state.
+        epoch: The epoch of the state, which increases with each restore.
+        time_ms: The time of the newest applied entry, in Unix milliseconds.
+        tables: The view of each table, by name.
+    """
 
     revision: int
     epoch: int
@@ -53,17 +60,36 @@ class View:
 
     @property
     def kinds(self) -> tuple[str, ...]:
-        """The kinds, in the order of the sections of an archive; then backups, locks and extensions
-        that have rows: a node of an older release can load a dump without them."""
+        """The names of the standard tables in archive order, then of other non-empty tables.
+
+        Empty backup, lock and extension tables are omitted so that older releases can load the Raft
+        snapshot.
+        """
         used = {kind for kind, table in self.tables.items() if table.count}
         return (*KINDS, *sorted(used.difference(KINDS)))
 
     def get(self, kind: str, key: str) -> bytes | None:
-        """One row, or None."""
+        """Return one encoded row.
+
+        Args:
+            kind: The name of the table.
+            key: The key of the row.
+
+        Returns:
+            The row, or None if it does not exist.
+        """
         return self.tables[kind].get(key)
 
     def items(self, kind: str, prefix: str = "") -> Iterator[tuple[str, bytes]]:
-        """Key and row, in the order of shard and key."""
+        """Iterate over a table in the order of shard and key.
+
+        Args:
+            kind: The name of the table.
+            prefix: Include only keys with this prefix.
+
+        Returns:
+            An iterator of (key, row) pairs.
+        """
         return self.tables[kind].items(prefix)
 
     def by_name(
@@ -73,44 +99,73 @@ class View:
         after: str | None = None,
         before: str | None = None,
     ) -> Iterator[tuple[str, bytes]]:
-        """Key and row in the order of the keys; see TableView.by_name."""
+        """Iterate over a table in key order.
+
+        Args:
+            kind: The name of the table.
+            prefix: Include only keys with this prefix.
+            after: Include only keys after this key.
+            before: Include only keys before this key, and iterate in descending order.
+
+        Returns:
+            An iterator of (key, row) pairs.
+        """
         return self.tables[kind].by_name(prefix, after, before)
 
     @property
     def versions(self) -> dict[str, int]:
-        """Of the extensions that wrote rows, by kind, where it is known."""
-        return _versions(self.tables)
+        """The version of the extension that wrote each table, where it is known."""
+        return _collect_extension_versions(self.tables)
 
     def rows(self) -> Iterator[Row]:
-        """Every row, kind by kind."""
+        """Yield (kind, key, row) for every row, table by table."""
         for kind, table in self.tables.items():
             for key, row in table.items():
                 yield kind, key, row
 
     def release(self, pause: Callable[[], None]) -> None:
-        """Gives the rows back when nobody needs the view any more; see TableView.release."""
+        """Free the rows gradually. The view must not be used afterwards.
+
+        Args:
+            pause: A function that is called between steps, so that other threads can run.
+        """
         for table in self.tables.values():
             table.release(pause)
 
     def count(self, kind: str, prefix: str = "") -> int:
-        """How many rows, or how many whose keys begin so."""
+        """Count the rows of a table.
+
+        Args:
+            kind: The name of the table.
+            prefix: Count only keys with this prefix.
+
+        Returns:
+            The number of rows.
+        """
         return self.tables[kind].number_of(prefix)
 
     def fingerprint(self, kind: str) -> int:
-        """The sum modulo 2^256 of sha256 over kind, key and row."""
+        """Return the order-independent hash of a table.
+
+        Args:
+            kind: The name of the table.
+
+        Returns:
+            The sum, modulo 2^256, of the SHA-256 hash of each row's kind, key and content.
+        """
         return self.tables[kind].fingerprint
 
 
 @dataclass(frozen=True, slots=True)
 class DumpState:
-    """All that a node needs to go on from here: a view, the request table and the audit log."""
+    """The content of a Raft snapshot: a view, the request table and the audit log."""
 
     view: View
     requests: Requests
     audit: Audit
 
     def request_bytes(self, pause: Callable[[], None] = lambda: None) -> bytes:
-        """The request table; takes a while, so not on the engine's thread."""
+        """Serialize the request table. This is slow, so do not call it on the engine's thread."""
         return self.requests.to_bytes(pause)
 
 
@@ -120,90 +175,101 @@ class StateMachine:
     def __init__(self) -> None:
         self._rows = Rows()
         self._requests = Requests()
-        self.audit = Audit()  # for the thread that applies; a copy is for others
-        self.history = History()  # each load begins a new one
-        self.journal: Journal | None = None  # for who needs it: see keep_journal
-        self._awaited: str | None = None  # a restore: `replaced` will tell what it found
-        self._replaced: View | None = None
+        self.audit = Audit()  # Only the apply thread may use it; other threads need a copy.
+        self.history = History()  # Each load starts a new history.
+        self.journal: Journal | None = None  # It is created on demand by `ensure_journal`.
+        # The id of the restore for which `_replaced_view` is captured.
+        self._captured_restore_id: str | None = None
+        self._replaced_view: View | None = None
 
     @property
     def extensions(self) -> tuple[Extension, ...]:
-        """Whose calls this machine can apply."""
+        """The extensions whose calls this machine can apply."""
         return tuple(self._rows.extensions.values())
 
     def register(self, extensions: Iterable[Extension]) -> None:
-        """Makes calls of these extensions known, before the first one is applied."""
+        """Register extensions. This must happen before their first call is applied."""
         self._rows.register(extensions)
 
     @property
     def revision(self) -> int:
-        """Rises by one with each command that was applied."""
+        """The state revision, which increases by one with each applied command."""
         return self._rows.revision
 
     @property
     def time_ms(self) -> int:
-        """The newest time of an entry; never goes back."""
+        """The latest time of any applied entry. It never decreases."""
         return self._rows.time_ms
 
     @property
     def epoch(self) -> int:
-        """Rises with each generation and each restore into a running cluster."""
+        """A counter that increases with each generation and each online restore."""
         return self._rows.epoch
 
     @property
     def is_paused(self) -> bool:
-        """Whether what a leader does on its own – backups, expiry, retention, alerts – rests, from
-        a restore that asked for it until `heroctl cluster resume`; from any thread."""
+        """Whether the leader's backups, expiry, retention and alerts are suspended.
+
+        A restore can request this, and `heroctl cluster resume` ends it. Thread-safe.
+        """
         return self.get(BACKUPS, backups.PAUSED) is not None
 
     @property
     def is_rehearsal(self) -> bool:
-        """Whether this cluster was restored as a rehearsal, and so must never write to a backup
-        destination or send an alert. Any thread may ask."""
+        """Whether this cluster was restored as a rehearsal. Thread-safe.
+
+        A rehearsal cluster must never write to a backup destination or send an alert.
+        """
         return self.get(BACKUPS, backups.REHEARSAL) is not None
 
     @property
     def series(self) -> list[str]:
-        """What the keys of each metric series begin with; from any thread."""
+        """The key prefix of each metric series. Thread-safe."""
         return list(self._rows.series_blocks)
 
     @property
     def administrators(self) -> frozenset[str]:
-        """What the tokens name that can manage the cluster, empty when there is none; see
-        permissions.py."""
+        """The grant sets of the tokens that can manage the cluster. See permissions.py."""
         return frozenset(self._rows.administrators)
 
     @property
     def leases(self) -> Mapping[bytes, Lease]:
-        """Those that hold a lock; for the thread that applies."""
+        """The leases that currently hold a lock. Only the apply thread may read them."""
         return self._rows.leases
 
     @property
     def lock_changes(self) -> int:
-        """Another number than before when a lock was taken or let go since."""
+        """A counter that changes whenever a lock is acquired or released."""
         return self._rows.lock_changes
 
     @property
     def restoring(self) -> tuple[str, int] | None:
-        """The restore into this cluster that is under way, and when its newest rows came."""
+        """The id of the online restore in progress and the time of its latest rows, or None."""
         return staging.under_way(self._rows)
 
     def await_restore(self, restore: str) -> None:
-        """From now on `replaced` has what this restore into the cluster found, once it is done."""
-        self._awaited, self._replaced = restore, None
+        """Keep the state that an online restore replaces, for `take_replaced_view`."""
+        self._captured_restore_id, self._replaced_view = restore, None
 
     def replaced(self, restore: str) -> View | None:
-        """The state in the moment before this restore, which was awaited, was put in place; given
-        once, and not kept after that. None when this machine did not see it: it was loaded since.
+        """Return and forget the state as it was just before an online restore was committed.
+
+        This requires an earlier call of `capture_view_on_restore`. The result is None if this
+        machine did not apply the restore itself because it loaded a Raft snapshot instead.
         """
-        if self._awaited != restore:
+        if self._captured_restore_id != restore:
             return None
-        view, self._awaited, self._replaced = self._replaced, None, None
+        view, self._captured_restore_id, self._replaced_view = self._replaced_view, None, None
         return view
 
     def apply(self, command: bytes, stamp: Stamp) -> Outcome:
-        """The outcome of one encoded envelope. Raises StateDefect for a kind that this release
-        does not know; bytes that are no envelope at all are refused, the same on every node."""
+        """Apply one encoded envelope and return its outcome.
+
+        Bytes that are not an envelope are rejected, identically on every node.
+
+        Raises:
+            StateDefect: This release does not know the kind of the command.
+        """
         rows = self._rows
         if stamp.time_ms > rows.time_ms:
             rows.time_ms = stamp.time_ms
@@ -212,30 +278,34 @@ class StateMachine:
         except UnknownKind as unknown:
             raise StateDefect(f"log index {stamp.index}: {unknown}") from unknown
         except ValueError as error:
-            return Rejected("invalid", _cut(str(error)), rows.revision)
+            return Rejected("invalid", _truncate_message(str(error)), rows.revision)
         requests = self._requests
-        first = requests.outcome(request_id)
-        if first is not None:
-            return first
+        previous_outcome = requests.outcome(request_id)
+        if previous_outcome is not None:
+            return previous_outcome
         if requests.is_expired(request_ms, rows.time_ms):
-            return Rejected("request_expired", _expired(request_ms, rows.time_ms), rows.revision)
+            return Rejected(
+                "request_expired",
+                _describe_expired_request(request_ms, rows.time_ms),
+                rows.revision,
+            )
         outcome: Outcome
         is_watched = kind not in _UNWATCHED
-        before = None if is_watched or kind != CommitRestore.kind else self.view()
+        view_before_restore = None if is_watched or kind != CommitRestore.kind else self.view()
         try:
             RULES[kind](rows, body)
         except Refused as refusal:
-            outcome = Rejected(refusal.reason, _cut(refusal.message), rows.revision)
+            outcome = Rejected(refusal.reason, _truncate_message(refusal.message), rows.revision)
         else:
             rows.revision += 1
-            if before is not None:
-                self._forget_changes()
-                if body[0] == self._awaited:
-                    self._replaced = before
+            if view_before_restore is not None:
+                self._reset_change_history()
+                if body[0] == self._captured_restore_id:
+                    self._replaced_view = view_before_restore
             if rows.events:
                 if is_watched:
                     self.history.extend(rows.events)
-                if self.journal is not None and kind not in _NOT_KEPT:
+                if self.journal is not None and kind not in _NOT_JOURNALED:
                     self.journal.note(rows.time_ms, rows.events)
                 rows.events.clear()
             outcome = Applied(rows.revision)
@@ -245,13 +315,13 @@ class StateMachine:
         return outcome
 
     def keep_journal(self) -> Journal:
-        """The journal, which begins now unless there is one; called by the thread that applies."""
+        """Return the journal, creating it if necessary. Only the apply thread may call this."""
         if self.journal is None:
             self.journal = Journal(self.revision, rows_print(self.epoch, self.fingerprints()))
         return self.journal
 
-    def _forget_changes(self) -> None:
-        """Other rows are there now, and nobody can say how they came to be."""
+    def _reset_change_history(self) -> None:
+        """Restart the watch history and the journal after all rows have been replaced."""
         revision = self._rows.revision
         self.history = History(revision)
         if self.journal is not None:
@@ -262,49 +332,57 @@ class StateMachine:
         return self._requests.outcome(request_id)
 
     def has_answered(self, request_id: bytes) -> bool:
-        """Whether a repeated request gets its first outcome; from any thread."""
+        """Check whether the outcome of a request is still remembered. Thread-safe."""
         return self._requests.outcome(request_id) is not None
 
     def get(self, kind: str, key: str) -> bytes | None:
-        """One row, or None; from any thread."""
+        """Return one encoded row, or None. Thread-safe."""
         return self._rows.tables[kind].get(key)
 
     def current_rows(self, kind: str) -> TableView:
-        """The rows of one kind as they are, now and later. From any thread, but only `get` is safe
-        while others write."""
+        """Return a live view of one table, which may reflect later writes.
+
+        Any thread may call this, but only the view's `get` is safe during concurrent writes.
+        """
         return replace(self._rows.tables[kind].current_rows(), stands_still=False)
 
     @property
     def size_bytes(self) -> int:
-        """Of all rows together."""
+        """The total size of all rows."""
         return self._rows.size_bytes
 
     def count(self, kind: str) -> int:
-        """How many rows."""
+        """Return the number of rows in a table."""
         return self._rows.tables[kind].count
 
     def fingerprint(self, kind: str) -> int:
-        """The sum modulo 2^256 of sha256 over kind, key and row."""
+        """Return a table's hash: the sum modulo 2^256 of SHA-256 over each kind, key and row."""
         return self._rows.tables[kind].fingerprint
 
     def fingerprints(self) -> dict[str, int]:
-        """The fingerprint of every kind that has rows."""
+        """Return the fingerprint of every non-empty table."""
         tables = self._rows.tables
         return {kind: table.fingerprint for kind, table in tables.items() if table.count}
 
     @property
     def versions(self) -> dict[str, int]:
-        """See View.versions."""
-        return _versions(self._rows.tables)
+        """The version of the extension that wrote each table, where it is known."""
+        return _collect_extension_versions(self._rows.tables)
 
     def view(self) -> View:
-        """Everything as it is now, in some microseconds; called by the thread that applies."""
+        """Return an immutable view of the current state. Only the apply thread may call this.
+
+        It takes a few microseconds.
+        """
         rows = self._rows
         tables = {kind: table.view() for kind, table in rows.tables.items()}
         return View(rows.revision, rows.epoch, rows.time_ms, tables)
 
     def dump(self) -> DumpState:
-        """Everything, also what is in no archive; called by the thread that applies."""
+        """Capture the state for a Raft snapshot, including the data that archives omit.
+
+        Only the apply thread may call this.
+        """
         return DumpState(self.view(), self._requests.copy(), self.audit.copy())
 
     def load(
@@ -317,15 +395,17 @@ class StateMachine:
         fingerprints: Mapping[str, int] | None = None,
         versions: Mapping[str, int] | None = None,
     ) -> None:
-        """Takes the rows of an archive in place of all; only the audit log stays. The request table
-        is empty then. `fingerprints`: those of each kind, where they are known to be right;
-        `versions`: of the extensions that wrote rows, by kind.
+        """Replace all rows with those of an archive, and clear the request table.
 
-        ValueError for a kind that is neither ours nor an extension's and for a key that comes
-        twice, StateDefect for a row that no machine built, or that a newer version of an extension
-        wrote; the state is then as before.
+        The audit log is kept. `fingerprints` holds the table fingerprints that are known to be
+        correct, and `versions` the version of the extension that wrote each table. After an error,
+        the state is unchanged.
+
+        Raises:
+            ValueError: A table is neither built in nor an extension's, or a key appears twice.
+            StateDefect: A row is malformed, or a newer version of an extension wrote it.
         """
-        loaded = _filled(
+        loaded = _load_rows(
             rows, Rows(revision=revision, epoch=epoch, time_ms=time_ms), fingerprints or {}
         )
         for kind, version in (versions or {}).items():
@@ -334,7 +414,7 @@ class StateMachine:
         loaded.register(self.extensions)
         self._rows = loaded
         self._requests = Requests()
-        self._forget_changes()
+        self._reset_change_history()
 
     def load_dump(
         self,
@@ -348,9 +428,12 @@ class StateMachine:
         fingerprints: Mapping[str, int] | None = None,
         versions: Mapping[str, int] | None = None,
     ) -> None:
-        """Takes a dump in place of everything. `requests` is DumpState.request_bytes(), `audit`
-        DumpState.audit.to_bytes(), empty in a dump from before there was an audit log. The rest is
-        as in `load`."""
+        """Replace the whole state with the content of a Raft snapshot.
+
+        `requests` is the output of `DumpState.serialize_requests`. `audit` is the output of
+        `Audit.to_bytes`, or empty if the snapshot predates the audit log. For the other arguments,
+        see `load`.
+        """
         table, log = Requests.from_bytes(requests), Audit.from_bytes(audit) if audit else Audit()
         self.load(
             rows,
@@ -363,18 +446,18 @@ class StateMachine:
         self._requests, self.audit = table, log
 
 
-def _versions(tables: Mapping[str, Table | TableView]) -> dict[str, int]:
-    found = tables.items()
-    return {kind: table.version for kind, table in found if table.count and table.version}
+def _collect_extension_versions(tables: Mapping[str, Table | TableView]) -> dict[str, int]:
+    items = tables.items()
+    return {kind: table.version for kind, table in items if table.count and table.version}
 
 
-def _filled(source: Iterable[Row], rows: Rows, fingerprints: Mapping[str, int]) -> Rows:
-    """`rows` with everything from `source`, totals and references counted anew."""
-    for kind, of_kind in groupby(source, itemgetter(0)):
-        place = kind.removeprefix(STAGED)
-        if place not in _PLACES and not is_extension(place):
+def _load_rows(source: Iterable[Row], rows: Rows, fingerprints: Mapping[str, int]) -> Rows:
+    """Load `source` into `rows`, rebuild the totals and references, and return `rows`."""
+    for kind, table_rows in groupby(source, itemgetter(0)):
+        table_name = kind.removeprefix(STAGED)
+        if table_name not in _BUILTIN_TABLES and not is_extension(table_name):
             raise ValueError(f"section {kind} is not known to this release")
-        rows.fill(kind, map(itemgetter(1, 2), of_kind), fingerprints.get(kind))
+        rows.fill(kind, map(itemgetter(1, 2), table_rows), fingerprints.get(kind))
     rows.count_anew()
     try:
         ingress.rebuild_references(rows)
@@ -386,14 +469,14 @@ def _filled(source: Iterable[Row], rows: Rows, fingerprints: Mapping[str, int]) 
     return rows
 
 
-def _cut(message: str) -> str:
-    """Return the message as encodable text of at most limits.MESSAGE_BYTES: dumps store it."""
+def _truncate_message(message: str) -> str:
+    """Truncate a message to limits.MESSAGE_BYTES of valid UTF-8, for the request table."""
     data = message.encode(errors="backslashreplace")
     if len(data) <= limits.MESSAGE_BYTES:
         return data.decode()
     return data[: limits.MESSAGE_BYTES - 3].decode(errors="ignore") + "..."
 
 
-def _expired(request_ms: int, now_ms: int) -> str:
+def _describe_expired_request(request_ms: int, now_ms: int) -> str:
     age_s = max(0, now_ms - request_ms) // 1000
     return f"the request was made {age_s} s ago, its outcome is not kept any more"

@@ -1,4 +1,4 @@
-"""What applying one command gave: a value, the same on every node, never an exception."""
+"""The outcome of applying a command: a value that is the same on every node, not an exception."""
 
 from __future__ import annotations
 
@@ -7,10 +7,12 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Stamp:
-    """Where and when a command stands in the log.
+    """The position and time of a command in the Raft log.
 
-    `index` is Raft's log index of the entry, `time_ms` the leader's time of that entry in
-    milliseconds since 1970; the machine never lets it go back.
+    Attributes:
+        index: The log index of the entry.
+        time_ms: The leader's time for the entry, in Unix milliseconds. The state machine never lets
+            its own time decrease.
     """
 
     index: int
@@ -19,15 +21,24 @@ class Stamp:
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """The command had its effect. `revision` is the state's revision right after it."""
+    """The outcome of a command that took effect.
+
+    Attributes:
+        revision: The state revision right after the command.
+    """
 
     revision: int
 
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
-    """The command had no effect. `reason` is one of errors.REJECT_REASONS, `revision` the
-    state's revision that made the machine say no."""
+    """The outcome of a command that was rejected and had no effect.
+
+    Attributes:
+        reason: A machine-readable code, which is one of errors.REJECT_REASONS.
+        message: The explanation for the caller.
+        revision: The state revision at which the command was rejected.
+    """
 
     reason: str
     message: str

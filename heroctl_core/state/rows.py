@@ -1,7 +1,7 @@
-"""All tables together, and what every row has in common: its stamp, its limits, `expect`.
+"""The mutable tables of the state, and the metadata, limits and checks common to all rows.
 
-The rules of one kind are in the file of that kind; they refuse by raising Refused before they
-write anything, and the machine turns that into a value.
+The rules for each kind of row are in the module for that kind. A rule rejects a command by raising
+RuleViolation before it writes anything, and the state machine turns that into an outcome.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from .extensions import OWN, SETTINGS, TASKS, Extension
 from .names import has_hidden, name_fault
 from .tables import STAGED, Table
 
-# The order is the order of the sections in an archive.
+# This is also the order of the sections in an archive.
 KINDS: Final = ("keyring", "jobs", "secrets", "acl", "ingress", "nodes", "metrics")
-BACKUPS: Final = "backups"  # what it says is about archives
-LOCKS: Final = "locks"  # their holders live now, and not when an archive is restored
-NOT_ARCHIVED: Final = (BACKUPS, LOCKS)  # no archive has these, and a restore leaves them alone
+BACKUPS: Final = "backups"  # These records describe archives, so archives do not contain them.
+LOCKS: Final = "locks"  # Lock holders are live processes, which a restore cannot bring back.
+NOT_ARCHIVED: Final = (BACKUPS, LOCKS)  # Archives omit these, and a restore keeps them.
 _NOUNS: Final = {
     BACKUPS: "backup record",
     "jobs": "job",
@@ -36,11 +36,14 @@ _NOUNS: Final = {
     TASKS: "task",
 }
 
-Lease = tuple[str, int, bool]  # the lock's name, its ttl in milliseconds, whether it was broken
+Lease = tuple[str, int, bool]  # the lock's name, its TTL in milliseconds, whether it is broken
 
 
 class Refused(Exception):
-    """The command must not have an effect; `reason` is one of errors.REJECT_REASONS."""
+    """A rule rejects the command. `reason` is one of errors.REJECT_REASONS.
+
+    The message becomes part of the replicated outcome, so its wording must not change.
+    """
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message)
@@ -49,30 +52,33 @@ class Refused(Exception):
 
 
 class References:
-    """How many rows point at a name. Counts only: numbers do not burden Python's collector."""
+    """The number of rows that refer to each name.
+
+    Only counts are stored, because the garbage collector ignores integers.
+    """
 
     __slots__ = ("counts", "undo")
 
     def __init__(self) -> None:
         self.counts: dict[str, int] = {}
-        self.undo: list[Callable[[], object]] | None = None  # see Rows.undone_when_refused
+        self.undo: list[Callable[[], object]] | None = None  # see StateRows.rollback_on_error
 
     def __contains__(self, name: str) -> bool:
         return name in self.counts
 
     def add(self, name: str) -> None:
-        """One row more points at `name`."""
+        """Increment the reference count of `name`."""
         if self.undo is not None:
             self.undo.append(partial(self.drop, name))
         self.counts[name] = self.counts.get(name, 0) + 1
 
     def drop(self, name: str) -> None:
-        """One row less points at `name`."""
+        """Decrement the reference count of `name`."""
         if self.undo is not None:
             self.undo.append(partial(self.add, name))
-        left = self.counts[name] - 1
-        if left:
-            self.counts[name] = left
+        remaining = self.counts[name] - 1
+        if remaining:
+            self.counts[name] = remaining
         else:
             del self.counts[name]
 
@@ -84,33 +90,34 @@ class Referrers(References):
 
     def __init__(self) -> None:
         super().__init__()
-        self.keys: dict[str, dict[str, None]] = {}  # unlike sets, the collector skips these dicts
+        # The garbage collector skips these dicts, but would scan sets.
+        self.keys: dict[str, dict[str, None]] = {}
 
     def link(self, name: str, key: str) -> None:
         """Record that the row `key` points at `name`."""
         self.add(name)
-        self._remember(name, key)
+        self._add_referrer(name, key)
         if self.undo is not None:
-            self.undo.append(partial(self._forget, name, key))
+            self.undo.append(partial(self._remove_referrer, name, key))
 
     def unlink(self, name: str, key: str) -> None:
         """Record that the row `key` no longer points at `name`."""
         self.drop(name)
-        self._forget(name, key)
+        self._remove_referrer(name, key)
         if self.undo is not None:
-            self.undo.append(partial(self._remember, name, key))
+            self.undo.append(partial(self._add_referrer, name, key))
 
-    def _remember(self, name: str, key: str) -> None:
+    def _add_referrer(self, name: str, key: str) -> None:
         self.keys.setdefault(name, {})[key] = None
 
-    def _forget(self, name: str, key: str) -> None:
+    def _remove_referrer(self, name: str, key: str) -> None:
         del self.keys[name][key]
         if not self.keys[name]:
             del self.keys[name]
 
 
 class Rows:
-    """Every table, the counters of the state, and the references that the rules need."""
+    """All tables of the state, with the counters and indexes that the rules need."""
 
     __slots__ = (
         "acl_references",
@@ -140,34 +147,39 @@ class Rows:
         self.tables: dict[str, Table] = {kind: Table(kind) for kind in kinds}
         self.revision = revision
         self.epoch = epoch
-        self.events: list[Event] = []  # what the command at hand has changed
+        self.events: list[Event] = []  # the changes made by the current command
         self.time_ms = time_ms
-        self.rules = VERSION  # of the command at hand: what a rule did then it does for ever
-        self.total = self.size_bytes = 0  # staged rows do not count
+        # The version of the current command. The effect of a version never changes.
+        self.rules = VERSION
+        self.total = self.size_bytes = 0  # These totals exclude staged rows.
         self.undo: list[Callable[[], object]] | None = None
-        self.at_end: list[Callable[[], None]] | None = None  # of a transaction: see rules.transact
+        self.at_end: list[Callable[[], None]] | None = None  # see rules.apply_transaction
         self.extensions: dict[str, Extension] = {}
         self.job_references = Referrers()  # ingress rows by job
         self.place_references = Referrers()  # ingress rows by host and path
-        self.acl_references = References()  # roles and tokens by the keys of what they name
-        self.leases: dict[bytes, Lease] = {}  # of the locks that are held
-        self.lock_changes = 0  # how many were taken or let go; on this node, since it began
-        self.holdings = References()  # tokens that do not expire by what they name
-        self.administrators: set[str] = set()  # those holdings that make one: see permissions.py
-        # Keys of metric rows by series and labels: dicts, as the collector passes over these.
+        self.acl_references = References()  # roles and tokens by the keys that they refer to
+        self.leases: dict[bytes, Lease] = {}  # the leases of held locks
+        self.lock_changes = 0  # locks acquired or released on this node since it loaded the state
+        self.holdings = References()  # non-expiring tokens by grant set
+        self.administrators: set[str] = set()  # administrator grant sets: see permissions.py
+        # The keys of metric rows by series. These are dicts because the garbage collector skips
+        # them.
         self.series_blocks: dict[str, dict[str, None]] = {}
-        self.series_labels: dict[str, dict[str, str]] = {}  # a cache: what somebody has looked for
+        self.series_labels: dict[str, dict[str, str]] = {}  # a cache, filled on demand
 
     def register(self, extensions: Iterable[Extension]) -> None:
-        """From now on calls of these extensions have an effect. StateDefect for an older version
-        than that which wrote the rows."""
+        """Register extensions so that their calls can be applied.
+
+        Raises:
+            StateDefect: A newer version of an extension wrote its existing rows.
+        """
         for extension in extensions:
             table = self.tables.setdefault(extension.section, Table(extension.section))
             check_version(extension, table.version if table.count else 0)
             self.extensions[extension.name] = extension
 
     def current(self, kind: str, key: str, expect: object) -> dict[str, Any] | None:
-        """The decoded row, or None; refuses when it is not the one that `expect` names."""
+        """Return the decoded row or None, rejecting the command if `expect` does not match."""
         row = self.tables[kind].get(key)
         old = None if row is None else decode_row(kind, key, row)
         if expect is None:
@@ -175,11 +187,11 @@ class Rows:
         if type(expect) is not int or expect < 0:
             raise Refused("invalid", f"expect is {quote_field(expect)}, not a revision")
         if expect != (old["revision"] if old else 0):
-            raise Refused("conflict", _conflict(kind, key, old, expect))
+            raise Refused("conflict", _describe_revision_conflict(kind, key, old, expect))
         return old
 
     def existing(self, kind: str, key: str, expect: object) -> dict[str, Any]:
-        """The decoded row; refuses when there is none, or another one than `expect` names."""
+        """Return the decoded row, rejecting the command if it is missing or `expect` differs."""
         if self.tables[kind].get(key) is None:
             raise Refused("not_found", f"{label(kind, key)} does not exist")
         old = self.current(kind, key, expect)
@@ -188,12 +200,11 @@ class Rows:
         return old
 
     def stamped(self, old: dict[str, Any] | None, fields: dict[str, Any]) -> bytes:
-        """The row that the command at hand writes over `old`, its fields in canonical order."""
+        """Encode the row that replaces `old`, with updated metadata and in canonical order."""
         return pack(dict(sorted(self.stamp(old, fields).items())))
 
     def stamp(self, old: dict[str, Any] | None, fields: dict[str, Any]) -> dict[str, Any]:
-        """The fields with when the row was made and changed, by revision and by time; `version`
-        counts its puts."""
+        """Return `fields` plus the row's creation and modification metadata and its version."""
         revision, now = self.revision + 1, self.time_ms
         return {
             "created_ms": old["created_ms"] if old else now,
@@ -205,7 +216,7 @@ class Rows:
         }
 
     def put(self, kind: str, key: str, row: bytes) -> None:
-        """Writes a row within the limits; the last thing that a rule does."""
+        """Check the limits and write a row. A rule must finish its own checks before this."""
         check_size(kind, key, row)
         table = self.tables[kind]
         if self.total >= limits.ROWS and table.get(key) is None:
@@ -224,8 +235,8 @@ class Rows:
 
     @contextmanager
     def undone_when_refused(self) -> Iterator[None]:
-        """What is written inside is taken back, the references too, when it ends with an error."""
-        assert self.undo is None, "an inner one would take the outer one's record away"
+        """Undo all writes and reference changes made in this block if it raises."""
+        assert self.undo is None, "rollback scopes cannot be nested"
         undo = self.undo = []
         references = (
             self.job_references,
@@ -234,39 +245,39 @@ class Rows:
             self.holdings,
         )
         total, size_bytes, events = self.total, self.size_bytes, len(self.events)
-        for each in references:
-            each.undo = undo
+        for counter in references:
+            counter.undo = undo
         try:
             yield
         except BaseException:
-            self._stop_recording(references)
+            self._stop_undo_log(references)
             for step in reversed(undo):
                 step()
             self.total, self.size_bytes = total, size_bytes
             del self.events[events:]
             raise
-        self._stop_recording(references)
+        self._stop_undo_log(references)
 
-    def _stop_recording(self, references: Iterable[References]) -> None:
+    def _stop_undo_log(self, references: Iterable[References]) -> None:
         self.undo = None
-        for each in references:
-            each.undo = None
+        for counter in references:
+            counter.undo = None
 
     def count_anew(self) -> None:
-        """Sums up the tables, after some were exchanged."""
+        """Recompute the total row count and size after tables have been replaced."""
         tables = [table for kind, table in self.tables.items() if not kind.startswith(STAGED)]
         self.total = sum(table.count for table in tables)
         self.size_bytes = sum(table.size_bytes for table in tables)
 
     def check_room(self, new: int) -> None:
-        """Refuses when `new` rows more are beyond the limit."""
+        """Reject the command if `new` additional rows would exceed the row limit."""
         if self.total + new > limits.ROWS:
             raise Refused(
                 "too_large", f"the state has {self.total} rows, the limit is {limits.ROWS}"
             )
 
     def delete(self, kind: str, key: str) -> None:
-        """Drops a row that exists."""
+        """Delete a row, which must exist."""
         table = self.tables[kind]
         old = table.delete(key)
         if self.undo is not None:
@@ -277,7 +288,7 @@ class Rows:
         self.size_bytes -= len(old)
 
     def drop(self, kind: str, noun: str, body: list[Any]) -> None:
-        """The rule of a deletion that nothing else depends on: [name, expect]."""
+        """Apply the deletion of a row that nothing depends on. The body is [name, expect]."""
         name, expect = body
         check_name(noun, name)
         self.existing(kind, name, expect)
@@ -286,44 +297,46 @@ class Rows:
     def fill(
         self, kind: str, records: Iterable[tuple[str, bytes]], fingerprint: int | None = None
     ) -> None:
-        """Takes rows from an archive or a dump as they are; see Table.fill."""
+        """Bulk-load rows from an archive or a Raft snapshot without validating them."""
         table = self.tables.get(kind)
         if table is None:
             table = self.tables[kind] = Table(kind)
         table.fill(records, fingerprint)
 
 
-def check_version(extension: Extension, written: int) -> None:
-    """StateDefect when a newer version than this one wrote the rows: it would misread them."""
-    if written > extension.version:
+def check_version(extension: Extension, written_version: int) -> None:
+    """Raise StateDefect if a newer version of the extension wrote its rows."""
+    if written_version > extension.version:
         raise StateDefect(
-            f"rows of extension {extension.name} were written by version {written}, this node has "
-            f"version {extension.version}",
-            hint=f"start it with version {written} or a newer one; the way back to version "
-            f"{extension.version} is a backup of its rows",
+            f"rows of extension {extension.name} were written by version {written_version}, "
+            f"this node has version {extension.version}",
+            hint=f"start the node with version {written_version} or newer; to return to version "
+            f"{extension.version}, restore a backup written by that version",
         )
 
 
 def decode_row(kind: str, key: str, row: bytes) -> dict[str, Any]:
-    """The fields of a row that this machine built; anything else is a defect."""
+    """Decode a stored row into its fields, or raise StateDefect if it is malformed."""
     try:
         fields = unpack(row)
     except ValueError as error:
         raise StateDefect(f"{label(kind, key)} cannot be read: {error}") from error
     if type(fields) is not dict:
-        raise StateDefect(f"{label(kind, key)} is no row")
+        raise StateDefect(f"{label(kind, key)} is not a valid row")
     return fields
 
 
 def label(kind: str, key: str) -> str:
-    """The words for one row in a message, as in `job web` or `policy deployers`."""
+    """Describe a row for a message, such as `job web` or `policy deployers`."""
     if kind == "acl":
         noun, _, name = key.partition("/")
         return f"{noun} {name}"
     return f"{_NOUNS.get(kind, kind)} {key}"
 
 
-def _conflict(kind: str, key: str, old: dict[str, Any] | None, expect: int) -> str:
+def _describe_revision_conflict(
+    kind: str, key: str, old: dict[str, Any] | None, expect: int
+) -> str:
     if old is None:
         return f"{label(kind, key)} does not exist, revision {expect} was expected"
     if expect == 0:
@@ -340,7 +353,7 @@ def quote_field(value: object) -> str:
 
 
 def check_size(kind: str, key: str, row: bytes) -> None:
-    """Refuses a row above the limit, with both numbers."""
+    """Reject the command if a row exceeds the size limit."""
     if len(row) > limits.ROW_BYTES:
         raise Refused(
             "too_large",
@@ -349,22 +362,22 @@ def check_size(kind: str, key: str, row: bytes) -> None:
 
 
 def check_name(noun: str, name: object) -> None:
-    """Refuses what cannot be a name."""
-    fault = name_fault(name)
-    if fault is not None:
-        shown = quote_field(name)[:60]
-        raise Refused("invalid", f"{noun} name {shown} {fault}")
+    """Reject the command if `name` is not a valid resource name."""
+    problem = name_fault(name)
+    if problem is not None:
+        quoted = quote_field(name)[:60]
+        raise Refused("invalid", f"{noun} name {quoted} {problem}")
 
 
 def checked_bytes(noun: str, value: object) -> bytes:
-    """The value, if it is non-empty bytes."""
+    """Return `value` if it is non-empty bytes; otherwise reject the command."""
     if type(value) is not bytes or not value:
         raise Refused("invalid", f"{noun} must be bytes")
     return value
 
 
 def checked_text(noun: str, value: object, *, max_bytes: int = limits.NAME_BYTES) -> str:
-    """The value, if it is text of 1 to `max_bytes` bytes without hidden characters."""
+    """Return `value` if it is 1 to `max_bytes` bytes of visible text; otherwise reject it."""
     if type(value) is not str or not value:
         raise Refused("invalid", f"{noun} must be text")
     if has_hidden(value):
@@ -376,7 +389,7 @@ def checked_text(noun: str, value: object, *, max_bytes: int = limits.NAME_BYTES
 
 
 def checked_labels(noun: str, value: object) -> dict[str, str]:
-    """The map of text to text in canonical order."""
+    """Validate a map of text to text, and return it in canonical order."""
     if type(value) is not dict:
         raise Refused("invalid", f"{noun} must be a map of text to text")
     for key, text in value.items():

@@ -1,4 +1,4 @@
-"""What each command does to the rows: one rule for each kind, and several writes as one."""
+"""The table of rules that apply each kind of command, and the rules without their own module."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from . import acl, backups, ingress, locks, metrics, secrets, staging, tasks, ve
 from . import acl_commands as grants
 from . import cluster_commands as cluster
 from . import commands as c
-from . import lock_commands as held
+from . import lock_commands as lock_kinds
 from .audit import note
 from .command_kinds import FIELD_COUNTS
 from .commands import EXPECT
@@ -52,13 +52,15 @@ _HEARTBEAT_FIELDS: Final = ("state", "state_ms", "ttl_s")
 
 
 def put_node(rows: Rows, body: list[Any]) -> None:
-    """Writes a machine that carries jobs, no member of the Raft cluster: [name, address, labels,
-    resources, expect]."""
+    """Write a catalog node, which is a machine that runs jobs rather than a Raft member.
+
+    The body is [name, address, labels, resources, expect].
+    """
     name, address, labels, resources, expect = body
     check_name("node", name)
     address = checked_text(f"node {name}: address", address)
     labels = checked_labels("label", labels)
-    resources = _checked_resources(f"node {name}: resource", resources)
+    resources = _validate_resources(f"node {name}: resource", resources)
     fields = {"address": address, "labels": labels, "resources": resources}
     old = rows.current("nodes", name, expect) or {}
     fields |= {key: old[key] for key in _HEARTBEAT_FIELDS if key in old}
@@ -66,8 +68,10 @@ def put_node(rows: Rows, body: list[Any]) -> None:
 
 
 def put_node_state(rows: Rows, body: list[Any]) -> None:
-    """Writes whether a node is heard: [name, state, was, ttl_s]. Its revision stays, as with the
-    status of a job."""
+    """Write whether a node is ready or lost. The body is [name, state, was, ttl_s].
+
+    As with the status of a job, the row's revision does not change.
+    """
     name, state, was, ttl_s = body
     check_name("node", name)
     if state not in STATES:
@@ -76,10 +80,10 @@ def put_node_state(rows: Rows, body: list[Any]) -> None:
     if ttl_s is not None and (type(ttl_s) is not int or ttl_s < 1):
         raise Refused("invalid", f"node {name}: ttl_s is {quote_field(ttl_s)}, not a number from 1")
     row = rows.existing("nodes", name, None)
-    found = row.get("state")
-    if found != was:
+    current_state = row.get("state")
+    if current_state != was:
         expected = was if type(was) is str else quote_field(was)
-        raise Refused("conflict", f"node {name} is in state {found}, not {expected}")
+        raise Refused("conflict", f"node {name} is in state {current_state}, not {expected}")
     observed = {"state": state, "state_ms": rows.time_ms, "ttl_s": ttl_s}
     row = {**row, **observed}
     if ttl_s is None:
@@ -88,7 +92,7 @@ def put_node_state(rows: Rows, body: list[Any]) -> None:
 
 
 def expire_node(rows: Rows, body: list[Any]) -> None:
-    """Drops a node that is lost since a time: [name, lost_ms]."""
+    """Delete a node if it has been lost since a given time. The body is [name, lost_ms]."""
     name, lost_ms = body
     check_name("node", name)
     row = rows.existing("nodes", name, None)
@@ -97,22 +101,22 @@ def expire_node(rows: Rows, body: list[Any]) -> None:
     rows.delete("nodes", name)
 
 
-def _checked_resources(place: str, value: object) -> dict[str, int | float]:
-    """The map of text to finite numbers in canonical order."""
+def _validate_resources(context: str, value: object) -> dict[str, int | float]:
+    """Validate a map of text to finite numbers, and return it in canonical order."""
     if type(value) is not dict:
-        raise Refused("invalid", f"{place}s must be a map of text to numbers")
+        raise Refused("invalid", f"{context}s must be a map of text to numbers")
     for key, number in value.items():
         if type(key) is not str or not key or type(number) not in (int, float):
-            raise Refused("invalid", f"{place} {key!r} must be a number")
+            raise Refused("invalid", f"{context} {key!r} must be a number")
         if not math.isfinite(number):
-            raise Refused("invalid", f"{place} {key} is {number}, which JSON cannot hold")
+            raise Refused("invalid", f"{context} {key} is {number}, which JSON cannot hold")
         if not -(2**63) <= number < 2**63:
-            raise Refused("invalid", f"{place} {key} is beyond 64 bits")
+            raise Refused("invalid", f"{context} {key} is beyond 64 bits")
     return {key: value[key] for key in sorted(value)}
 
 
 def put_job(rows: Rows, body: list[Any]) -> None:
-    """Writes a job: [name, spec, labels, expect]."""
+    """Write a job. The body is [name, spec, labels, expect]."""
     name, spec, labels, expect = body
     check_name("job", name)
     checked_bytes("spec", spec)
@@ -121,8 +125,11 @@ def put_job(rows: Rows, body: list[Any]) -> None:
 
 
 def put_job_status(rows: Rows, body: list[Any]) -> None:
-    """Writes what was observed of a job: [name, status]. Its revision stays, so that nobody who
-    changes the spec meets a conflict because of it."""
+    """Write the status of a job. The body is [name, status].
+
+    The row's revision does not change, so a status update never conflicts with a change to the
+    spec.
+    """
     name, status = body
     check_name("job", name)
     checked_bytes("status", status)
@@ -132,7 +139,7 @@ def put_job_status(rows: Rows, body: list[Any]) -> None:
 
 
 def delete_job(rows: Rows, body: list[Any]) -> None:
-    """Drops a job that no ingress points at: [name, expect]."""
+    """Delete a job that no ingress route refers to. The body is [name, expect]."""
     name, expect = body
     check_name("job", name)
     rows.existing("jobs", name, expect)
@@ -143,29 +150,30 @@ def delete_job(rows: Rows, body: list[Any]) -> None:
 
 
 def call_extension(rows: Rows, body: list[Any]) -> None:
-    """Writes what an extension makes of a payload: [name, version, payload]."""
+    """Call an extension and write its changes. The body is [name, version, payload]."""
     name, version, payload = body
     if type(name) is not str or not is_extension_name(name):
         raise Refused("invalid", "a call must name an extension")
     if type(version) is not int or version < 1 or type(payload) is not bytes:
         raise Refused("invalid", f"a call of extension {name} must be a version and bytes")
-    answer = _answer(_registered(rows, name, version), rows, payload, version)
-    if isinstance(answer, Refusal):
-        raise _convert_refusal(answer)
-    if len(answer) > limits.TRANSACTION_OPERATIONS:
+    result = _run_extension_or_halt(_require_extension(rows, name, version), rows, payload, version)
+    if isinstance(result, Refusal):
+        raise _convert_refusal(result)
+    if len(result) > limits.TRANSACTION_OPERATIONS:
         raise Refused(
             "too_large",
-            f"extension {name} changes {len(answer)} rows at once, the limit is "
+            f"extension {name} changes {len(result)} rows at once, the limit is "
             f"{limits.TRANSACTION_OPERATIONS}",
         )
-    for key in answer:
+    for key in result:
         checked_text(f"a key of extension {name}", key)
     table = rows.tables[PREFIX + name]
-    newest = max(version, table.version) if table.count else version
+    newest_version = max(version, table.version) if table.count else version
     with rows.undone_when_refused():
-        for key in sorted(answer):  # the order of events must not be that of somebody's set
-            _change(rows, name, key, answer[key])
-    table.version = newest
+        # The order of events must not depend on the extension's iteration order.
+        for key in sorted(result):
+            _apply_extension_change(rows, name, key, result[key])
+    table.version = newest_version
 
 
 def _convert_refusal(refusal: Refusal) -> Refused:
@@ -177,18 +185,18 @@ def _convert_refusal(refusal: Refusal) -> Refused:
         return Refused(reason, quote_field(refusal.message))
 
 
-def _registered(rows: Rows, name: str, version: int) -> Extension:
+def _require_extension(rows: Rows, name: str, version: int) -> Extension:
     extension = rows.extensions.get(name)
     if extension is None or extension.version < version:
-        here = "is not registered" if extension is None else f"has version {extension.version}"
+        problem = "is not registered" if extension is None else f"has version {extension.version}"
         raise StateDefect(
-            f"a command needs extension {name} version {version}, which {here} on this node",
+            f"a command needs extension {name} version {version}, which {problem} on this node",
             hint=f"open the node with it: ControlPlane.open(..., extensions=[{name}])",
         )
     return extension
 
 
-def _answer(
+def _run_extension_or_halt(
     extension: Extension, rows: Rows, payload: bytes, version: int
 ) -> dict[str, bytes | None] | Refusal:
     stamp = CallStamp(rows.revision + 1, rows.time_ms, version)
@@ -197,11 +205,11 @@ def _answer(
     except Exception as error:
         raise StateDefect(
             f"extension {extension.name} failed at revision {stamp.revision}: {error!r}",
-            hint="no node can go on: start all of them with an apply() that copes with this call",
+            hint="no node can continue: restart all nodes with an apply() that handles this call",
         ) from error
 
 
-def _change(rows: Rows, name: str, key: str, row: object) -> None:
+def _apply_extension_change(rows: Rows, name: str, key: str, row: object) -> None:
     section = PREFIX + name
     if row is not None:
         if type(row) is not bytes:
@@ -212,11 +220,14 @@ def _change(rows: Rows, name: str, key: str, row: object) -> None:
 
 
 def transact(rows: Rows, body: list[Any], rules: Mapping[int, Rule]) -> None:
-    """Does all of [[[kind, body], ...]], each by its rule; `rules` has those that may be part of
-    it. A row is written at most once. Refuses with the number of the operation.
+    """Apply the operations of a transaction atomically. The body is [[[kind, body], ...]].
 
-    What only the whole can be judged by, a rule puts into `rows.at_end`: two routes may swap their
-    places."""
+    `rules` holds the rules that a transaction may use. Each row may be written only once. A
+    rejection names the number of the failing operation.
+
+    A rule adds checks that depend on the final state to `rows.deferred_checks`. This lets two
+    routes swap their locations, for example.
+    """
     (operations,) = body
     if type(operations) is not list or not operations:
         raise Refused("invalid", "a transaction must be a list of operations that is not empty")
@@ -227,10 +238,10 @@ def transact(rows: Rows, body: list[Any], rules: Mapping[int, Rule]) -> None:
             f"{limits.TRANSACTION_OPERATIONS}",
         )
     written: set[Place] = set()
-    with rows.undone_when_refused(), _judged_at_end(rows) as checks:
+    with rows.undone_when_refused(), _collect_deferred_checks(rows) as checks:
         for number, operation in enumerate(operations, 1):
             try:
-                _operate(rows, operation, rules, written)
+                _apply_operation(rows, operation, rules, written)
             except Refused as refusal:
                 raise Refused(refusal.reason, f"operation {number}: {refusal.message}") from refusal
         for check in checks:
@@ -238,7 +249,7 @@ def transact(rows: Rows, body: list[Any], rules: Mapping[int, Rule]) -> None:
 
 
 @contextmanager
-def _judged_at_end(rows: Rows) -> Iterator[list[Callable[[], None]]]:
+def _collect_deferred_checks(rows: Rows) -> Iterator[list[Callable[[], None]]]:
     checks = rows.at_end = []
     try:
         yield checks
@@ -246,32 +257,39 @@ def _judged_at_end(rows: Rows) -> Iterator[list[Callable[[], None]]]:
         rows.at_end = None
 
 
-def _operate(rows: Rows, operation: object, rules: Mapping[int, Rule], written: set[Place]) -> None:
-    """Does one operation, and adds to `written` the row that it wrote: each may be written once."""
+def _apply_operation(
+    rows: Rows, operation: object, rules: Mapping[int, Rule], written: set[Place]
+) -> None:
+    """Apply one operation and add its row to `written`, rejecting a second write to a row."""
     if type(operation) is not list or len(operation) != 2 or type(operation[1]) is not list:
         raise Refused("invalid", "an operation must be a kind and a list")
     kind, body = operation
     if kind == EXPECT:
-        _expect(rows, body, written)
+        _check_expectation(rows, body, written)
         return
     rule = rules.get(kind) if type(kind) is int else None
     if rule is None or (rows.rules < 3 and kind not in KINDS_OF_2):
-        shown = quote_field(kind)
-        raise Refused("invalid", f"a command of kind {shown} cannot be part of a transaction")
+        quoted = quote_field(kind)
+        raise Refused("invalid", f"a command of kind {quoted} cannot be part of a transaction")
     if len(body) != FIELD_COUNTS[kind]:
         raise Refused("invalid", f"command kind {kind} needs a list of {FIELD_COUNTS[kind]} fields")
-    before = len(rows.events)
+    first_event = len(rows.events)
     rule(rows, body)
-    for _, table, key, *_ in rows.events[before:]:
+    for _, table, key, *_ in rows.events[first_event:]:
         if (table, key) in written:
             raise Refused("invalid", f"{label(table, key)} is written twice")
         written.add((table, key))
 
 
-def _expect(rows: Rows, body: list[Any], written: set[Place]) -> None:
-    """Refuses unless a row is at that revision; 0: it must not exist."""
-    known = EXPECTED_OF_2 if rows.rules < 3 else EXPECTED_TABLES
-    if len(body) != 3 or type(body[0]) is not str or body[0] not in known or body[2] is None:
+def _check_expectation(rows: Rows, body: list[Any], written: set[Place]) -> None:
+    """Reject the transaction unless a row is at the given revision, or absent if that is 0."""
+    allowed_tables = EXPECTED_OF_2 if rows.rules < 3 else EXPECTED_TABLES
+    if (
+        len(body) != 3
+        or type(body[0]) is not str
+        or body[0] not in allowed_tables
+        or body[2] is None
+    ):
         raise Refused("invalid", "an expectation must be a table, a name and a revision")
     table, key, revision = body
     check_name(table, key)
@@ -281,42 +299,42 @@ def _expect(rows: Rows, body: list[Any], written: set[Place]) -> None:
 
 
 def put_setting(rows: Rows, body: list[Any]) -> None:
-    """Writes a setting: [name, value, expect]."""
+    """Write a setting. The body is [name, value, expect]."""
     name, value, expect = body
     check_name("setting", name)
     versions.put(rows, SETTINGS, name, {"value": checked_bytes("value", value)}, expect)
 
 
-def _drop(table: str, noun: str) -> Rule:
-    """Drops a row that nothing else depends on: [name, expect]."""
+def _build_delete_rule(table: str, noun: str) -> Rule:
+    """Build the rule that deletes a row with no dependents. Its body is [name, expect]."""
     return lambda rows, body: rows.drop(table, noun, body)
 
 
-def _revert(table: str, noun: str) -> Rule:
-    """Writes a former version of a row again: [name, version, expect]."""
+def _build_revert_rule(table: str, noun: str) -> Rule:
+    """Build the rule that reverts a row. Its body is [name, version, expect]."""
     return lambda rows, body: versions.revert(rows, table, noun, body)
 
 
-def _drop_unused(noun: str) -> Rule:
+def _build_acl_delete_rule(noun: str) -> Rule:
     return lambda rows, body: acl.drop_unused(rows, noun, body)
 
 
-_TRANSACTED: Final[dict[type[c.Command], Rule]] = {
+_TRANSACTION_RULES: Final[dict[type[c.Command], Rule]] = {
     c.PutJob: put_job,
     c.DeleteJob: delete_job,
     c.PutSecret: secrets.put_secret,
-    c.DeleteSecret: _drop("secrets", "secret"),
+    c.DeleteSecret: _build_delete_rule("secrets", "secret"),
     c.PutIngress: ingress.put_ingress,
     c.DeleteIngress: ingress.delete_ingress,
     c.PutNode: put_node,
-    c.DeleteNode: _drop("nodes", "node"),
+    c.DeleteNode: _build_delete_rule("nodes", "node"),
     c.PutSetting: put_setting,
-    c.DeleteSetting: _drop(SETTINGS, "setting"),
+    c.DeleteSetting: _build_delete_rule(SETTINGS, "setting"),
 }
 _RULES: Final[dict[type[c.Command], Rule]] = {
-    **_TRANSACTED,
+    **_TRANSACTION_RULES,
     grants.PutPolicy: acl.put_policy,
-    grants.DeletePolicy: _drop_unused("policy"),
+    grants.DeletePolicy: _build_acl_delete_rule("policy"),
     grants.PutToken: acl.put_token,
     grants.DeleteToken: acl.delete_token,
     c.AppendMetrics: metrics.append_metrics,
@@ -326,31 +344,31 @@ _RULES: Final[dict[type[c.Command], Rule]] = {
     c.PutJobStatus: put_job_status,
     c.CloseKeyring: secrets.close_keyring,
     c.ResealSecret: secrets.reseal_secret,
-    c.RevertJob: _revert("jobs", "job"),
-    c.RevertSecret: _revert("secrets", "secret"),
-    c.RevertSetting: _revert(SETTINGS, "setting"),
+    c.RevertJob: _build_revert_rule("jobs", "job"),
+    c.RevertSecret: _build_revert_rule("secrets", "secret"),
+    c.RevertSetting: _build_revert_rule(SETTINGS, "setting"),
     c.PutTask: tasks.put_task,
     c.NoteTask: tasks.note_task,
-    c.DeleteTask: _drop(TASKS, "task"),
+    c.DeleteTask: _build_delete_rule(TASKS, "task"),
     grants.PutRole: acl.put_role,
-    grants.DeleteRole: _drop_unused("role"),
+    grants.DeleteRole: _build_acl_delete_rule("role"),
     grants.Bootstrap: acl.bootstrap,
     cluster.PutBackupRecord: backups.put_record,
     **dict.fromkeys((cluster.SaveSnapshot, cluster.RemoveMember, cluster.TransferLeader), note),
     c.PutNodeState: put_node_state,
     c.ExpireNode: expire_node,
-    cluster.DeleteBackupRecord: _drop(BACKUPS, backups.NOUN),
+    cluster.DeleteBackupRecord: _build_delete_rule(BACKUPS, backups.NOUN),
     cluster.StageRows: staging.stage_rows,
     cluster.StageEmptyRows: staging.stage_empty_rows,
     cluster.CommitRestore: staging.commit_restore,
     c.CallExtension: call_extension,
     cluster.AbortRestore: staging.abort_restore,
-    held.TakeLock: locks.take_lock,
-    held.DropLocks: locks.drop_locks,
-    held.BreakLock: locks.break_lock,
+    lock_kinds.TakeLock: locks.take_lock,
+    lock_kinds.DropLocks: locks.drop_locks,
+    lock_kinds.BreakLock: locks.break_lock,
     c.Transaction: partial(
         transact,
-        rules={command.kind: rule for command, rule in _TRANSACTED.items()},
+        rules={command.kind: rule for command, rule in _TRANSACTION_RULES.items()},
     ),
 }
 RULES: Final = {command.kind: rule for command, rule in _RULES.items()}

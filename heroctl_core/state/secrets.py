@@ -1,4 +1,4 @@
-"""The rules of secrets and of the keyring that seals them: both are cipher text here."""
+"""Apply commands to secrets and the keyring. The state machine sees both only as ciphertext."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ from ..base.codec import pack, unpack
 from . import versions
 from .rows import Refused, Rows, check_name, checked_bytes, checked_labels
 
-KEYRING_KEY: Final = "keyring"  # the one row of the table of that name
-_KEY_ID: Final = slice(1, 9)  # its place in a sealed value, see crypto/sealed.py
+KEYRING_KEY: Final = "keyring"  # the key of the only row in the keyring table
+_KEY_ID: Final = slice(1, 9)  # the position of the key id in a sealed value: see crypto/sealed.py
 
 
 def data_key_of(sealed: bytes) -> bytes:
-    """The id of the data key that sealed a value."""
+    """Return the id of the data key that encrypted a sealed value."""
     return sealed[_KEY_ID]
 
 
 def sealed_texts(row: dict[str, Any]) -> list[bytes]:
-    """The cipher texts in a row: of its value, then of its former ones."""
+    """Return the ciphertexts of a secret's current value and then of its earlier versions."""
     return [row["sealed"], *(unpack(old)["sealed"] for old in row.get(versions.HISTORY, []))]
 
 
 def put_secret(rows: Rows, body: list[Any]) -> None:
-    """Writes a secret: [name, sealed, metadata, expect]."""
+    """Write a secret. The body is [name, sealed, metadata, expect]."""
     name, sealed, metadata, expect = body
     check_name("secret", name)
     _check_sealed(rows, name, sealed)
@@ -32,26 +32,27 @@ def put_secret(rows: Rows, body: list[Any]) -> None:
 
 
 def reseal_secret(rows: Rows, body: list[Any]) -> None:
-    """Takes other cipher texts for the same values: [name, [that of the secret, those of its former
-    versions], expect]. Its revision stays, and watchers hear nothing."""
-    name, texts, expect = body
+    """Replace a secret's ciphertexts without changing its revision or notifying watchers.
+
+    The body is [name, [current ciphertext, *ciphertexts of earlier versions], expect].
+    """
+    name, ciphertexts, expect = body
     check_name("secret", name)
     row = rows.existing("secrets", name, expect)
     history = row.get(versions.HISTORY, [])
-    if type(texts) is not list or len(texts) != 1 + len(history):
+    if type(ciphertexts) is not list or len(ciphertexts) != 1 + len(history):
         raise Refused("conflict", f"secret {name} has {1 + len(history)} versions")
-    for sealed in texts:
+    for sealed in ciphertexts:
         _check_sealed(rows, name, sealed)
-    row["sealed"] = texts[0]
+    row["sealed"] = ciphertexts[0]
     if history:
-        former = zip(history, texts[1:], strict=True)
-        row[versions.HISTORY] = [pack({**unpack(old), "sealed": new}) for old, new in former]
+        pairs = zip(history, ciphertexts[1:], strict=True)
+        row[versions.HISTORY] = [pack({**unpack(old), "sealed": new}) for old, new in pairs]
     rows.put("secrets", name, versions.packed(row))
 
 
 def _check_sealed(rows: Rows, name: str, sealed: object) -> None:
-    """Refuses what is sealed by a data key that is about to leave the keyring: nobody could open it
-    afterwards."""
+    """Reject a value sealed by a data key that is being retired, as it would be unreadable."""
     sealed = checked_bytes("sealed value", sealed)
     keyring = rows.tables["keyring"].get(KEYRING_KEY)
     data_key = None if keyring is None else unpack(keyring).get("data_key")
@@ -60,14 +61,16 @@ def _check_sealed(rows: Rows, name: str, sealed: object) -> None:
 
 
 def put_keyring(rows: Rows, body: list[Any]) -> None:
-    """Writes the wrapped keyring, whose data keys may all seal: [wrapped, expect]."""
+    """Write the wrapped keyring and accept all its data keys. The body is [wrapped, expect]."""
     wrapped, expect = body
     _put_keyring(rows, {"wrapped": checked_bytes("wrapped keyring", wrapped)}, expect)
 
 
 def close_keyring(rows: Rows, body: list[Any]) -> None:
-    """Writes the wrapped keyring with the one data key that may seal from now on:
-    [wrapped, data key id, expect]."""
+    """Write the wrapped keyring and accept only one data key for new secrets.
+
+    The body is [wrapped, data key id, expect].
+    """
     wrapped, data_key, expect = body
     fields = {
         "data_key": checked_bytes("data key id", data_key),

@@ -1,8 +1,8 @@
-"""The rules of a restore into a running cluster: rows of an archive arrive beside the present ones,
-in tables of their own, and one command puts all of them in place.
+"""Apply the commands of an online restore, which restores into a running cluster.
 
-Until then the old state serves and is written. The staged tables are in dumps, so that a node which
-comes late has them too, and in no archive.
+The rows of the archive are staged in separate tables, and a single command then swaps them in.
+Until then, the old state remains readable and writable. Staged tables are included in Raft
+snapshots, so that a lagging node receives them, but not in backup archives.
 """
 
 from __future__ import annotations
@@ -32,32 +32,35 @@ from .rows import (
 from .table_view import TableView
 from .tables import STAGED, Table
 
-RESTORE: Final = "restore"  # a staged table with one row: which restore is under way, since when
-ABANDONED_MS: Final = 60_000  # a restore is given up when no row came for so long
+# A staged table whose only row holds the id and latest activity of the restore in progress.
+RESTORE: Final = "restore"
+ABANDONED_MS: Final = 60_000  # A restore counts as abandoned after this long without new rows.
 _NUMBER_MAX: Final = 2**62
-_NOT_MISSED: Final = ("keyring", "metrics", *NOT_ARCHIVED)
+_NOT_USER_DATA: Final = ("keyring", "metrics", *NOT_ARCHIVED)
 
 
 def stage_rows(rows: Rows, body: list[Any]) -> None:
-    """Takes rows of a restore: [restore, kind, [[key, row], ...]]. With an empty kind it begins,
-    and is refused while another one is under way."""
+    """Stage rows for a restore. The body is [restore, kind, [[key, row], ...]].
+
+    An empty kind starts the restore, which is rejected while another restore is in progress.
+    """
     restore, kind, records = body
     checked_text("restore", restore, max_bytes=limits.NAME_BYTES)
     if kind == "":
-        _begin(rows, restore)
+        _begin_restore(rows, restore)
     else:
-        _check_under_way(rows, restore)
-        _take(rows, kind, records)
+        _check_restore_active(rows, restore)
+        _stage_records(rows, kind, records)
     _record_progress(rows, restore)
 
 
 def stage_empty_rows(rows: Rows, body: list[Any]) -> None:
     """Stage rows of an extension that have no bytes: [restore, kind, [key, ...]]."""
     restore, kind, keys = body
-    _check_under_way(rows, restore)
+    _check_restore_active(rows, restore)
     if type(kind) is not str or not is_opaque(kind) or type(keys) is not list:
         raise Refused("invalid", "empty rows must be a list of keys of an extension")
-    _take(rows, kind, [[key, b""] for key in keys], are_empty=True)
+    _stage_records(rows, kind, [[key, b""] for key in keys], are_empty=True)
     _record_progress(rows, restore)
 
 
@@ -67,22 +70,28 @@ def _record_progress(rows: Rows, restore: str) -> None:
 
 
 def commit_restore(rows: Rows, body: list[Any]) -> None:
-    """Puts the staged rows in place of all: [restore, revision, time_ms, {kind: fingerprint},
-    paused, seen, {kind: version}], the numbers and maps those of the archive; refused when `seen`
-    is given and is not what `seen` says now. Records of backups and locks stay, and the keyring
-    when the archive has none. StateDefect for rows of a newer extension than this node's.
+    """Replace the current rows with the staged rows.
 
-    Takes as long as reading `acl`, `ingress` and `metrics` once; jobs and secrets only change their
-    table. Who staged the rows has loaded them before: a row that no machine built is a defect.
+    The body is [restore, revision, time_ms, {kind: fingerprint}, paused, seen, {kind: version}],
+    where the numbers and maps describe the archive. If `seen` is given, it must equal the current
+    `user_data_fingerprints`. Backup records and locks are kept, and so is the keyring if the
+    archive has none.
+
+    This takes as long as reading `acl`, `ingress` and `metrics` once; the tables of jobs and
+    secrets are just swapped. The proposer has already loaded the staged rows, so a malformed row is
+    a defect.
+
+    Raises:
+        StateDefect: A newer version of an extension than this node's wrote the rows.
     """
-    restore, revision, time_ms, prints, paused, *later = body
-    expected, versions = (*later, None, None)[:2]  # older bodies lack one or both
+    restore, revision, time_ms, fingerprints, paused, *optional = body
+    expected, versions = (*optional, None, None)[:2]  # Older bodies lack one or both.
     versions = {} if versions is None else versions
-    _check_under_way(rows, restore)
+    _check_restore_active(rows, restore)
     if expected not in (None, seen(rows.tables)):
         raise Refused("conflict", "the state was written while this restore looked at it")
-    staged = _staged(rows)
-    if {kind: table.fingerprint.to_bytes(32) for kind, table in staged.items()} != prints:
+    staged = _get_staged_tables(rows)
+    if {kind: table.fingerprint.to_bytes(32) for kind, table in staged.items()} != fingerprints:
         raise Refused("conflict", "not all rows of the archive are there: restore it again")
     if any(type(n) is not int or not 0 <= n < _NUMBER_MAX for n in (revision, time_ms)):
         raise Refused("invalid", "revision and time_ms must be numbers from 0")
@@ -90,7 +99,7 @@ def commit_restore(rows: Rows, body: list[Any]) -> None:
         raise Refused("invalid", "versions must be numbers by kind")
     for extension in rows.extensions.values():
         check_version(extension, versions.get(extension.section, 0))
-    _drop(rows)
+    _discard_staged_tables(rows)
     for kind in {*rows.tables, *staged}.difference(NOT_ARCHIVED):
         if kind in staged or kind != "keyring":
             table = staged.get(kind) or Table(kind)
@@ -110,17 +119,19 @@ def commit_restore(rows: Rows, body: list[Any]) -> None:
 
 
 def seen(tables: Mapping[str, Table | TableView]) -> dict[str, bytes]:
-    """The fingerprint of each kind of rows that somebody may miss after a restore: not of metrics,
-    which come every minute."""
+    """Return the fingerprints of the tables whose changes a user would miss after a restore.
+
+    Metrics are excluded, because they change every minute.
+    """
     return {
         kind: table.fingerprint.to_bytes(32)
         for kind, table in sorted(tables.items())
-        if table.count and kind not in _NOT_MISSED and not kind.startswith(STAGED)
+        if table.count and kind not in _NOT_USER_DATA and not kind.startswith(STAGED)
     }
 
 
 def under_way(rows: Rows) -> tuple[str, int] | None:
-    """Which restore is under way, and when its newest rows came."""
+    """Return the id of the restore in progress and the time of its latest rows, or None."""
     table = rows.tables.get(STAGED + RESTORE)
     row = None if table is None else table.get(RESTORE)
     if row is None:
@@ -130,20 +141,20 @@ def under_way(rows: Rows) -> tuple[str, int] | None:
 
 
 def abort_restore(rows: Rows, body: list[Any]) -> None:
-    """Forgets the staged rows: [restore]."""
-    _check_under_way(rows, body[0])
-    _drop(rows)
+    """Discard the staged rows of a restore. The body is [restore]."""
+    _check_restore_active(rows, body[0])
+    _discard_staged_tables(rows)
 
 
-def _begin(rows: Rows, restore: str) -> None:
-    before = under_way(rows)
-    if before is not None:
-        if before[0] != restore and rows.time_ms - before[1] < ABANDONED_MS:
+def _begin_restore(rows: Rows, restore: str) -> None:
+    active = under_way(rows)
+    if active is not None:
+        if active[0] != restore and rows.time_ms - active[1] < ABANDONED_MS:
             raise Refused("conflict", "another restore into this cluster is under way")
-        _drop(rows)
+        _discard_staged_tables(rows)
 
 
-def _take(rows: Rows, kind: object, records: object, *, are_empty: bool = False) -> None:
+def _stage_records(rows: Rows, kind: object, records: object, *, are_empty: bool = False) -> None:
     if type(kind) is not str or not (kind in KINDS or is_extension(kind)):
         raise Refused("invalid", f"{quote_field(kind)} is no kind of rows")
     if type(records) is not list or any(type(r) is not list or len(r) != 2 for r in records):
@@ -155,25 +166,25 @@ def _take(rows: Rows, kind: object, records: object, *, are_empty: bool = False)
             check_size(kind, key, checked_bytes("row", row))
     if len(dict(records)) < len(records) or any(table.get(key) is not None for key, _ in records):
         raise Refused("conflict", f"a row of {kind} comes twice")
-    count = sum(each.count for each in _staged(rows).values()) + len(records)
+    count = sum(staged.count for staged in _get_staged_tables(rows).values()) + len(records)
     if count > limits.ROWS:
         raise Refused("too_large", f"the archive has {count} rows, the limit is {limits.ROWS}")
     table.fill((key, row) for key, row in records)
     rows.tables[STAGED + kind] = table
 
 
-def _check_under_way(rows: Rows, restore: object) -> None:
-    found = under_way(rows)
-    if found is None or found[0] != restore:
+def _check_restore_active(rows: Rows, restore: object) -> None:
+    active = under_way(rows)
+    if active is None or active[0] != restore:
         raise Refused("conflict", "this restore is not under way any more: begin again")
 
 
-def _staged(rows: Rows) -> dict[str, Table]:
-    """The staged tables by the kind that they will have."""
-    found = ((k.removeprefix(STAGED), t) for k, t in rows.tables.items() if k.startswith(STAGED))
-    return {kind: table for kind, table in found if kind != RESTORE}
+def _get_staged_tables(rows: Rows) -> dict[str, Table]:
+    """Return the staged tables, keyed by the names that they will have after the commit."""
+    tables = ((k.removeprefix(STAGED), t) for k, t in rows.tables.items() if k.startswith(STAGED))
+    return {kind: table for kind, table in tables if kind != RESTORE}
 
 
-def _drop(rows: Rows) -> None:
+def _discard_staged_tables(rows: Rows) -> None:
     for kind in [kind for kind in rows.tables if kind.startswith(STAGED)]:
         del rows.tables[kind]

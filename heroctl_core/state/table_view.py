@@ -1,6 +1,7 @@
-"""The rows of one table at one moment, for readers; see tables.py.
+"""Point-in-time views of a table for readers. See tables.py.
 
-Not compiled: a table refers to its views weakly, which the classes of mypyc do not allow.
+This module is not compiled: tables hold weak references to views, which mypyc classes do not
+support.
 """
 
 from __future__ import annotations
@@ -17,14 +18,17 @@ from .. import limits
 
 _PARTS_PER_SHARD: Final = 8
 DICTS: Final = limits.SHARDS * _PARTS_PER_SHARD
-_STEP_KEYS: Final = 64  # of each part of a shard, between two that are sorted together
+_STEP_KEYS: Final = 64  # the number of keys from each part of a shard that are sorted together
 
-Part = dict[str, bytes]  # some rows of a shard
+Part = dict[str, bytes]  # one of the dicts that make up a shard
 
 
 class Order:
-    """The keys of a dict in order, once a reader has sorted them. Where a key comes or goes, the
-    table begins a new one: a page of a list sorts only what has changed since the page before."""
+    """A lazily filled cache of one dict's keys in sorted order.
+
+    The table replaces the cache when a key is added or removed, so each page of a listing sorts
+    only the dicts that have changed since the previous page.
+    """
 
     __slots__ = ("keys",)
 
@@ -32,95 +36,148 @@ class Order:
         self.keys = keys
 
     def of(self, part: Part) -> tuple[str, ...]:
-        """Those of this dict. Two threads that sort at once find the same."""
+        """Return the sorted keys of `part`. Threads that sort concurrently get the same result."""
         if self.keys is None:
             self.keys = tuple(sorted(part))
         return self.keys
 
 
-NO_KEYS: Final = Order(())  # of every dict that is empty
+NO_KEYS: Final = Order(())  # shared by all empty dicts
 
 
 def unsorted() -> list[Order]:
-    """For the dicts of a table that nobody has read in order."""
+    """Return an unfilled sorted-key cache for each dict of a table."""
     return [Order() for _ in range(DICTS)]
 
 
 def place_of(key: str) -> int:
-    """Which dict has a key; those of the shard `n` are n, n + SHARDS, n + 2 SHARDS, ..."""
+    """Return the index of the dict that holds a key.
+
+    Shard n consists of the dicts n, n + SHARDS, n + 2 * SHARDS, and so on.
+    """
     return zlib.crc32(key.encode()) % DICTS
 
 
-def _steps(keys: Sequence[str], span: range) -> Iterator[tuple[str | None, str | None]]:
-    """Where to cut a shard, so that some hundred rows lie between two of these keys: to sort all of
-    it at once keeps every thread waiting for 15 ms. None: no bound on that side."""
-    cuts = [None, *keys[span.start + _STEP_KEYS : span.stop : _STEP_KEYS], None]
-    return pairwise(cuts)
+def _split_key_ranges(keys: Sequence[str], span: range) -> Iterator[tuple[str | None, str | None]]:
+    """Split a shard into key ranges of a few hundred rows each. None means unbounded.
+
+    Sorting a whole shard at once would block every thread for 15 ms.
+    """
+    bounds = [None, *keys[span.start + _STEP_KEYS : span.stop : _STEP_KEYS], None]
+    return pairwise(bounds)
 
 
 @dataclass(frozen=True, slots=True, weakref_slot=True, eq=False)
 class TableView:
-    """The rows of one table at one moment; immutable, for any thread."""
+    """An immutable, thread-safe view of one table at a point in time.
+
+    Attributes:
+        kind: The name of the table.
+        parts: The dicts that hold the rows.
+        count: The number of rows.
+        fingerprint: The order-independent hash of all rows.
+        version: The newest extension version that wrote the table; 0 if built in or unknown.
+        orders: The sorted-key cache of each part, or None to sort on every read.
+        stands_still: False for a live view. Its sorted keys may miss a row and are not cached.
+    """
 
     kind: str
     parts: list[Part]
     count: int
     fingerprint: int
-    version: int = 0  # see Table
-    orders: list[Order] | None = None  # of the parts; None: each read sorts anew
-    stands_still: bool = True  # else what is sorted may lack a row, and is for nobody else
+    version: int = 0
+    orders: list[Order] | None = None
+    stands_still: bool = True
 
     def get(self, key: str) -> bytes | None:
-        """The row, or None."""
+        """Return one row.
+
+        Args:
+            key: The key of the row.
+
+        Returns:
+            The row, or None if it does not exist.
+        """
         return self.parts[place_of(key)].get(key)
 
     def items(self, prefix: str = "") -> Iterator[tuple[str, bytes]]:
-        """Key and row, in the order of shard and key: the order of archives and dumps."""
-        for number in range(min(limits.SHARDS, len(self.parts))):  # none once released
-            places = range(number, len(self.parts), limits.SHARDS)
-            if not any(map(self.parts.__getitem__, places)):
+        """Iterate in the order of shard and key, which archives and Raft snapshots use.
+
+        Args:
+            prefix: Include only keys with this prefix.
+
+        Yields:
+            Pairs of key and row.
+        """
+        for shard in range(min(limits.SHARDS, len(self.parts))):  # A released view has no parts.
+            part_indexes = range(shard, len(self.parts), limits.SHARDS)
+            if not any(map(self.parts.__getitem__, part_indexes)):
                 continue
-            spans = [(self.parts[place], *self._span(place, prefix)) for place in places]
-            for begin, end in _steps(spans[0][1], spans[0][2]):
+            spans = [
+                (self.parts[part_index], *self._find_key_range(part_index, prefix))
+                for part_index in part_indexes
+            ]
+            for begin, end in _split_key_ranges(spans[0][1], spans[0][2]):
                 rows: Part = {}
                 for part, keys, span in spans:
                     start = span.start if begin is None else bisect_left(keys, begin)
                     stop = span.stop if end is None else bisect_left(keys, end)
-                    some = keys[start:stop]
-                    rows.update(zip(some, map(part.__getitem__, some), strict=True))
+                    batch_keys = keys[start:stop]
+                    rows.update(zip(batch_keys, map(part.__getitem__, batch_keys), strict=True))
                 for key in sorted(rows):
                     yield key, rows[key]
 
     def by_name(
         self, prefix: str = "", after: str | None = None, before: str | None = None
     ) -> Iterator[tuple[str, bytes]]:
-        """Key and row in the order of the keys, behind the key `after`; or in front of the key
-        `before`, the nearest first. The first ones come at once, however many follow."""
-        parts = [self._keys(place, prefix, after, before) for place in range(len(self.parts))]
+        """Iterate in key order. The first rows arrive quickly, however many follow.
+
+        Args:
+            prefix: Include only keys with this prefix.
+            after: Include only keys after this key.
+            before: Include only keys before this key, and iterate in descending order.
+
+        Yields:
+            Pairs of key and row.
+        """
+        parts = [
+            self._iter_matching_keys(part_index, prefix, after, before)
+            for part_index in range(len(self.parts))
+        ]
         for key in heapq.merge(*parts, reverse=before is not None):
             yield key, self.parts[place_of(key)][key]
 
     def number_of(self, prefix: str) -> int:
-        """How many keys begin so; nothing is looked at for each."""
+        """Count the keys that start with a prefix, without visiting each of them.
+
+        Args:
+            prefix: The prefix. An empty one counts all keys.
+
+        Returns:
+            The number of keys.
+        """
         if not prefix:
             return self.count
-        return sum(len(self._span(place, prefix)[1]) for place in range(len(self.parts)))
+        return sum(
+            len(self._find_key_range(part_index, prefix)[1])
+            for part_index in range(len(self.parts))
+        )
 
-    def _keys(
-        self, place: int, prefix: str, after: str | None = None, before: str | None = None
+    def _iter_matching_keys(
+        self, part_index: int, prefix: str, after: str | None = None, before: str | None = None
     ) -> Iterator[str]:
-        """Those of one part that begin so, in the order of `by_name`."""
-        keys, span = self._span(place, prefix, after)
+        """Iterate over the matching keys of one part, in the order of `by_name`."""
+        keys, span = self._find_key_range(part_index, prefix, after)
         if before is not None:
             span = range(span.start, bisect_left(keys, before, span.start, span.stop))[::-1]
         return map(keys.__getitem__, span)
 
-    def _span(
-        self, place: int, prefix: str, after: str | None = None
+    def _find_key_range(
+        self, part_index: int, prefix: str, after: str | None = None
     ) -> tuple[Sequence[str], range]:
-        """All keys of one part in order, and which of them are meant."""
-        order = Order() if self.orders is None else self.orders[place]
-        keys = (order if self.stands_still else Order(order.keys)).of(self.parts[place])
+        """Return the sorted keys of one part and the range of those that match."""
+        order = Order() if self.orders is None else self.orders[part_index]
+        keys = (order if self.stands_still else Order(order.keys)).of(self.parts[part_index])
         begin = bisect_left(keys, prefix)
         if after is not None:
             begin = max(begin, bisect_right(keys, after))
@@ -130,9 +187,14 @@ class TableView:
         return keys, range(begin, end)
 
     def release(self, pause: Callable[[], None]) -> None:
-        """Gives the rows back, some dicts at a time, with a `pause` between them: where writes have
-        copied them since, a million at a time keep every thread waiting for 60 ms. The view is of
-        no use after that."""
+        """Free the rows gradually. The view must not be used afterwards.
+
+        If later writes have copied the table's dicts, freeing a million rows at once would block
+        every thread for 60 ms.
+
+        Args:
+            pause: A function that is called between steps, so that other threads can run.
+        """
         while self.parts:
             del self.parts[-_PARTS_PER_SHARD:]
             if self.orders is not None:

@@ -1,7 +1,7 @@
-"""The rules of scheduled tasks: a record of each, whose inside is the matter of tasks/records.py.
+"""Apply commands to the records of scheduled tasks, whose content tasks/records.py defines.
 
-What a record says was decided outside, by the clock of the moment; here only counts whether anybody
-wrote in between.
+The proposer computes a record using its own clock. The state machine only checks that no other
+write happened in between.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from typing import Any, Final
 from .extensions import TASKS
 from .rows import LOCKS, Rows, check_name, check_size, checked_bytes
 
-LOCK: Final = "task/"  # before the name of a task: its lock
+LOCK: Final = "task/"  # A task's lock is named by this prefix and the task's name.
 
 
 def put_task(rows: Rows, body: list[Any]) -> None:
-    """Writes the record of a task: [name, record, expect]."""
+    """Write the record of a task. The body is [name, record, expect]."""
     name, record, expect = body
     check_name("task", name)
     old = rows.current(TASKS, name, expect)
@@ -25,8 +25,11 @@ def put_task(rows: Rows, body: list[Any]) -> None:
 
 
 def note_task(rows: Rows, body: list[Any]) -> None:
-    """The same for who has the task: [name, record, expect, fence]. Refused when the lock of the
-    task is not at that fence: who had it before may have slept."""
+    """Write a task's record on behalf of its holder. The body is [name, record, expect, fence].
+
+    The command is rejected unless the task's lock has that fencing token, because a previous holder
+    may have been suspended without noticing that it lost the lock.
+    """
     name, record, expect, fence = body
     check_name("task", name)
     rows.current(LOCKS, LOCK + name, fence)

@@ -68,7 +68,7 @@ class _Scalar(_Field):
             raise self.wrong_type(value)
 
 
-class _Text(_Field):
+class _TextField(_Field):
     def check(self, value: Any) -> None:
         if type(value) is not str:
             raise self.wrong_type(value)
@@ -79,7 +79,7 @@ class _Text(_Field):
                 raise _Mismatch("cannot be encoded: it has a lone surrogate") from None
 
 
-class _ExtensionName(_Text):
+class _ExtensionName(_TextField):
     def check(self, value: Any) -> None:
         super().check(value)
         if not is_extension_name(value):
@@ -207,7 +207,7 @@ class _Struct(_Tuple):
         self.check_values([value[name] for name in self.names])
 
 
-_TEXT: Final = _Text("text")
+_TEXT: Final = _TextField("text")
 _BYTES: Final = _Scalar("bytes", _BYTES_TYPES)
 _FLAG: Final = _Scalar("true or false", (bool,))
 _INTEGER: Final = _Integer("a whole number")
@@ -291,13 +291,13 @@ def validate_command(kind: int, body: list[Any], actor: object, source: object) 
     try:
         _BODIES[kind].check_values(body)
     except _Mismatch as mismatch:
-        raise _describe(mismatch, kind, body) from None
+        raise _build_rejection(mismatch, kind, body) from None
     if kind == _TRANSACTION:
         for number, operation in enumerate(body[0], 1):
             try:
                 _check_operation(operation)
             except CommandRejected as error:
-                raise _invalid(f"operation {number}: {error.message}") from None
+                raise _invalid_error(f"operation {number}: {error.message}") from None
 
 
 def validate_renewal(leases: list[Any], waiters: list[Any]) -> None:
@@ -308,7 +308,7 @@ def validate_renewal(leases: list[Any], waiters: list[Any]) -> None:
     try:
         _RENEWAL.check_values([leases, waiters])
     except _Mismatch as mismatch:
-        raise _invalid(f"renewal: {'.'.join(mismatch.path)} {mismatch.problem}") from None
+        raise _invalid_error(f"renewal: {'.'.join(mismatch.path)} {mismatch.problem}") from None
     size_bytes = len(pack([leases, waiters]))
     if size_bytes > limits.RENEWAL_BYTES:
         raise CommandRejected(
@@ -332,9 +332,9 @@ def _check_caller(field: str, value: Any) -> None:
     try:
         _TEXT.check(value)
     except _Mismatch as mismatch:
-        raise _invalid(f"the actor's {field} {mismatch.problem}") from None
+        raise _invalid_error(f"the actor's {field} {mismatch.problem}") from None
     if len(value) > limits.ACTOR_CHARACTERS:
-        raise _invalid(
+        raise _invalid_error(
             f"the actor's {field} has {len(value)} characters, "
             f"the limit is {limits.ACTOR_CHARACTERS}"
         )
@@ -342,22 +342,22 @@ def _check_caller(field: str, value: Any) -> None:
 
 def _check_operation(operation: Any) -> None:
     if type(operation) is not list or len(operation) != 2 or type(operation[0]) is not int:
-        raise _invalid("an operation must be a kind and a list")
+        raise _invalid_error("an operation must be a kind and a list")
     kind, body = operation
     fields = _EXPECTATION if kind == c.EXPECT else _BODIES.get(kind)
     if fields is None:
-        raise _invalid("an operation must be of a known kind")
+        raise _invalid_error("an operation must be of a known kind")
     if kind == _TRANSACTION:
-        raise _invalid(f"a command of kind {kind} cannot be part of a transaction")
+        raise _invalid_error(f"a command of kind {kind} cannot be part of a transaction")
     try:
         fields.check(body)
     except _Mismatch as mismatch:
-        raise _describe(mismatch, kind, body) from None
+        raise _build_rejection(mismatch, kind, body) from None
     if kind == c.EXPECT and body[0] not in EXPECTED_TABLES:
-        raise _invalid("an expectation must be a table, a name and a revision")
+        raise _invalid_error("an expectation must be a table, a name and a revision")
 
 
-def _describe(mismatch: _Mismatch, kind: int, body: Any) -> CommandRejected:
+def _build_rejection(mismatch: _Mismatch, kind: int, body: Any) -> CommandRejected:
     """Build an error such as `ingress shop: spec.port must be a whole number, not text`."""
     subject = "expectation"
     if kind != c.EXPECT:
@@ -366,8 +366,8 @@ def _describe(mismatch: _Mismatch, kind: int, body: Any) -> CommandRejected:
         names = _BODIES[kind].names
         if mismatch.path and "name" in names and name_fault(body[names.index("name")]) is None:
             subject += f" {body[names.index('name')]}"
-    return _invalid(f"{subject}: {'.'.join(mismatch.path) or 'the body'} {mismatch.problem}")
+    return _invalid_error(f"{subject}: {'.'.join(mismatch.path) or 'the body'} {mismatch.problem}")
 
 
-def _invalid(message: str) -> CommandRejected:
+def _invalid_error(message: str) -> CommandRejected:
     return CommandRejected("invalid", message)

@@ -1,7 +1,7 @@
-"""Former versions of a row, kept in the row itself: few and small ones, so that it stays small.
+"""Keep a bounded history of a row's earlier versions inside the row itself.
 
-Each is packed, so that a write passes it on as it is; the newest is the last. What a row has beside
-the fields of its puts, as the status of a job, has no versions.
+Each version is stored encoded, so that a write can copy it unchanged, and the newest comes last.
+Fields that a put does not set, such as the status of a job, are not versioned.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ VERSION_STAMP: Final = ("modified_ms", "revision", "version")
 
 
 def put(rows: Rows, kind: str, key: str, fields: Row, expect: object) -> None:
-    """Writes a row, which remembers what it was. A put that changes no field is no new version."""
+    """Write a row and add its previous content to its history.
+
+    A put that changes no field does not create a new version.
+    """
     row = rows.current(kind, key, expect)
     if row is None:
         row = rows.stamp(None, fields)
@@ -29,27 +32,32 @@ def put(rows: Rows, kind: str, key: str, fields: Row, expect: object) -> None:
         row.update(fields)
         row["revision"] = rows.revision + 1
     else:
-        row[HISTORY] = _kept([*row.get(HISTORY, ()), _former(row, fields)])
+        row[HISTORY] = _trim_history([*row.get(HISTORY, ()), _pack_previous_version(row, fields)])
         row.update(rows.stamp(row, fields))
     rows.put(kind, key, packed(row))
 
 
 def revert(rows: Rows, kind: str, noun: str, body: list[Any]) -> None:
-    """Writes a former version again, as a new one: [name, version or None for the last, expect]."""
+    """Write an earlier version of a row again, as a new version.
+
+    The body is [name, version, expect]. A version of None selects the previous one.
+    """
     name, version, expect = body
     check_name(noun, name)
-    former = [unpack(data) for data in rows.existing(kind, name, expect).get(HISTORY, ())]
+    candidates = [unpack(data) for data in rows.existing(kind, name, expect).get(HISTORY, ())]
     if version is not None:
-        former = [each for each in former if each["version"] == version]
-    if not former:
-        which = "former version" if version is None else f"former version {quote_field(version)}"
-        raise Refused("not_found", f"{noun} {name} has no {which}")
-    fields = {field: v for field, v in former[-1].items() if field not in VERSION_STAMP}
+        candidates = [entry for entry in candidates if entry["version"] == version]
+    if not candidates:
+        description = (
+            "former version" if version is None else f"former version {quote_field(version)}"
+        )
+        raise Refused("not_found", f"{noun} {name} has no {description}")
+    fields = {field: v for field, v in candidates[-1].items() if field not in VERSION_STAMP}
     put(rows, kind, name, fields, expect)
 
 
 def packed(row: Row) -> bytes:
-    """The row in canonical order; a large one without its history, when there is no room for it."""
+    """Encode a row in canonical order, omitting its history if the row would be too large."""
     names = sorted(row)
     data = pack(row if names == list(row) else {name: row[name] for name in names})
     if len(data) <= limits.ROW_BYTES or HISTORY not in row:
@@ -57,12 +65,12 @@ def packed(row: Row) -> bytes:
     return pack({name: row[name] for name in sorted(row) if name != HISTORY})
 
 
-def _former(old: Row, fields: Row) -> bytes:
+def _pack_previous_version(old: Row, fields: Row) -> bytes:
     return pack({name: old[name] for name in sorted((*fields, *VERSION_STAMP))})
 
 
-def _kept(history: list[bytes]) -> list[bytes]:
-    """The newest that are within the limits, and always the last: the one to go back to."""
+def _trim_history(history: list[bytes]) -> list[bytes]:
+    """Trim a history to the limits, always keeping the last version so that it can be restored."""
     history = history[-limits.HISTORY_VERSIONS :]
     while len(history) > 1 and sum(map(len, history)) > limits.HISTORY_BYTES:
         del history[0]

@@ -84,7 +84,7 @@ BAD: Final = {
     "ingress": Bad(without("jobs", "web"), "ingress shop: its job web does not exist"),
     "nodes": Bad(
         lambda row: ("nodes", "n1", row[2]) if row[0] == "metrics" else row,
-        "the row's fields are not those of its kind",
+        "the row has missing or unexpected fields",
     ),
     "metrics": Bad(
         as_it_is, "the newest sample is from 2023-11-13T16:13:20Z", SAVED_MS - 30 * 3600 * 1000

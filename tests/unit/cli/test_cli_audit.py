@@ -94,7 +94,7 @@ def test_verify_compares_with_an_archive(served: ServedNode, cli: Any, archive: 
     assert cli("audit", "verify").code == 0  # it is whole in itself: only the archive knows better
     done = cli("audit", "verify", archive)
     assert done.code == 7
-    assert "something up to record 3 is not as it was for the archive" in done.err
+    assert "the records up to 3 have changed since the archive was made" in done.err
 
 
 def test_verify_says_where_it_breaks(served: ServedNode, cli: Any) -> None:

@@ -38,7 +38,7 @@ ABC = members("abc", learners="d")
 @pytest.fixture
 def newer(monkeypatch: pytest.MonkeyPatch) -> None:
     """A release that brought the command in NEW with the next schema."""
-    monkeypatch.setitem(envelope._SINCE, NEW[1], NEWER)
+    monkeypatch.setitem(envelope._SCHEMA_BY_KIND, NEW[1], NEWER)
     monkeypatch.setattr(envelope, "_KNOWN_TO_ALL", envelope._KNOWN_TO_ALL - {NEW[1]})
 
 
@@ -50,9 +50,9 @@ def test_kind_and_version_stand_at_their_place() -> None:
 
 def test_the_newest_command_is_of_the_newest_schema() -> None:
     """Whoever adds a kind has to raise the schema, and may not raise it for nothing."""
-    assert max(envelope._SINCE.values(), default=envelope.OLDEST_SCHEMA) == envelope.SCHEMA
-    longer = set(envelope._FORMER)  # known before, with another body
-    assert set(envelope._SINCE) == set(command_kinds.KINDS) - set(range(1, 18)) | longer
+    assert max(envelope._SCHEMA_BY_KIND.values(), default=envelope.OLDEST_SCHEMA) == envelope.SCHEMA
+    longer = set(envelope._LEGACY_BODIES)  # known before, with another body
+    assert set(envelope._SCHEMA_BY_KIND) == set(command_kinds.KINDS) - set(range(1, 18)) | longer
 
 
 @pytest.mark.parametrize(

@@ -207,11 +207,13 @@ def test_every_head_that_there_was_fits_the_log_later() -> None:
         driver.send(PutPolicy(f"p{n}", []) if n % 3 == 0 else PutJob(f"job-{n}", SPEC, {}))
     assert [driver.audit.fault(head) for head in heads] == [None] * len(heads)
     other = heads[70][:39] + bytes([heads[70][39] ^ 1]) + heads[70][40:]
-    assert driver.audit.fault(other) == "something up to record 70 is not as it was for the archive"
+    assert (
+        driver.audit.fault(other) == "the records up to 70 have changed since the archive was made"
+    )
     ahead = Audit(driver.audit.head())
     ahead.add(NOW_MS, "ci", "", 1, ["more"], Applied(1))
     assert driver.audit.fault(ahead.head()) == (
-        "it ends with record 200, the archive was made at record 201"
+        "the log ends at record 200, but the archive has record 201"
     )
 
 

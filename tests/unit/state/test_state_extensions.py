@@ -132,7 +132,7 @@ def test_rows_of_a_newer_version_are_refused() -> None:
     words = "rows of extension flags were written by version 2, this node has version 1"
     with pytest.raises(StateDefect, match=words) as caught:
         load(older.machine, view)
-    assert "start it with version 2 or a newer one" in str(caught.value.hint)
+    assert "start the node with version 2 or newer" in str(caught.value.hint)
     assert older.rows() == {"b": b"1"}
     stranger = StateMachine()
     load(stranger, view)
@@ -160,9 +160,9 @@ def test_a_section_without_rows_is_in_no_archive() -> None:
 @pytest.mark.parametrize("name", ["", "Flags", "a b", "-a", "a" * 64, "../a"])
 def test_a_name_is_that_of_a_section(name: str) -> None:
     """An extension that cannot be saved cannot be made."""
-    with pytest.raises(ValueError, match="small letters"):
+    with pytest.raises(ValueError, match="lowercase letters"):
         Extension(name, lambda _rows, _payload, _stamp: {})
-    with pytest.raises(ValueError, match="no number from 1"):
+    with pytest.raises(ValueError, match="not a positive integer"):
         Extension("flags", lambda _rows, _payload, _stamp: {}, version=0)
-    with pytest.raises(ValueError, match="before_save is no function"):
+    with pytest.raises(ValueError, match="before_save is not a function"):
         Extension("flags", lambda _rows, _payload, _stamp: {}, before_save=None)  # type: ignore[arg-type]

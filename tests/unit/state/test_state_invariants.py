@@ -76,20 +76,32 @@ def test_a_sound_state_has_no_violations(machine: StateMachine) -> None:
         ("jobs", {"spec": b"\xd4\x01\x00"}, "job web: the spec is not canonical"),
         ("jobs", {"spec": b"\x81\xc4\x01a\x01"}, "job web: the spec is not canonical"),
         ("jobs", {"spec": b"\xc1"}, "job web: the spec cannot be read"),
-        ("jobs", {"revision": 99}, "job web: its revision 99 does not fit the state's 8"),
-        ("jobs", {"created_revision": 0}, "job web: its revision 1 does not fit"),
-        ("jobs", {"modified_ms": NOW_MS + 1}, "job web: its times do not fit the state's time"),
-        ("jobs", {"version": "1"}, "job web: its stamp is not made of integers"),
-        ("jobs", {"extra": 1}, "job web: the row's fields are not those of its kind"),
+        ("jobs", {"revision": 99}, "job web: its revision 99 conflicts with state revision 8"),
+        ("jobs", {"created_revision": 0}, "job web: its revision 1 conflicts with"),
+        (
+            "jobs",
+            {"modified_ms": NOW_MS + 1},
+            "job web: its timestamps are inconsistent with the state's time",
+        ),
+        (
+            "jobs",
+            {"version": "1"},
+            "job web: its revisions, timestamps and version are not all integers",
+        ),
+        ("jobs", {"extra": 1}, "job web: the row has missing or unexpected fields"),
         ("secrets", {"sealed": "plain"}, "secret db: the value is not sealed"),
         ("ingress", {"job": "gone"}, "ingress shop: its job gone does not exist"),
         ("token", {"policies": ["gone"]}, "token t1: its policy gone does not exist"),
-        ("policy", {"rules": {}}, "policy ci: its rules are no list"),
-        ("metrics", {"count": 3}, "2 samples, 3 were counted"),
-        ("metrics", {"series": "mem"}, "its key does not fit its series and labels"),
+        ("policy", {"rules": {}}, "policy ci: its rules are not a list"),
+        ("metrics", {"count": 3}, "2 samples, but the block's count is 3"),
+        ("metrics", {"series": "mem"}, "its key does not match its series and labels"),
         ("metrics", {"last_ms": 0}, "its last time is not that of its last sample"),
-        ("metrics", {"points": b"\x00\x00"}, "its times do not rise within its block"),
-        ("metrics", {"points": b"\x80"}, "points end within a sample"),
+        (
+            "metrics",
+            {"points": b"\x00\x00"},
+            "its sample times are out of order or outside its block",
+        ),
+        ("metrics", {"points": b"\x80"}, "the block ends in the middle of a sample"),
     ],
 )
 def test_a_changed_row_is_found(
@@ -109,7 +121,7 @@ def test_bytes_that_are_no_row_are_found(machine: StateMachine) -> None:
     backwards = pack({key: fields[key] for key in sorted(fields, reverse=True)})
     assert reloaded(view, nodes=backwards) == ["node n: the row is not canonical"]
     assert reloaded(view, nodes=b"\xc1")[0].startswith("node n: the row cannot be read")
-    assert reloaded(view, nodes=pack([])) == ["node n: the row's fields are not those of its kind"]
+    assert reloaded(view, nodes=pack([])) == ["node n: the row has missing or unexpected fields"]
 
 
 def test_a_missing_row_is_found(machine: StateMachine) -> None:
@@ -132,7 +144,9 @@ def test_a_wrong_count_or_fingerprint_is_found(machine: StateMachine) -> None:
     table = view.tables["jobs"]
     counted = {**view.tables, "jobs": replace(table, count=2)}
     summed = {**view.tables, "jobs": replace(table, fingerprint=0)}
-    assert violations(replace(view, tables=counted)) == ["jobs: 1 rows, but 2 are counted"]
+    assert violations(replace(view, tables=counted)) == [
+        "jobs: 1 rows, but the table's counter is 2"
+    ]
     assert violations(replace(view, tables=summed)) == [
-        "jobs: the fingerprint does not fit the rows"
+        "jobs: the fingerprint does not match the rows"
     ]

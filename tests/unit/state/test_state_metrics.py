@@ -313,5 +313,5 @@ def test_a_rise_is_expected_to_go_on() -> None:
 )
 def test_damaged_points_are_refused(points: bytes) -> None:
     """Bytes that end within a sample, or hold infinity, are a ValueError."""
-    with pytest.raises(ValueError, match="points"):
+    with pytest.raises(ValueError, match="the block"):
         decode(points, start_ms=0, scale=0)

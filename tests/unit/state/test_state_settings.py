@@ -67,5 +67,5 @@ def test_a_transaction_has_settings_only_since_nodes_know_them(part: Any) -> Non
 
 
 def test_no_extension_can_take_the_section() -> None:
-    with pytest.raises(ValueError, match="extension name heroctl-settings is taken"):
+    with pytest.raises(ValueError, match="extension name heroctl-settings is reserved"):
         Extension("heroctl-settings", lambda *_: {})

@@ -239,7 +239,7 @@ def test_fill_leaves_an_older_view_as_it_is() -> None:
 def test_fill_refuses_a_key_that_is_there() -> None:
     """A key that comes twice would be counted twice."""
     table = Table("jobs")
-    with pytest.raises(ValueError, match="jobs web comes twice"):
+    with pytest.raises(ValueError, match="jobs web appears twice"):
         table.fill([("web", b"1"), ("api", b"2"), ("web", b"3")])
 
 
