@@ -1,1 +1,1 @@
-"""The door of cryptography: keys, streams of sealed chunks, small sealed values."""
+"""The cryptography adapter: keys, certificates, encrypted streams and encrypted values."""

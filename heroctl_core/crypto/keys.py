@@ -1,6 +1,6 @@
-"""The backup key: how it is read and made, and the few things that may be done with it.
+"""Load, generate and use backup keys.
 
-Its bytes never leave this module: other modules ask it to wrap, unwrap or derive.
+The bytes of a key never leave this module. Other modules ask the key to wrap, unwrap or derive.
 """
 
 from __future__ import annotations
@@ -35,27 +35,41 @@ KEY_ID_BYTES: Final = 8
 _ID_LABEL: Final = b"heroctl key id"
 _PRIVATE_LABEL: Final = "heroctl recipient v1"
 _HEX: Final = re.compile(r"[0-9a-fA-F]{64}")
-_HINT: Final = "the file holds one line, as made by: openssl rand -base64 32"
+_FORMAT_HINT: Final = (
+    "the file must contain one line, such as the output of: openssl rand -base64 32"
+)
 
 
 class Unwrap(ValueError):
-    """The wrapped bytes do not fit this key: damaged, or wrapped by another key."""
+    """A wrapped key cannot be unwrapped: it is damaged, or another key wrapped it."""
 
 
 def key_id_of(key: bytes) -> bytes:
-    """The first 8 bytes of HMAC-SHA256(key, "heroctl key id"): names a key, says nothing of it."""
+    """Return a key's public id: the first 8 bytes of HMAC-SHA256(key, "heroctl key id")."""
     return hmac.digest(key, _ID_LABEL, "sha256")[:KEY_ID_BYTES]
 
 
 def derive(key: bytes, label: str) -> bytes:
-    """32 bytes by HKDF-SHA256 (RFC 5869) without salt; `label` is the info."""
+    """Derive 32 bytes with unsalted HKDF-SHA256 (RFC 5869), using `label` as the info."""
     return HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=None, info=label.encode()).derive(key)
 
 
 class BackupKey:
-    """32 secret bytes that show only their id. Cannot be printed, copied or pickled.
+    """A 32-byte secret key that encrypts backups.
 
-    `source` is where it came from, for messages.
+    The key is immutable, cannot be copied or pickled, and shows only its id when printed.
+
+    Args:
+        key: The 32 secret bytes.
+        source: A description of where the key came from, for use in messages.
+
+    Attributes:
+        key_id: The public id of the key, in hexadecimal.
+        source: A description of where the key came from.
+        algorithm: The name of the key wrapping algorithm.
+
+    Raises:
+        ValueError: `key` is not 32 bytes long.
     """
 
     __slots__ = ("_key", "key_id", "source")
@@ -67,32 +81,57 @@ class BackupKey:
 
     def __init__(self, key: bytes, *, source: str = "") -> None:
         if len(key) != KEY_BYTES:
-            raise ValueError(f"a backup key has {KEY_BYTES} bytes, not {len(key)}")
+            raise ValueError(f"a backup key must have {KEY_BYTES} bytes, not {len(key)}")
         object.__setattr__(self, "_key", bytes(key))
         object.__setattr__(self, "key_id", key_id_of(key).hex())
         object.__setattr__(self, "source", source)
 
     def wrap(self, file_key: bytes) -> bytes:
-        """40 bytes: a 32-byte key wrapped by AES-256 key wrap (RFC 3394)."""
+        """Encrypt another key with AES-256 key wrap (RFC 3394).
+
+        Args:
+            file_key: The 32-byte key to wrap.
+
+        Returns:
+            The 40-byte wrapped key.
+        """
         return aes_key_wrap(self._key, file_key)
 
     @property
     def recipient(self) -> recipients.Recipient:
-        """The public half: machines that have only this can wrap for this key."""
+        """The public half of the key, with which other machines can encrypt but not decrypt."""
         public = recipients.public_of(self.derive(_PRIVATE_LABEL))
         return recipients.Recipient(self.key_id, public)
 
     def unwrap(self, wrapped: bytes, algorithm: str = algorithm) -> bytes:
-        """What wrap() took, or with the recipient's algorithm what that wrapped; raises Unwrap."""
+        """Decrypt a key that this key or its recipient wrapped.
+
+        Args:
+            wrapped: The wrapped key.
+            algorithm: The algorithm that wrapped it: that of this class, or that of the recipient.
+
+        Returns:
+            The original key.
+
+        Raises:
+            ValueError: The wrapped key is damaged, or another key wrapped it.
+        """
         try:
             if algorithm == recipients.Recipient.algorithm:
                 return recipients.unwrap(self.derive(_PRIVATE_LABEL), wrapped)
             return aes_key_unwrap(self._key, wrapped)
         except (InvalidUnwrap, ValueError) as error:
-            raise Unwrap("the wrapped key does not fit") from error
+            raise Unwrap("the wrapped key is damaged or was wrapped by another key") from error
 
     def derive(self, label: str) -> bytes:
-        """A key for one purpose; see derive()."""
+        """Derive a subkey for one purpose with HKDF-SHA256.
+
+        Args:
+            label: A string that is unique to the purpose.
+
+        Returns:
+            The 32-byte subkey.
+        """
         return derive(self._key, label)
 
     def __repr__(self) -> str:
@@ -105,19 +144,19 @@ class BackupKey:
         return hash(self.key_id)
 
     def __setattr__(self, name: str, value: object) -> Never:
-        raise AttributeError(f"a backup key does not change: {name}")
+        raise AttributeError(f"cannot set {name}: a backup key is immutable")
 
     def __reduce_ex__(self, protocol: object) -> Never:
-        raise TypeError("a backup key is not written down by accident: it cannot be pickled")
+        raise TypeError("a backup key cannot be pickled, to prevent storing it by accident")
 
 
 def load_key_file(path: Path | str, environ: Mapping[str, str] | None = None) -> BackupKey:
-    """The key in a file of `openssl rand -base64 32`, or `-hex 32`; NoKey says what is wrong."""
+    """Load a key file written by `openssl rand -base64 32` or `-hex 32`, or raise NoKey."""
     try:
         text = secret_files.read_bytes(path, environ)
     except FileFault as error:
         hint = error.hint
-        if isinstance(error.__cause__, FileNotFoundError):  # a new key opens no old archive
+        if isinstance(error.__cause__, FileNotFoundError):  # A new key cannot decrypt old archives.
             hint = (
                 "put the cluster's key there; for a new cluster: "
                 f"heroctl key generate {in_command(Path(path))}"
@@ -127,38 +166,49 @@ def load_key_file(path: Path | str, environ: Mapping[str, str] | None = None) ->
 
 
 def parse_key(text: bytes, source: str) -> BackupKey:
-    """The key in what a key file or a copy of it says; NoKey names `source`."""
-    return BackupKey(_decoded(source, text), source=source)
+    """Parse the content of a key file, or raise NoKey with a message that names `source`."""
+    return BackupKey(_decode_key(source, text), source=source)
 
 
 def generate_key_file(path: Path | str) -> BackupKey:
-    """A new random key, in a new file of mode 0600; UsageError for a file that exists, because a
-    key is never replaced, FileFault when the disk refuses."""
+    """Generate a random backup key and write it to a new file with mode 0600.
+
+    Args:
+        path: The file to create.
+
+    Returns:
+        The new key.
+
+    Raises:
+        UsageError: The file already exists. A key is never overwritten.
+        FileFault: The file cannot be written.
+    """
     key = secrets.token_bytes(KEY_BYTES)
     try:
         write_atomic(path, base64.b64encode(key) + b"\n", mode=0o600, overwrite=False)
     except UsageError as error:
-        hint = "a key is never replaced, archives may need it: choose another name"
+        hint = "a key is never overwritten, because archives may need it: choose another name"
         raise UsageError(error.message, hint=hint) from error
     return BackupKey(key, source=str(path))
 
 
-def _decoded(path: str, data: bytes) -> bytes:
-    """The bytes behind base64 or hex digits. No message may quote the file."""
+def _decode_key(path: str, data: bytes) -> bytes:
+    """Decode a base64 or hexadecimal key. Error messages must never quote the content."""
     try:
         text = secret_in(data, path, has_any_text=True)
     except FileFault as error:
-        raise NoKey(f"key file {error.message}", hint=_HINT) from error
-    if _HEX.fullmatch(text):  # as base64 it would be no key
+        raise NoKey(f"key file {error.message}", hint=_FORMAT_HINT) from error
+    if _HEX.fullmatch(text):  # Decoded as base64, these digits would have the wrong length.
         return bytes.fromhex(text)
     try:
         key = from_base64(text)
     except ValueError as error:
-        why = around(text)
-        told = "is not base64" if why is None else f"is not base64, it {why}"
-        raise NoKey(f"key file {path} {told}", hint=_HINT) from error
+        paste_error = around(text)
+        problem = "is not base64" if paste_error is None else f"is not base64, it {paste_error}"
+        raise NoKey(f"key file {path} {problem}", hint=_FORMAT_HINT) from error
     if len(key) != KEY_BYTES:
         raise NoKey(
-            f"key file {path} holds {len(key)} bytes, a backup key has {KEY_BYTES}", hint=_HINT
+            f"key file {path} holds {len(key)} bytes, but a backup key has {KEY_BYTES}",
+            hint=_FORMAT_HINT,
         )
     return key

@@ -1,4 +1,4 @@
-"""Why OpenSSL finds no certificate or key in a file: it does not say so itself."""
+"""Explain why OpenSSL cannot load a certificate or key file, which it does not report itself."""
 
 from __future__ import annotations
 
@@ -13,45 +13,50 @@ PRIVATE_KEY: Final = "PRIVATE KEY"
 _NOUNS: Final = {CERTIFICATE: "certificate", PRIVATE_KEY: "private key"}
 _BEGIN: Final = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----")
 _DER_SEQUENCE: Final = b"\x30"
-_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+_UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 CERTIFICATE_SCHEME: Final = "heroctl://"
-# So long before it is issued it is valid: a clock that is a little behind takes it.
+# Certificates are backdated by this much, so that a clock that is slightly behind accepts them.
 CERTIFICATE_SLACK_S: Final = 300
 
 
 def cause_in(files: Iterable[tuple[str, Path, str]]) -> str | None:
-    """The first known fault in files, of each its key, its path and what it should have; None when
-    there is none."""
-    for key, path, wanted in files:
+    """Describe the first recognizable problem in a list of PEM files, or return None.
+
+    Each item of `files` is a configuration key, a path and the expected PEM label.
+    """
+    for key, path, expected_label in files:
         try:
-            fault = pem_fault(path.read_bytes(), wanted)
+            problem = pem_fault(path.read_bytes(), expected_label)
         except OSError:
             continue
-        if fault is not None:
-            return f"{key} {path} {fault}".strip()
+        if problem is not None:
+            return f"{key} {path} {problem}".strip()
     return None
 
 
-def pem_fault(data: bytes, wanted: str) -> str | None:
-    """Why `data` is not the PEM of a CERTIFICATE or PRIVATE_KEY, or None for causes that nobody
-    could name. Says nothing of a key."""
+def pem_fault(data: bytes, expected_label: str) -> str | None:
+    """Explain why `data` is not a PEM CERTIFICATE or PRIVATE_KEY; return None if unknown.
+
+    The result never quotes key material.
+    """
     if not data.strip():
         return "is empty"
-    if data.startswith(_MARKS):
+    if data.startswith(_UTF16_MARKS):
         return "is UTF-16: save it as UTF-8"
     if data.startswith(_DER_SEQUENCE):
-        return f"is DER; allowed: PEM, which openssl {_TOOLS[wanted]} -inform der -in FILE writes"
-    kinds = [found.decode() for found in _BEGIN.findall(data)]
-    if wanted == PRIVATE_KEY and b"ENCRYPTED" in data:
-        return "has a passphrase, and nobody is there to type it: openssl pkey -in FILE removes it"
-    if kinds and not any(kind.endswith(wanted) for kind in kinds):
-        return f"has no {_NOUNS[wanted]} but a {kinds[0].lower()}"
+        command = f"openssl {_OPENSSL_COMMANDS[expected_label]} -inform der -in FILE"
+        return f"is DER, not PEM: convert it with {command}"
+    kinds = [label.decode() for label in _BEGIN.findall(data)]
+    if expected_label == PRIVATE_KEY and b"ENCRYPTED" in data:
+        return "has a passphrase, which is not supported: remove it with openssl pkey -in FILE"
+    if kinds and not any(kind.endswith(expected_label) for kind in kinds):
+        return f"contains a {kinds[0].lower()} instead of a {_NOUNS[expected_label]}"
     return None
 
 
-_TOOLS: Final = {CERTIFICATE: "x509", PRIVATE_KEY: "pkey"}
+_OPENSSL_COMMANDS: Final = {CERTIFICATE: "x509", PRIVATE_KEY: "pkey"}
 
 
 def certificate_uri(cluster: str, node: str | None = None) -> str:
-    """What a certificate says of whose it is: a node, or without one the cluster's authority."""
+    """Return the URI that identifies a node in its certificate, or the CA if `node` is None."""
     return CERTIFICATE_SCHEME + (cluster if node is None else f"{cluster}/{node}")

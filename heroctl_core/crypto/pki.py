@@ -1,8 +1,8 @@
-"""A cluster's own certificate authority, and certificates for its nodes.
+"""Create a cluster's certificate authority (CA) and issue node certificates.
 
-Who a certificate belongs to stands in it as a URI: heroctl://CLUSTER/NODE for a node,
-heroctl://CLUSTER for the authority (docs/engine.md). Reading certificates is left to TLS itself, in
-raft/network/credentials.py; here they are only made.
+A certificate identifies its owner with a URI: heroctl://CLUSTER/NODE for a node, and
+heroctl://CLUSTER for the CA (docs/engine.md). This module only creates certificates. They are
+verified by the TLS layer, in raft/network/credentials.py.
 """
 
 from __future__ import annotations
@@ -35,32 +35,37 @@ _HOST: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
 
 @dataclass(frozen=True, slots=True)
 class Issued:
-    """A certificate and its key as files, and until when it is valid."""
+    """The paths of a newly issued certificate and its key, and its expiry time."""
 
     cert_file: Path
     key_file: Path
     not_after: datetime
 
 
-def make_authority(folder: Path, cluster: str, *, now: datetime | None = None) -> Issued:
-    """A new authority of `cluster` in `folder`: ca.crt and ca.key (mode 0600). UsageError when one
-    of them is there already."""
-    _check(cluster)
+def make_authority(directory: Path, cluster: str, *, now: datetime | None = None) -> Issued:
+    """Create a CA for `cluster` in `directory`, as ca.crt and ca.key (mode 0600).
+
+    Raises:
+        UsageError: One of the files already exists.
+    """
+    _check_subject_name(cluster)
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"HeroCtl {cluster[:40]}")])
-    usage = _usage(key_cert_sign=True, crl_sign=True)
+    usage = _build_key_usage(key_cert_sign=True, crl_sign=True)
     builder = (
-        _builder(name, name, key.public_key(), CA_DAYS, now or datetime.now(UTC))
+        _start_certificate(name, name, key.public_key(), CA_DAYS, now or datetime.now(UTC))
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
-        .add_extension(_names(certificate_uri(cluster)), critical=False)
+        .add_extension(_build_alternative_names(certificate_uri(cluster)), critical=False)
     )
     certificate = builder.sign(key, hashes.SHA256())
-    return _write(folder / CA_CERTIFICATE, folder / CA_KEY, certificate, key)
+    return _write_key_and_certificate(
+        directory / CA_CERTIFICATE, directory / CA_KEY, certificate, key
+    )
 
 
 def issue(
-    authority: Path,
+    ca_dir: Path,
     node: str,
     *,
     addresses: Sequence[str] = (),
@@ -68,42 +73,49 @@ def issue(
     cluster: str | None = None,
     now: datetime | None = None,
 ) -> Issued:
-    """A certificate for `node`, NODE.crt and NODE.key in `out` (default: the authority's folder).
+    """Issue a certificate for `node`, as NODE.crt and NODE.key in `out` (default: `ca_dir`).
 
-    `addresses` are host names and IP addresses under which clients reach the node; `cluster` is
-    the authority's own unless given. UsageError when a file is there already.
+    `addresses` are the host names and IP addresses at which clients reach the node. `cluster`
+    defaults to the cluster of the CA.
+
+    Raises:
+        UsageError: One of the files already exists.
     """
-    _check(node)
-    ca = _read_certificate(authority / CA_CERTIFICATE)
-    ca_key = _read_key(authority / CA_KEY)
+    _check_subject_name(node)
+    ca = _read_certificate(ca_dir / CA_CERTIFICATE)
+    ca_key = _read_key(ca_dir / CA_KEY)
     if ca_key.public_key() != ca.public_key():
-        raise ConfigError(f"{authority / CA_KEY} is not the key of {authority / CA_CERTIFICATE}")
+        raise ConfigError(f"{ca_dir / CA_KEY} is not the key of {ca_dir / CA_CERTIFICATE}")
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, node)])
-    uri = certificate_uri(cluster or _cluster_of(ca, authority), node)
+    uri = certificate_uri(cluster or _read_cluster_name(ca, ca_dir), node)
     purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key())
     builder = (
-        _builder(name, ca.subject, key.public_key(), NODE_DAYS, now or datetime.now(UTC), ca)
+        _start_certificate(
+            name, ca.subject, key.public_key(), NODE_DAYS, now or datetime.now(UTC), ca
+        )
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_usage(digital_signature=True), critical=True)
+        .add_extension(_build_key_usage(digital_signature=True), critical=True)
         .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
-        .add_extension(_names(uri, addresses), critical=False)
+        .add_extension(_build_alternative_names(uri, addresses), critical=False)
         .add_extension(signer, critical=False)
     )
     certificate = builder.sign(ca_key, hashes.SHA256())
-    target = authority if out is None else out
-    return _write(target / f"{node}.crt", target / f"{node}.key", certificate, key)
+    target = ca_dir if out is None else out
+    return _write_key_and_certificate(
+        target / f"{node}.crt", target / f"{node}.key", certificate, key
+    )
 
 
-def _check(name: str) -> None:
+def _check_subject_name(name: str) -> None:
     try:
         check_name(name)
     except ValueError as error:
         raise UsageError(str(error)) from error
 
 
-def _builder(
+def _start_certificate(
     subject: x509.Name,
     issuer: x509.Name,
     key: ec.EllipticCurvePublicKey,
@@ -111,7 +123,7 @@ def _builder(
     now: datetime,
     ca: x509.Certificate | None = None,
 ) -> x509.CertificateBuilder:
-    """What both kinds of certificate have. One never outlives its authority."""
+    """Set the fields common to CA and node certificates. A certificate never outlives its CA."""
     end = now + timedelta(days=days)
     return (
         x509.CertificateBuilder()
@@ -125,7 +137,7 @@ def _builder(
     )
 
 
-def _usage(
+def _build_key_usage(
     *, digital_signature: bool = False, key_cert_sign: bool = False, crl_sign: bool = False
 ) -> x509.KeyUsage:
     return x509.KeyUsage(
@@ -141,12 +153,14 @@ def _usage(
     )
 
 
-def _names(uri: str, addresses: Sequence[str] = ()) -> x509.SubjectAlternativeName:
+def _build_alternative_names(
+    uri: str, addresses: Sequence[str] = ()
+) -> x509.SubjectAlternativeName:
     names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)]
-    return x509.SubjectAlternativeName([*names, *map(_address, addresses)])
+    return x509.SubjectAlternativeName([*names, *map(_parse_host_or_ip, addresses)])
 
 
-def _address(text: str) -> x509.GeneralName:
+def _parse_host_or_ip(text: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(text))
     except ValueError:
@@ -156,28 +170,28 @@ def _address(text: str) -> x509.GeneralName:
 
 
 def _read_certificate(path: Path) -> x509.Certificate:
-    hint = "name the folder of the cluster's authority: --ca FOLDER; tls init makes a new one"
+    hint = "pass the directory of the cluster's CA with --ca, or create a CA with heroctl tls init"
     try:
         return x509.load_pem_x509_certificate(path.read_bytes())
     except OSError as error:
         raise ConfigError(f"{path}: {(error.strerror or str(error)).lower()}", hint=hint) from error
     except ValueError as error:
-        raise ConfigError(f"{path} is no certificate in PEM", hint=hint) from error
+        raise ConfigError(f"{path} is not a PEM certificate", hint=hint) from error
 
 
 def _read_key(path: Path) -> ec.EllipticCurvePrivateKey:
     text = read_private(path, max_bytes=limits.KEY_FILE_BYTES)
     try:
         key = serialization.load_pem_private_key(text, None)
-    except (ValueError, TypeError) as error:  # the cause could quote the file
-        raise ConfigError(f"{path} is no private key in PEM") from error
+    except (ValueError, TypeError) as error:  # The underlying message could quote the file.
+        raise ConfigError(f"{path} is not a PEM private key") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise ConfigError(f"{path} is no key of an authority made by heroctl tls init")
+        raise ConfigError(f"{path} is not a CA key created by heroctl tls init")
     return key
 
 
-def _cluster_of(ca: x509.Certificate, authority: Path) -> str:
-    """The cluster that an authority was made for."""
+def _read_cluster_name(ca: x509.Certificate, ca_dir: Path) -> str:
+    """Return the name of the cluster for which a CA was created."""
     prefix = certificate_uri("")
     try:
         names = ca.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -185,19 +199,21 @@ def _cluster_of(ca: x509.Certificate, authority: Path) -> str:
         return check_name(next(u for u in uris if u.startswith(prefix)).removeprefix(prefix))
     except (x509.ExtensionNotFound, StopIteration, ValueError) as error:
         raise ConfigError(
-            f"{authority / CA_CERTIFICATE} names no cluster",
-            hint="it was not made by heroctl tls init",
+            f"{ca_dir / CA_CERTIFICATE} does not name a cluster",
+            hint="it was not created by heroctl tls init",
         ) from error
 
 
-def _write(
+def _write_key_and_certificate(
     cert_file: Path, key_file: Path, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey
 ) -> Issued:
-    """Both files; the key first, so that there is no certificate without one."""
+    """Write the key and then the certificate, so that a certificate never lacks its key."""
     for path in (cert_file, key_file):
         if path.exists():
-            hint = "nothing is overwritten: choose another folder, or move it away"
-            raise UsageError(f"{path} exists already", hint=hint)
+            hint = (
+                "existing files are never overwritten: choose another directory, or move the file"
+            )
+            raise UsageError(f"{path} already exists", hint=hint)
     with faults(cert_file.parent):
         cert_file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     form = serialization.PrivateFormat.PKCS8
@@ -207,6 +223,6 @@ def _write(
     try:
         write_atomic(cert_file, certificate.public_bytes(pem), mode=0o644, overwrite=False)
     except HeroctlError:
-        key_file.unlink(missing_ok=True)  # or the same command would be refused for it
+        key_file.unlink(missing_ok=True)  # Otherwise the leftover key would block a retry.
         raise
     return Issued(cert_file, key_file, certificate.not_valid_after_utc)

@@ -1,7 +1,8 @@
-"""One small sealed value, and the keyring that seals them.
+"""The keyring that seals (encrypts and authenticates) the values of secrets.
 
-Secrets are sealed before they are proposed, so the log, the dump and the wire hold cipher text
-only. The data keys travel wrapped by the backup key, or inside an encrypted archive.
+Secrets are sealed before they are proposed, so the Raft log, Raft snapshots and network frames
+contain only ciphertext. The data keys are only ever transferred wrapped by the backup key or inside
+an encrypted archive.
 """
 
 from __future__ import annotations
@@ -29,147 +30,173 @@ _TAG_BYTES: Final = 16
 _SECRET_LABEL: Final = b"heroctl secret v1"
 _WRAP_LABEL: Final = "heroctl keyring v1"
 _DATA_ID_LABEL: Final = b"heroctl data key id"
-_THAT_KEY: Final = "give the file of that key, too: backup.encryption_key_file, or --key-file FILE"
+_MISSING_KEY_HINT: Final = (
+    "also provide that key, with backup.encryption_key_file or --key-file FILE"
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Keyring:
-    """The data keys of a cluster, of which one seals and all open. Never shows its keys."""
+    """A cluster's data keys. The active key encrypts, and all keys can decrypt.
+
+    `repr()` never shows the keys.
+    """
 
     keyring_id: bytes
     active: bytes
     _keys: Mapping[bytes, bytes] = field(repr=False)
-    # Making a cipher takes longer than opening one secret with it; a backup opens all of them.
+    # Creating a cipher takes longer than decrypting one secret, and a backup decrypts all secrets.
     _ciphers: dict[bytes, AESGCM] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )
 
     @classmethod
     def create(cls) -> Self:
-        """A keyring with one random data key and a random id."""
+        """Create a keyring with a random id and one random data key."""
         key = secrets.token_bytes(KEY_BYTES)
-        key_id = _data_key_id(key)
-        return cls(secrets.token_bytes(KEYRING_ID_BYTES), key_id, _frozen({key_id: key}))
+        key_id = _compute_data_key_id(key)
+        return cls(secrets.token_bytes(KEYRING_ID_BYTES), key_id, _make_read_only({key_id: key}))
 
     def with_new_key(self) -> Self:
-        """The same keyring with one random data key more, which seals from now on."""
+        """Return a copy of the keyring with a new random data key as the active key."""
         key = secrets.token_bytes(KEY_BYTES)
-        key_id = _data_key_id(key)
-        return type(self)(self.keyring_id, key_id, _frozen({**self._keys, key_id: key}))
+        key_id = _compute_data_key_id(key)
+        return type(self)(self.keyring_id, key_id, _make_read_only({**self._keys, key_id: key}))
 
     def without_old_keys(self) -> Self:
-        """The same keyring with nothing but the data key that seals."""
+        """Return a copy of the keyring that contains only the active key."""
         return type(self)(
-            self.keyring_id, self.active, _frozen({self.active: self._keys[self.active]})
+            self.keyring_id, self.active, _make_read_only({self.active: self._keys[self.active]})
         )
 
     @property
     def has_old_keys(self) -> bool:
-        """Whether there are data keys that only open."""
+        """Whether the keyring contains retired keys, which are used only to decrypt."""
         return len(self._keys) > 1
 
     def seal(self, name: str, value: bytes) -> bytes:
-        """Cipher text that opens only under this name: format, data key id, nonce, AES-GCM."""
-        number = secrets.token_bytes(_NONCE_BYTES)
-        cipher = self._cipher(self.active, self._keys[self.active])
-        text = cipher.encrypt(number, value, _secret_binding(name, self.active))
-        return _FORMAT + self.active + number + text
+        """Encrypt a secret's value, bound to its name.
+
+        The result is the format byte, the data key id, the nonce and the AES-GCM ciphertext.
+        """
+        nonce = secrets.token_bytes(_NONCE_BYTES)
+        cipher = self._get_cipher(self.active, self._keys[self.active])
+        ciphertext = cipher.encrypt(nonce, value, _build_associated_data(name, self.active))
+        return _FORMAT + self.active + nonce + ciphertext
 
     def open(self, name: str, sealed: bytes) -> bytes:
-        """The value. WrongKey when the data key is not in this keyring, Damaged when the bytes
-        were changed or belong to another name."""
-        key_id, number, text = _parts(sealed, f"secret {name}")
+        """Decrypt the sealed value of the secret called `name`.
+
+        Raises:
+            WrongKey: The data key is not in this keyring.
+            Damaged: The bytes were modified or belong to another secret.
+        """
+        key_id, nonce, ciphertext = _split_sealed(sealed, f"secret {name}")
         key = self._keys.get(key_id)
         if key is None:
             raise WrongKey(
                 f"secret {name} is sealed by data key {key_id.hex()}, which is not in the keyring"
             )
         try:
-            cipher = self._cipher(key_id, key)
-            return cipher.decrypt(number, text, _secret_binding(name, key_id))
+            cipher = self._get_cipher(key_id, key)
+            return cipher.decrypt(nonce, ciphertext, _build_associated_data(name, key_id))
         except InvalidTag as error:
             raise Damaged(f"secret {name}: tag mismatch") from error
 
-    def _cipher(self, key_id: bytes, key: bytes) -> AESGCM:
-        """The cipher of one data key; any thread."""
+    def _get_cipher(self, key_id: bytes, key: bytes) -> AESGCM:
+        """Return the cached cipher of a data key. Thread-safe."""
         cipher = self._ciphers.get(key_id)
         if cipher is None:
             cipher = self._ciphers[key_id] = AESGCM(key)
         return cipher
 
     def export(self) -> bytes:
-        """All keys in the clear: only for inside an encrypted archive, or under wrap()."""
+        """Serialize all keys as plaintext, for use only in an encrypted archive or by `wrap`."""
         return pack([1, self.keyring_id, self.active, [list(item) for item in self._keys.items()]])
 
     @classmethod
     def load(cls, data: bytes) -> Self:
-        """The keyring that was exported; Damaged for anything else."""
+        """Deserialize the output of `export`, or raise Damaged."""
         try:
             version, keyring_id, active, items = unpack(data)
             keys = dict(items)
         except (ValueError, TypeError) as error:
             raise Damaged("the keyring cannot be read") from error
-        if not _is_sound(version, keyring_id, active, keys, len(items)):
+        if not _is_valid_keyring(version, keyring_id, active, keys, len(items)):
             raise Damaged("the keyring cannot be read")
-        return cls(keyring_id, active, _frozen(keys))
+        return cls(keyring_id, active, _make_read_only(keys))
 
     def wrap(self, key: BackupKey) -> bytes:
-        """The keyring under a backup key: format, key id, nonce, AES-GCM of export()."""
-        head = _FORMAT + bytes.fromhex(key.key_id)
-        number = secrets.token_bytes(_NONCE_BYTES)
-        return head + number + AESGCM(key.derive(_WRAP_LABEL)).encrypt(number, self.export(), head)
+        """Encrypt the keyring with a backup key.
+
+        The result is the format byte, the key id, the nonce and the AES-GCM ciphertext of
+        `export()`.
+        """
+        header = _FORMAT + bytes.fromhex(key.key_id)
+        nonce = secrets.token_bytes(_NONCE_BYTES)
+        return (
+            header + nonce + AESGCM(key.derive(_WRAP_LABEL)).encrypt(nonce, self.export(), header)
+        )
 
     @classmethod
     def unwrap(cls, data: bytes, keys: Sequence[BackupKey]) -> Self:
-        """The keyring that wrap() took. NoKey without keys, WrongKey when none of them is the one
-        that wrapped it (the message names both sides), Damaged when the bytes were changed."""
-        wrapped_by, number, text = _parts(data, "wrapped keyring")
+        """Decrypt the output of `wrap` with whichever of `keys` wrapped it.
+
+        Raises:
+            NoKey: `keys` is empty.
+            WrongKey: None of the keys wrapped it. The message lists the required and the given ids.
+            Damaged: The bytes were modified.
+        """
+        wrapped_by, nonce, ciphertext = _split_sealed(data, "wrapped keyring")
         key = next((key for key in keys if key.key_id == wrapped_by.hex()), None)
         if key is None:
             needs = f"the keyring is wrapped by key {wrapped_by.hex()}"
             if not keys:
-                raise NoKey(f"{needs}, and no key was given", hint=_THAT_KEY)
-            raise WrongKey(f"{needs}, the given key files have {ids_of(keys)}", hint=_THAT_KEY)
+                raise NoKey(f"{needs}, and no key was given", hint=_MISSING_KEY_HINT)
+            raise WrongKey(
+                f"{needs}, the given key files have {ids_of(keys)}", hint=_MISSING_KEY_HINT
+            )
         try:
             cipher = AESGCM(key.derive(_WRAP_LABEL))
-            plain = cipher.decrypt(number, text, _FORMAT + wrapped_by)
+            plaintext = cipher.decrypt(nonce, ciphertext, _FORMAT + wrapped_by)
         except InvalidTag as error:
             raise Damaged("wrapped keyring: tag mismatch") from error
-        return cls.load(plain)
+        return cls.load(plaintext)
 
 
 def ids_of(keys: Sequence[BackupKey]) -> str:
-    """The key ids, with the files they came from, for a message."""
+    """Format key ids and the files that they came from, for use in a message."""
     return ", ".join(f"{key.key_id} ({key.source})" if key.source else key.key_id for key in keys)
 
 
 def wrapped_key_id(data: bytes) -> str:
-    """The id of the backup key that wrapped a keyring; opens nothing."""
-    return _parts(data, "wrapped keyring")[0].hex()
+    """Return the id of the backup key that wrapped a keyring, without decrypting it."""
+    return _split_sealed(data, "wrapped keyring")[0].hex()
 
 
-def _frozen(keys: dict[bytes, bytes]) -> Mapping[bytes, bytes]:
+def _make_read_only(keys: dict[bytes, bytes]) -> Mapping[bytes, bytes]:
     return MappingProxyType(keys)
 
 
-def _data_key_id(key: bytes) -> bytes:
+def _compute_data_key_id(key: bytes) -> bytes:
     return hmac.digest(key, _DATA_ID_LABEL, "sha256")[:KEY_ID_BYTES]
 
 
-def _secret_binding(name: str, key_id: bytes) -> bytes:
-    return _SECRET_LABEL + name.encode() + key_id  # the id has a fixed length: no two read alike
+def _build_associated_data(name: str, key_id: bytes) -> bytes:
+    # The id has a fixed length, so the concatenation is unambiguous.
+    return _SECRET_LABEL + name.encode() + key_id
 
 
-def _parts(data: bytes, what: str) -> tuple[bytes, bytes, bytes]:
-    """Key id, nonce and cipher text."""
+def _split_sealed(data: bytes, description: str) -> tuple[bytes, bytes, bytes]:
+    """Split sealed data into its key id, nonce and ciphertext."""
     start = len(_FORMAT) + KEY_ID_BYTES
     if len(data) < start + _NONCE_BYTES + _TAG_BYTES or data[:1] != _FORMAT:
-        raise Damaged(f"{what}: {len(data)} bytes that are not of format 1")
+        raise Damaged(f"{description}: the {len(data)} bytes are not in encryption format 1")
     return data[1:start], data[start : start + _NONCE_BYTES], data[start + _NONCE_BYTES :]
 
 
-def _is_sound(
-    version: object, keyring_id: object, active: object, keys: dict[bytes, bytes], items: int
+def _is_valid_keyring(
+    version: object, keyring_id: object, active: object, keys: dict[bytes, bytes], item_count: int
 ) -> bool:
     return (
         version == 1
@@ -177,9 +204,9 @@ def _is_sound(
         and len(keyring_id) == KEYRING_ID_BYTES
         and isinstance(active, bytes)
         and active in keys
-        and len(keys) == items <= DATA_KEYS_MAX
+        and len(keys) == item_count <= DATA_KEYS_MAX
         and all(
-            isinstance(key, bytes) and len(key) == KEY_BYTES and _data_key_id(key) == key_id
+            isinstance(key, bytes) and len(key) == KEY_BYTES and _compute_data_key_id(key) == key_id
             for key_id, key in keys.items()
         )
     )

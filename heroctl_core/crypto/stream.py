@@ -1,8 +1,8 @@
-"""Chunked AES-256-GCM, as docs/archive-format.md, "Chunks", says. Knows nothing of files.
+"""Streaming AES-256-GCM encryption for archives and network frames. It does no file I/O.
 
-A stream is cut into chunks of 1 MiB of plain text. Each is sealed on its own, under a nonce that
-names its section, its place and whether it is the last one: no chunk can be left out, repeated,
-moved or taken from elsewhere without its tag failing.
+A stream is split into chunks of 1 MiB of plaintext (docs/archive-format.md, "Chunks"). Each chunk
+is encrypted separately, with a nonce that encodes its section, its position and whether it is the
+last one. A chunk that is omitted, repeated, moved or taken from elsewhere fails authentication.
 """
 
 from __future__ import annotations
@@ -21,107 +21,119 @@ CHUNK_BYTES: Final = limits.ARCHIVE_CHUNK_BYTES
 TAG_BYTES: Final = 16
 _NONCE: Final = struct.Struct(">I3xIB")
 _COUNTER_MAX: Final = 2**32 - 1
-_NUMBER_BYTES: Final = 11
+_FRAME_NUMBER_BYTES: Final = 11
 
 
 def nonce(section: int, counter: int, *, last: bool) -> bytes:
-    """12 bytes; OverflowError when there are more chunks than a counter can tell apart."""
+    """Build the 12-byte nonce of a chunk, or raise OverflowError if the counter is exhausted."""
     if counter > _COUNTER_MAX:
         raise OverflowError(f"section {section} has more than {_COUNTER_MAX + 1} chunks")
     return _NONCE.pack(section, counter, last)
 
 
 class ChunkSealer:
-    """Seals one section. Feed it, then finish it once; a key must never see a section twice."""
+    """An incremental encryptor for one archive section.
 
-    def __init__(self, key: bytes, section: int, binding: bytes) -> None:
+    Call `feed` any number of times, then `finish` once. Never encrypt the same section number twice
+    with one key.
+    """
+
+    def __init__(self, key: bytes, section: int, associated_data: bytes) -> None:
         self._cipher = AESGCM(key)
         self._section = section
-        self._binding = binding
+        self._associated_data = associated_data
         self._counter = 0
-        self._plain = bytearray()
+        self._buffer = bytearray()
 
-    def feed(self, plain: bytes) -> bytes:
-        """The chunks that are full and are not the last for certain."""
-        self._plain += plain
+    def feed(self, plaintext: bytes) -> bytes:
+        """Buffer plaintext and return the encrypted chunks that are full and not the last."""
+        self._buffer += plaintext
         sealed = []
         start = 0
-        # A full chunk waits for the next byte: only then it is known not to be the last.
-        while len(self._plain) - start > CHUNK_BYTES:
-            sealed.append(self._seal(bytes(self._plain[start : start + CHUNK_BYTES]), last=False))
+        # A full chunk is held back until another byte shows that it is not the last.
+        while len(self._buffer) - start > CHUNK_BYTES:
+            sealed.append(
+                self._seal_chunk(bytes(self._buffer[start : start + CHUNK_BYTES]), last=False)
+            )
             start += CHUNK_BYTES
-        del self._plain[:start]
+        del self._buffer[:start]
         return b"".join(sealed)
 
     def finish(self) -> bytes:
-        """The last chunk; empty only when nothing was fed."""
-        return self._seal(bytes(self._plain), last=True)
+        """Encrypt and return the final chunk. Its plaintext is empty only if nothing was fed."""
+        return self._seal_chunk(bytes(self._buffer), last=True)
 
-    def _seal(self, plain: bytes, *, last: bool) -> bytes:
-        number = nonce(self._section, self._counter, last=last)
+    def _seal_chunk(self, plaintext: bytes, *, last: bool) -> bytes:
+        chunk_nonce = nonce(self._section, self._counter, last=last)
         self._counter += 1
-        return self._cipher.encrypt(number, plain, self._binding)
+        return self._cipher.encrypt(chunk_nonce, plaintext, self._associated_data)
 
 
 def chunk_count(sealed_bytes: int) -> int:
-    """How many chunks a section of that size has; ValueError for a size that none can have."""
+    """Return the number of chunks in a section, or raise ValueError for an impossible size."""
     full, rest = divmod(sealed_bytes, CHUNK_BYTES + TAG_BYTES)
     if rest == 0 and full:
         return full
     if rest < TAG_BYTES or (rest == TAG_BYTES and full):
-        raise ValueError(f"{sealed_bytes} bytes are no whole number of chunks")
+        raise ValueError(f"{sealed_bytes} bytes are not a whole number of chunks")
     return full + 1
 
 
 def open_chunks(
     key: bytes,
     section: int,
-    binding: bytes,
+    associated_data: bytes,
     read: Callable[[int, int], bytes],
     sealed_bytes: int,
-    place: str,
+    location: str,
 ) -> Iterator[bytes]:
-    """The plain text, chunk by chunk, each only after its tag was checked.
+    """Yield the plaintext of each chunk of a section after verifying its tag.
 
-    `read(offset, length)` gives the sealed bytes. Damaged names `place` and the chunk.
+    `read(offset, length)` supplies the encrypted bytes.
+
+    Raises:
+        Damaged: A chunk fails authentication. The message names `location` and the chunk.
     """
     cipher = AESGCM(key)
     try:
         count = chunk_count(sealed_bytes)
     except ValueError as error:
-        raise Damaged(f"{place}: {error}") from error
+        raise Damaged(f"{location}: {error}") from error
     size = CHUNK_BYTES + TAG_BYTES
     for counter in range(count):
         sealed = read(counter * size, min(size, sealed_bytes - counter * size))
         try:
-            number = nonce(section, counter, last=counter == count - 1)
-            plain = cipher.decrypt(number, sealed, binding)
+            chunk_nonce = nonce(section, counter, last=counter == count - 1)
+            plaintext = cipher.decrypt(chunk_nonce, sealed, associated_data)
         except (InvalidTag, OverflowError) as error:
-            raise Damaged(f"{place}: chunk {counter + 1} of {count}: tag mismatch") from error
-        yield plain
+            raise Damaged(f"{location}: chunk {counter + 1} of {count}: tag mismatch") from error
+        yield plaintext
 
 
 class FrameCipher:
-    """One end of a connection. The key must be of this connection only: a nonce is the direction
-    and the number of the frame, so none can be left out, repeated, moved or sent back."""
+    """The frame encryption state of one end of a connection.
+
+    The key must be unique to the connection. Each nonce encodes the direction and the frame number,
+    so no frame can be omitted, repeated, reordered or reflected.
+    """
 
     def __init__(self, key: bytes, *, dialed: bool) -> None:
-        """`dialed`: whether this end made the connection."""
+        """Create the cipher. `dialed` is True at the end that opened the connection."""
         self._cipher = AESGCM(key)
-        self._ours, self._theirs = (b"\0", b"\1") if dialed else (b"\1", b"\0")
-        self._sealed = self._opened = 0
+        self._send_prefix, self._receive_prefix = (b"\0", b"\1") if dialed else (b"\1", b"\0")
+        self._sent_count = self._received_count = 0
 
-    def seal(self, body: bytes, head: bytes) -> bytes:
-        """The next frame of ours; `head` goes in the clear and is bound to it."""
-        nonce = self._ours + self._sealed.to_bytes(_NUMBER_BYTES)
-        self._sealed += 1
-        return self._cipher.encrypt(nonce, body, head)
+    def seal(self, body: bytes, header: bytes) -> bytes:
+        """Encrypt the next outgoing frame. `header` is authenticated but not encrypted."""
+        nonce = self._send_prefix + self._sent_count.to_bytes(_FRAME_NUMBER_BYTES)
+        self._sent_count += 1
+        return self._cipher.encrypt(nonce, body, header)
 
-    def open(self, body: bytes, head: bytes) -> bytes:
-        """The next frame of theirs; ValueError when it is none."""
-        nonce = self._theirs + self._opened.to_bytes(_NUMBER_BYTES)
-        self._opened += 1
+    def open(self, body: bytes, header: bytes) -> bytes:
+        """Decrypt the next incoming frame, or raise ValueError if it fails authentication."""
+        nonce = self._receive_prefix + self._received_count.to_bytes(_FRAME_NUMBER_BYTES)
+        self._received_count += 1
         try:
-            return self._cipher.decrypt(nonce, body, head)
+            return self._cipher.decrypt(nonce, body, header)
         except InvalidTag as error:
-            raise ValueError("a frame that its peer did not seal for this connection") from error
+            raise ValueError("a frame failed authentication for this connection") from error

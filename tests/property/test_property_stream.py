@@ -65,7 +65,7 @@ def test_the_number_of_chunks(size: int) -> None:
 @pytest.mark.parametrize("size", [0, 1, 15, SEALED_CHUNK + 1, SEALED_CHUNK + 15, SEALED_CHUNK + 16])
 def test_sizes_that_no_stream_has(size: int) -> None:
     """Less than a tag, or an empty chunk behind a full one."""
-    with pytest.raises(ValueError, match="no whole number of chunks"):
+    with pytest.raises(ValueError, match="not a whole number of chunks"):
         chunk_count(size)
     with pytest.raises(Damaged, match="here"):
         opened(bytes(size))

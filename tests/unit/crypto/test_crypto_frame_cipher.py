@@ -27,7 +27,7 @@ def test_what_was_not_sealed_for_this_place(what: str) -> None:
     """It is refused, whatever was done to it."""
     one, two = ends(b"o" * 32 if what == "other key" else KEY)
     first, second = one.seal(b"body", b"head"), one.seal(b"body", b"head")
-    with pytest.raises(ValueError, match="did not seal"):
+    with pytest.raises(ValueError, match="failed authentication"):
         if what == "left out":
             two.open(second, b"head")
         elif what == "sent back":

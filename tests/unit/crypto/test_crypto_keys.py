@@ -145,9 +145,9 @@ def test_a_generated_key_is_new_and_private(tmp_path: Path) -> None:
 def test_an_existing_key_is_never_replaced(tmp_path: Path) -> None:
     """A lost key is a lost backup."""
     path = key_file(tmp_path, TEXT)
-    with pytest.raises(UsageError, match="exists already") as caught:
+    with pytest.raises(UsageError, match="already exists") as caught:
         generate_key_file(path)
-    assert "never replaced" in str(caught.value.hint)
+    assert "never overwritten" in str(caught.value.hint)
     assert load_key_file(path, {}) == BackupKey(RAW)
 
 

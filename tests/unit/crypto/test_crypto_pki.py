@@ -58,11 +58,11 @@ def test_a_certificate_names_cluster_and_node_and_lasts_a_year(authority: Path) 
 def test_nothing_is_overwritten(authority: Path) -> None:
     """Neither an authority nor a certificate, nor one half of a pair."""
     before = {path: path.read_bytes() for path in authority.iterdir()}
-    with pytest.raises(UsageError, match=r"ca\.crt exists already"):
+    with pytest.raises(UsageError, match=r"ca\.crt already exists"):
         pki.make_authority(authority, "prod")
     pki.issue(authority, "node-1")
     (authority / "node-1.crt").unlink()
-    with pytest.raises(UsageError, match=r"node-1\.key exists already"):
+    with pytest.raises(UsageError, match=r"node-1\.key already exists"):
         pki.issue(authority, "node-1")
     assert {path: path.read_bytes() for path in before} == before
 
@@ -106,9 +106,9 @@ def test_an_end_that_comes_near_is_told(authority: Path) -> None:
 @pytest.mark.parametrize(
     ("node", "addresses", "said"),
     [
-        ("a b", [], "is no name"),
-        ("../node", [], "is no name"),
-        ("", [], "is no name"),
+        ("a b", [], "is not a valid name"),
+        ("../node", [], "is not a valid name"),
+        ("", [], "is not a valid name"),
         ("node-1", ["not a host"], "neither a host name nor an IP"),
         ("node-1", [""], "neither a host name nor an IP"),
     ],
@@ -126,7 +126,7 @@ def test_an_authority_in_another_folder_is_asked_for(tmp_path: Path) -> None:
     """Nodes would refuse the certificates of a new one."""
     with pytest.raises(ConfigError) as caught:
         pki.issue(tmp_path, "n1")
-    assert str(caught.value.hint).startswith("name the folder of the cluster's authority: --ca ")
+    assert str(caught.value.hint).startswith("pass the directory of the cluster's CA with --ca")
 
 
 def test_an_authority_that_cannot_sign_is_told(authority: Path) -> None:
@@ -207,8 +207,8 @@ WRONG = {
     "missing": r"tls\.cert_file .*no such file",
     "empty": r"^tls\.key_file \S+ is empty",
     "UTF-16": r"^tls\.cert_file \S+ is UTF-16: save it",
-    "DER": r"^tls\.ca_file \S+ is DER; allowed: PEM, which openssl x509",
-    "swapped": r"^tls\.cert_file \S+ has no certificate but a private key",
+    "DER": r"^tls\.ca_file \S+ is DER, not PEM: convert it with openssl x509",
+    "swapped": r"^tls\.cert_file \S+ contains a private key instead of a certificate",
     "passphrase": r"^tls\.key_file \S+ has a passphrase",
     "readable": r"tls\.key_file .*can be read or written by others",
 }

@@ -50,7 +50,7 @@ def test_a_recipient_with_a_typing_error_is_refused() -> None:
     assert len(text) == 60
     for at, letter in enumerate(text):
         wrong = text[:at] + ("A" if letter != "A" else "B") + text[at + 1 :]
-        with pytest.raises(ValueError, match="no recipient"):
+        with pytest.raises(ValueError, match="not a valid recipient"):
             Recipient.parse(wrong)
     for wrong in ("", text[:-4], text + "AAAA", base64.b64encode(bytes(range(32))).decode(), "é"):
         with pytest.raises(ValueError, match="heroctl key recipient"):

@@ -97,7 +97,7 @@ def test_wrong_key_and_damage_are_told_apart() -> None:
     with pytest.raises(NoKey, match=KEY.key_id) as missing:
         Keyring.unwrap(wrapped, [])
     for caught in (wrong, missing):  # a new key would open nothing
-        assert "give the file of that key" in str(caught.value.hint)
+        assert "also provide that key" in str(caught.value.hint)
     for at, changed in enumerate(flips(wrapped)):
         with pytest.raises(WrongKey if 1 <= at < 9 else Damaged):
             Keyring.unwrap(changed, [KEY])

@@ -294,7 +294,7 @@ def test_a_relay_can_neither_read_nor_speak(make: Make) -> None:
     assert two.frames == [("a", ["job", "what nobody shall read"])]
     assert b"node-a" in heard
     assert b"nobody" not in heard
-    assert "did not seal" in two.refusals[-1]
+    assert "failed authentication" in two.refusals[-1]
 
 
 def test_a_peer_of_an_older_release_is_understood(make: Make) -> None:
