@@ -1,7 +1,7 @@
-"""HeroCtl: a control plane that a Python service carries inside itself.
+"""HeroCtl: an embeddable, Raft-replicated control plane with backup and disaster recovery.
 
-This module is the public surface and nothing else. A name is loaded when it is first used, so
-`import heroctl_core` costs a few milliseconds and brings in no third-party library.
+This module only exports the public API. Each name is imported on first use, so `import
+heroctl_core` takes a few milliseconds and loads no third-party library.
 """
 
 from __future__ import annotations
@@ -137,8 +137,9 @@ if TYPE_CHECKING:
     from .values.tasks import Task, TaskRun, TaskRunState
     from .version import __version__
 
-# The module of each name. tests/test_public_api.py compares the three lists.
-_HOMES: Final = {
+# The module that defines each name. tests/test_public_api.py checks that this map, the imports
+# above and `__all__` agree.
+_MODULE_BY_NAME: Final = {
     name: module
     for module, names in {
         "alerts.alerts": "Alerts",
@@ -229,8 +230,8 @@ _HOMES: Final = {
     }.items()
     for name in names.split()
 }
-# Names that are clear in their own module only.
-_THERE: Final = {
+# Exported names that differ from the name in the defining module.
+_ORIGINAL_NAMES: Final = {
     "BackupArchive": "Archive",
     "BackupCopy": "Copy",
     "BackupCopyState": "CopyState",
@@ -280,11 +281,11 @@ __all__ = [
 
 
 def __getattr__(name: str) -> object:
-    """The public object of that name, loaded now and kept."""
-    if name not in _HOMES:
+    """Import and cache the public object called `name`."""
+    if name not in _MODULE_BY_NAME:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    module = import_module(f".{_HOMES[name]}", __name__)
-    value: object = getattr(module, _THERE.get(name, name))
+    module = import_module(f".{_MODULE_BY_NAME[name]}", __name__)
+    value: object = getattr(module, _ORIGINAL_NAMES.get(name, name))
     globals()[name] = value
     return value
 

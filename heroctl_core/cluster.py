@@ -1,4 +1,4 @@
-"""The type of what a function takes that works with every kind of control plane."""
+"""The annotation for code that works with either an embedded node or a client."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ if TYPE_CHECKING:
 else:
 
     class Cluster:
-        """A ControlPlane or a Client, for annotations: what both have, and so without `actor`.
+        """A type annotation that accepts either a ControlPlane or a Client.
+
+        It offers only the API that both have in common, which excludes the `actor` argument.
 
         ```python
         from heroctl_core import Cluster

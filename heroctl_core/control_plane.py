@@ -1,7 +1,8 @@
-"""One control plane in this process: the only place that picks adapters.
+"""The composition root of a node: the only module that chooses adapters.
 
-Opens the data folder, starts the engine, puts the catalogue and the snapshots on top, and closes
-all of it in the opposite order. It stays the same object when the node changes its generation.
+`ControlPlane` opens the data directory, starts the Raft engine, builds the catalog and snapshot
+services on top of it, and closes them in reverse order. The same object remains in use when the
+node moves to another generation.
 """
 
 from __future__ import annotations
@@ -41,14 +42,31 @@ if TYPE_CHECKING:
 
 
 class ControlPlane(Coordination):
-    """A node: embedded in a service, or the inside of `heroctl server`. Use it as a context
-    manager; everything may be called from any thread. Does not survive a fork: open it after."""
+    """A running node, either embedded in a service or inside `heroctl server`.
+
+    Create it with `open` and use it as a context manager. All methods are thread-safe. A node does
+    not survive a fork, so open it after forking.
+
+    Attributes:
+        config: The configuration in effect.
+        rotation: The service that rotates the key that encrypts secrets.
+        lifecycle: The service that restores state and changes the node's generation.
+        alerts: The node's current alerts and their delivery state.
+    """
 
     def __init__(
         self, config: Config, *, alone: bool, bootstrap: bool, extensions: Sequence[Extension] = ()
     ) -> None:
-        """Use `open`. `alone`: an embedded node without listener and peers."""
-        # Here, as a program that imports ControlPlane may open it much later, or never.
+        """Build a node without starting it. Call `open` instead of this constructor.
+
+        Args:
+            config: The node's configuration.
+            alone: Whether this is an embedded node without a Raft listener or peers.
+            bootstrap: Whether the node may create a new cluster in an empty data directory.
+            extensions: The application's own replicated tables.
+        """
+        # These imports are deferred because a program that imports ControlPlane may never open a
+        # node.
         from .base.periodic import INTERVAL_S, Duties
         from .catalogue.catalogue import Catalogue
         from .catalogue.rotation import KeyringSource, Rotation
@@ -67,54 +85,55 @@ class ControlPlane(Coordination):
         self.config = config
         self._pid = os.getpid()
         self._serving = Serving(self)
-        self._closing = threading.RLock()
-        self._closer: threading.Thread | None = None
+        self._close_lock = threading.RLock()
+        self._closing_thread: threading.Thread | None = None
         clock = SystemClock()
-        self._folder = DataFolder.open(
+        self._data_dir = DataFolder.open(
             config.node.data_dir, node_name=config.node.name, cluster_name=config.cluster.name
         )
         try:
-            self._keys = read_node_keys(config, self._folder)
-            backups = check_first_start(config, self._folder, alone=alone, bootstrap=bootstrap)
+            self._keys = read_node_keys(config, self._data_dir)
+            backups = check_first_start(config, self._data_dir, alone=alone, bootstrap=bootstrap)
             self._credentials = None if alone else read_credentials(config, clock)
             key_id = self._keys.wrapping.key_id
             settings = raft_settings(config, key_id, extensions, alone=alone, old_backups=backups)
             trust = Trust(proof_key(self._keys.wrapping), self._credentials)
-            self._runtime = Runtime(self._folder, settings, clock, trust)
+            self._runtime = Runtime(self._data_dir, settings, clock, trust)
         except BaseException:
-            self._folder.close()
+            self._data_dir.close()
             raise
-        catalogue = Catalogue(self._runtime, self._seals, extensions=extensions)
+        catalogue = Catalogue(self._runtime, self._current_keyring, extensions=extensions)
         super().__init__(catalogue, config.node.name)
         self._keyring = KeyringSource(self._runtime, catalogue.writer, self._keys.all)
         self.rotation = Rotation(self._runtime, catalogue.writer, catalogue.reader, self._keyring)
         self.lifecycle = Lifecycle(
-            self._runtime, catalogue, self._folder, self._keys, config, clock, lambda: self.config
+            self._runtime, catalogue, self._data_dir, self._keys, config, clock, lambda: self.config
         )
-        self._backing_up = NodeBackups(
+        self._node_backups = NodeBackups(
             config,
             self._runtime,
             self.backups,
-            lambda: self._saving,
+            lambda: self._snapshot_saver,
             self._keyring,
             self._keys,
-            self._folder,
+            self._data_dir,
             clock,
             self.lifecycle.advance_epoch,
         )
-        self._duties = self._new_duties()
-        # Sealing every secret anew takes long: other duties cannot wait for it.
-        self._sealing = Duties(self.rotation.advance, every_s=INTERVAL_S / 5)
-        self.alerts = self._new_alerts(clock)
+        self._periodic_tasks = self._build_periodic_tasks()
+        # Re-encrypting every secret is slow, so it must not share a thread with other periodic
+        # tasks.
+        self._reseal_task = Duties(self.rotation.advance, every_s=INTERVAL_S / 5)
+        self.alerts = self._build_alerts(clock)
         self._hooks = Hooks(self._runtime, extensions)
 
     def _start(self) -> None:
         self._runtime.start(self._keyring.stored)
-        self._duties.start()
-        self._sealing.start()
+        self._periodic_tasks.start()
+        self._reseal_task.start()
         self.alerts.start()
         self._hooks.start()
-        self._backing_up.start()
+        self._node_backups.start()
 
     @classmethod
     def open(
@@ -128,52 +147,77 @@ class ControlPlane(Coordination):
         extensions: Sequence[Extension] = (),
         wait_s: float = 30.0,
     ) -> Self:
-        """A running node, by a configuration or, with `data_dir`, one embedded node on its own.
+        """Start a node from a configuration, or a standalone embedded node in `data_dir`.
 
-        It serves the HTTP API at the `api.listen` that the configuration names. `socket` opens the
-        unix socket, over which the command line reaches this process; a member with peers always
-        does. `bootstrap` lets a server without peers make a new cluster in an
-        empty folder. `extensions` are tables of yours: see Extension. A member returns when it has
-        a quorum, at the latest after `wait_s` seconds: then its calls wait. Raises ConfigError,
-        UsageError for `data_dir` or `key_file` beside a configuration, which names them, Busy when
-        another process has the folder, NoKey or WrongKey, NodeFault or Damaged when the folder
-        cannot be trusted.
+        The node serves the HTTP API if the configuration sets `api.listen`. For a cluster member,
+        this call blocks until there is a quorum or `wait_s` has elapsed. After that, individual
+        calls wait for the quorum.
+
+        Args:
+            config: A configuration, or the path of its file. Omit it for a standalone embedded
+                node.
+            data_dir: The data directory of a standalone embedded node.
+            key_file: The backup key file of a standalone embedded node.
+            socket: Whether to open the Unix socket through which the command line reaches this
+                process. A member with peers always opens it.
+            bootstrap: Whether a server without peers may create a new cluster in an empty
+                directory.
+            extensions: The application's own replicated tables. See `Extension`.
+            wait_s: The maximum number of seconds to wait for a quorum.
+
+        Returns:
+            The running node.
+
+        Raises:
+            ConfigError: The configuration is invalid.
+            UsageError: `data_dir` or `key_file` was passed together with a configuration.
+            Busy: Another process is using the data directory.
+            NoKey: The backup key is missing or unusable.
+            WrongKey: The backup key does not decrypt the stored keyring.
+            NodeFault: The data directory cannot be used safely.
+            Damaged: A file in the data directory is corrupt.
         """
         alone = config is None
         from .node.opening import config_of, wait_for_quorum, wait_until_it_serves
 
-        found, names_api = config_of(config, data_dir, key_file)
-        plane = cls(found, alone=alone, bootstrap=bootstrap, extensions=extensions)
+        node_config, has_api_address = config_of(config, data_dir, key_file)
+        node = cls(node_config, alone=alone, bootstrap=bootstrap, extensions=extensions)
         try:
-            plane._start()
+            node._start()
             if alone:
-                wait_until_it_serves(plane._runtime, plane._keyring)
-            if socket or found.raft.peers:
-                plane._serving.on_socket(found)
-            if names_api:
-                plane.serve()
+                wait_until_it_serves(node._runtime, node._keyring)
+            if socket or node_config.raft.peers:
+                node._serving.on_socket(node_config)
+            if has_api_address:
+                node.serve()
             if not alone:
-                wait_for_quorum(plane._runtime, wait_s)
+                wait_for_quorum(node._runtime, wait_s)
         except BaseException:
-            plane.close()
+            node.close()
             raise
-        return plane
+        return node
 
     def serve(self) -> None:
-        """Serves the HTTP API at `api.listen`, also where that is the default: as `heroctl server`.
-        Nothing when it does already. ConfigError for an address that cannot be had, Busy when
-        another process has it."""
+        """Start serving the HTTP API at `api.listen`, even if that is the default address.
+
+        This is what `heroctl server` does. The call has no effect if the API is already being
+        served.
+
+        Raises:
+            ConfigError: The address cannot be bound.
+            Busy: Another process is using the address.
+        """
         self._serving.on_network(self.config)
 
     @cached_property
     def snapshot(self) -> Snapshots:
-        """Saves the state to an archive and brings it back."""
+        """The service that saves the state to an archive and restores it."""
         from .node.snapshots import Snapshots
 
-        return Snapshots(self._saving, self.lifecycle)
+        return Snapshots(self._snapshot_saver, self.lifecycle)
 
     @cached_property
-    def _saving(self) -> Saving:
+    def _snapshot_saver(self) -> Saving:
         from .backup.save import Snapshots as Saving
 
         return Saving(
@@ -181,42 +225,43 @@ class ControlPlane(Coordination):
             self._catalogue.writer,
             self._keyring.of,
             self._keys.wrappers,
-            self._folder.spool,
+            self._data_dir.spool,
             cluster=self.config.cluster.name,
             node=self.config.node.name,
             extensions=self._runtime.machine.extensions,
-            retention=self._backing_up.retention_policy,
+            retention=self._node_backups.retention_policy,
         )
 
     @cached_property
     def stored(self) -> StoredBackups:
-        """The backups at the destinations, and in this node's folder."""
-        from .node.destinations import open_stored  # archives, and the adapters of destinations
+        """The backups stored at the destinations and in this node's data directory."""
+        # This import loads the archive and storage code.
+        from .node.destinations import open_stored
 
         backups, keys = self._catalogue.backups, self._keys.all
-        return open_stored(self.config, self._runtime, backups, self._folder, keys)
+        return open_stored(self.config, self._runtime, backups, self._data_dir, keys)
 
     @cached_property
     def continuous_backup(self) -> ContinuousBackup:
-        """Flush pending changes to the destinations, and see how far those are."""
-        return self._backing_up.open_continuous_backup()
+        """The service that flushes changes to the backup destinations and reports their lag."""
+        return self._node_backups.open_continuous_backup()
 
     @property
     def repository(self) -> BackupRepository:
-        """The stored backups, from which `recover` builds the state of any moment."""
+        """The backup repository, whose `recover` method performs point-in-time recovery."""
         from .recovery.repository import BackupRepository
 
         return BackupRepository.open(
             self.config,
             keys=self._keys.backup,
             locate=self.continuous_backup.locate,
-            spool_dir=self._folder.spool,
+            spool_dir=self._data_dir.spool,
         )
 
     @property
     def planned(self) -> Planned:
-        """The backups by schedule and by hand, as this node's configuration has them."""
-        from .backup.planned import Planned  # croniter
+        """The service for scheduled and manual backups, as configured on this node."""
+        from .backup.planned import Planned  # This import loads croniter.
         from .node.destinations import own_folder
 
         return Planned(
@@ -224,13 +269,13 @@ class ControlPlane(Coordination):
             self.backups,
             self.config.backup,
             node=self.config.node.name,
-            local=lambda: own_folder(self.config, self._folder),
-            sent=self._backing_up.sent,
+            local=lambda: own_folder(self.config, self._data_dir),
+            sent=self._node_backups.sent,
         )
 
     @cached_property
     def doctor(self) -> Doctor:
-        """Examines what the backups of this node need."""
+        """The service that diagnoses this node's backup setup."""
         from .backup.rehearsal import refuse_in_rehearsal
         from .node.doctor import Doctor
 
@@ -247,18 +292,29 @@ class ControlPlane(Coordination):
             lambda: refuse_in_rehearsal(self._runtime),
         )
 
-    # -- what a node is asked
+    # -- Watches, restore tests and status
 
     def watch(
         self, prefix: str = "", *, since: str | None = None, actor: Actor = OPERATOR
     ) -> Watch:
-        """The changes of rows under `prefix`, from the cursor `since` or from now on; as
-        `watches.open`, which says more."""
+        """Open a watch on the rows under `prefix`. This is a shortcut for `watches.open`.
+
+        Args:
+            prefix: The prefix of the rows to watch. The default matches all rows.
+            since: The cursor to resume from. By default the watch starts now.
+            actor: The caller whose permissions apply.
+
+        Returns:
+            The watch, which yields each change.
+
+        Raises:
+            WatchEnded: The watch cannot resume from `since`.
+        """
         return self.watches.open(prefix, since=since, actor=actor)
 
     @cached_property
     def drill_host(self) -> DrillHost:
-        """Tests the backups of other clusters, where this one says that it may be wiped."""
+        """The service that runs other clusters' restore tests, if this cluster may be wiped."""
         from .node.restore_test_host import DrillHost
 
         return DrillHost(
@@ -269,25 +325,30 @@ class ControlPlane(Coordination):
             self._keys.all,
         )
 
-    def _finish_drill(self) -> None:
+    def _finish_restore_test(self) -> None:
         from .catalogue.backups import TESTED
 
-        if self.backups.record(TESTED):  # else nothing of it is loaded
+        if self.backups.record(TESTED):  # Otherwise the restore test code is never imported.
             self.drill_host.finish()
 
     @property
     def restore_tests(self) -> RestoreTests:
-        """Restores backups on a node of their own, or in another cluster, to see what they are
-        worth."""
-        return self._backing_up.restore_tests
+        """The service that tests backups by restoring them to a scratch node or another cluster."""
+        return self._node_backups.restore_tests
 
     @property
     def spool_dir(self) -> Path:
-        """Where files under way may be put; emptied at start."""
-        return self._folder.spool
+        """The directory for temporary files. It is emptied when the node starts."""
+        return self._data_dir.spool
 
     def status(self) -> Status:
-        """What this node last knew of itself and the cluster; at once, also without a quorum."""
+        """Return this node's latest knowledge of itself and the cluster.
+
+        The call does not wait for other nodes, and works without a quorum.
+
+        Returns:
+            The Raft, backup, TLS and alert status.
+        """
         from .base.file_limit import accept_failures
         from .base.files import is_unit
         from .base.log_handler import count_dropped_lines, list_drop_warnings
@@ -297,8 +358,8 @@ class ControlPlane(Coordination):
 
         machine = self._runtime.machine
         tables = {kind: kind for kind in KINDS}
-        tables |= {each.collection: each.table for each in (self.settings, self.locks)}
-        tables |= {each.table: each.table for each in self.extensions.values()}
+        tables |= {service.collection: service.table for service in (self.settings, self.locks)}
+        tables |= {service.table: service.table for service in self.extensions.values()}
         return Status(
             cluster=self.config.cluster.name,
             node=self.config.node.name,
@@ -310,13 +371,13 @@ class ControlPlane(Coordination):
             exposed=self.acl.warnings(),
             is_paused=machine.is_paused,
             is_rehearsal=machine.is_rehearsal,
-            backup=self._backing_up.warnings(),
-            backup_failures=self._backing_up.failures,
-            backup_seconds=self._backing_up.seconds,
+            backup=self._node_backups.warnings(),
+            backup_failures=self._node_backups.failures,
+            backup_seconds=self._node_backups.seconds,
             destinations=tuple(storage.name for storage in self.config.backup.storage),
-            outlook=self._backing_up.outlook,
-            recovery_point=self._backing_up.recovery_point,
-            tested_ms=self._backing_up.tested_ms,
+            outlook=self._node_backups.outlook,
+            recovery_point=self._node_backups.recovery_point,
+            tested_ms=self._node_backups.tested_ms,
             has_unit=is_unit(),
             alerts=self.alerts.current,
             channels=self.alerts.deliveries,
@@ -324,83 +385,99 @@ class ControlPlane(Coordination):
             process_warnings=(
                 *list_drop_warnings(),
                 *accept_failures.list_warnings(),
-                *self._duties.list_warnings(),
-                *self._sealing.list_warnings(),
+                *self._periodic_tasks.list_warnings(),
+                *self._reseal_task.list_warnings(),
                 *self.alerts.list_warnings(),
             ),
         )
 
     @property
     def revision(self) -> int:
-        """The revision of this node's copy of the state; at once."""
+        """The revision of this node's local state. Reading it never blocks."""
         return self._runtime.machine.revision
 
     @property
     def api_tls(self) -> ssl.SSLContext | None:
-        """See server.node_interface.Node."""
+        """The TLS context of the HTTP API, or None if the node has no TLS credentials."""
         return None if self._credentials is None else self._credentials.contexts.api
 
     @property
     def fault(self) -> HeroctlError | None:
-        """Why the node stopped itself, or None while it runs."""
+        """The error that made the node stop itself, or None while it is running."""
         return self._runtime.fault
 
     def reload(self, config: Config) -> None:
-        """Goes on with what a running node can take of `config`, which must be this node's in
-        everything else: config/values.reloaded makes such a one. ConfigError for files that cannot
-        be used: nothing has changed then. When backups cannot begin, all the rest counts, and the
-        next reload begins them."""
+        """Apply the settings of `config` that can change while the node is running.
+
+        If backups cannot be started with the new settings, all other settings still take effect,
+        and the next reload tries to start backups again.
+
+        Args:
+            config: The new configuration. It must equal the current one in every setting that needs
+                a restart.
+
+        Raises:
+            ConfigError: A file that the configuration names is unusable. Nothing was changed.
+        """
         from .node.keys import tls_files
 
         files = tls_files(config)
         if self._credentials is not None and files is not None:
             self._credentials.use(files)
         self._serving.use(config.limits)
-        has_other_channels = config.alerts != self.config.alerts
+        have_channels_changed = config.alerts != self.config.alerts
         self.config = config
-        self.__dict__.pop("stored", None)  # made anew, with these destinations, for who asks next
-        if has_other_channels:
+        self.__dict__.pop("stored", None)  # The next access rebuilds it with the new destinations.
+        if have_channels_changed:
             self.alerts.close()
-            self.alerts = self._new_alerts(SystemClock())
+            self.alerts = self._build_alerts(SystemClock())
             self.alerts.start()
-        self._duties.close()
+        self._periodic_tasks.close()
         try:
-            self._backing_up.use(config)
+            self._node_backups.use(config)
         finally:
-            self._duties = self._new_duties()
-            self._duties.start()
+            self._periodic_tasks = self._build_periodic_tasks()
+            self._periodic_tasks.start()
 
-    # -- the end
+    # -- Shutdown
 
     def close(self) -> None:
-        """Lets another voter lead, ends what waits, and closes sockets, log and folder. What was
-        acknowledged is on disk without it. Takes a moment, with peers at most some seconds.
-        Idempotent; does nothing in a fork."""
+        """Hand over leadership, fail pending calls, and close the sockets, log and directory.
+
+        Acknowledged writes are durable even if this is never called. The call blocks briefly, or
+        for up to a few seconds on a node with peers. It is idempotent and does nothing in a forked
+        child.
+        """
         if os.getpid() != self._pid:
             return
         self._runtime.refuse_engine()
-        me = threading.current_thread()
-        is_own = me.name.startswith("heroctl-")  # in a hook, for which another thread's close waits
-        if self._closer is me or not self._closing.acquire(blocking=not is_own):
+        current_thread = threading.current_thread()
+        # One of our own threads may be running a hook that another thread's close() is waiting for.
+        is_own_thread = current_thread.name.startswith("heroctl-")
+        if self._closing_thread is current_thread or not self._close_lock.acquire(
+            blocking=not is_own_thread
+        ):
             return
         try:
-            self._closer = me  # a signal's handler may come in between
+            self._closing_thread = (
+                current_thread  # A signal handler may re-enter close() on this thread.
+            )
             self._close()
         finally:
-            self._closer = None
-            self._closing.release()
+            self._closing_thread = None
+            self._close_lock.release()
 
     def _close(self) -> None:
         self._end_locks()
         self._serving.close()
         self.watches.close(self.fault)
         self._hooks.close()
-        self._backing_up.close()
+        self._node_backups.close()
         self._runtime.close()
-        self._duties.close()
-        self._sealing.close()
+        self._periodic_tasks.close()
+        self._reseal_task.close()
         self.alerts.close()
-        self._folder.close()
+        self._data_dir.close()
 
     def __enter__(self) -> Self:
         return self
@@ -413,37 +490,37 @@ class ControlPlane(Coordination):
     ) -> None:
         self.close()
 
-    def _new_duties(self) -> Duties:
-        """What this node does on its own, often enough to see a lost machine in time."""
+    def _build_periodic_tasks(self) -> Duties:
+        """Build the periodic tasks, with an interval short enough to detect a lost node in time."""
         from .base.periodic import INTERVAL_S, Duties, unless
         from .catalogue.maintenance import Upkeep
         from .node.self_metrics import Measures
 
         silence_s = self.config.limits.node_silence_s
-        upkeep = Upkeep(self._runtime, self._catalogue, silence_s)
-        expiry = (upkeep.expire_metrics, upkeep.expire_tokens)
-        of_leader = (upkeep.update_nodes, *expiry, self._backing_up.begin_restore_test)
-        resting = unless(lambda: self._runtime.machine.is_paused, *of_leader)
-        name, exposed = self.config.node.name, self._backing_up.exposed
-        measures = Measures(name, self._folder.path, self._runtime, self.metrics, exposed)
-        duties: list[Duty] = [upkeep.record_metrics, measures.record]
-        duties += [self._catalogue.restores.drop_abandoned, *resting]
-        duties += [
-            self._backing_up.look,
-            self._backing_up.publish,
-            self._finish_drill,
-            self._end_watches,
+        maintenance = Upkeep(self._runtime, self._catalogue, silence_s)
+        expiry = (maintenance.expire_metrics, maintenance.expire_tokens)
+        leader_tasks = (maintenance.update_nodes, *expiry, self._node_backups.begin_restore_test)
+        pausable_tasks = unless(lambda: self._runtime.machine.is_paused, *leader_tasks)
+        name, backup_lag = self.config.node.name, self._node_backups.exposed
+        self_metrics = Measures(name, self._data_dir.path, self._runtime, self.metrics, backup_lag)
+        tasks: list[Duty] = [maintenance.record_metrics, self_metrics.record]
+        tasks += [self._catalogue.restores.drop_abandoned, *pausable_tasks]
+        tasks += [
+            self._node_backups.look,
+            self._node_backups.publish,
+            self._finish_restore_test,
+            self._close_watches_on_fault,
         ]
         if self._credentials is not None:
-            duties.append(self._credentials.refresh)
-        return Duties(*duties, every_s=min(INTERVAL_S, silence_s / 4))
+            tasks.append(self._credentials.refresh)
+        return Duties(*tasks, every_s=min(INTERVAL_S, silence_s / 4))
 
-    def _end_watches(self) -> None:
-        """Those of a node that stopped itself, or their watchers would wait for ever."""
+    def _close_watches_on_fault(self) -> None:
+        """Close all watches if the node has stopped itself, so that watchers do not hang."""
         if self.fault is not None:
             self.watches.close(self.fault)
 
-    def _new_alerts(self, clock: Clock) -> Alerts:
+    def _build_alerts(self, clock: Clock) -> Alerts:
         from .node.alerts import open_alerts
 
         return open_alerts(
@@ -451,11 +528,11 @@ class ControlPlane(Coordination):
             self._runtime,
             self.backups,
             self.tasks,
-            self._backing_up,
-            self._folder,
+            self._node_backups,
+            self._data_dir,
             self._credentials,
             clock,
         )
 
-    def _seals(self) -> Keyring:
+    def _current_keyring(self) -> Keyring:
         return self._keyring.current()

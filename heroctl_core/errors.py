@@ -1,25 +1,25 @@
-"""Every error of HeroCtl, its exit code and its HTTP status.
+"""All HeroCtl exceptions, with their exit codes and HTTP statuses.
 
-An error answers the caller's only question, "what may I do now?":
+The class of an error tells the caller what to do next:
 
-    HeroctlError            .hint: one sentence for the operator
+    HeroctlError            base class; .hint suggests the next step to the operator
     ├─ ConfigError          fix the input
     ├─ UsageError           fix the command line
-    ├─ CommandRejected      do not retry: .reason is one of REJECT_REASONS
+    ├─ CommandRejected      do not retry; .reason is one of REJECT_REASONS
     ├─ NotApplied           safe to retry: NoLeader, Overloaded, ReadOnly
     ├─ OutcomeUnknown       retry only with the same request id
-    ├─ NodeFault            this node stopped itself; StateDefect, LogFault, LogFull, FileLost
+    ├─ NodeFault            this node stopped itself: StateDefect, LogFault, LogFull, FileLost
     ├─ ArchiveError         NotAnArchive, UnsupportedVersion, Truncated, Damaged, WrongKey, NoKey
     ├─ StorageError         ObjectMissing, StorageDenied, StorageUnavailable, PartialCopy
-    ├─ ChannelError         nobody took an alert; it is sent again
-    ├─ RecoveryError        refused by a guard; DrillFailed, DrillNoVerdict
-    ├─ LockLost             stop what must be done by one process only
-    ├─ WatchEnded           watch anew: Compacted, EpochChanged, RightsChanged, SlowConsumer
-    ├─ FileFault            the disk refused a read or write; the message names the file
-    └─ Unreachable, Busy    no node answers; somebody else holds the lock
+    ├─ ChannelError         an alert was not delivered and will be sent again
+    ├─ RecoveryError        a safety check refused a restore; DrillFailed, DrillNoVerdict
+    ├─ LockLost             stop the work that the lock protects
+    ├─ WatchEnded           reopen the watch: Compacted, EpochChanged, RightsChanged, SlowConsumer
+    ├─ FileFault            a read or write failed; the message names the file
+    └─ Unreachable, Busy    no node responded; another process holds the lock
 
-The API's problem documents and the tables of the documentation are made from these classes, so a
-code is never given twice and never re-used.
+The API's problem documents and the tables in the manual are derived from these classes, so a code
+is never assigned twice or reused.
 """
 
 from __future__ import annotations
@@ -42,7 +42,15 @@ REJECT_REASONS: Final = {
 
 
 class HeroctlError(Exception):
-    """Base of all errors. `str()` is the message; `hint` says what the operator can do."""
+    """The base class of all HeroCtl errors.
+
+    Attributes:
+        message: The description of the error, which `str()` also returns.
+        hint: The suggested next step for the operator, or None.
+        reason: A stable, machine-readable error code.
+        exit_code: The exit code of the command line for this error.
+        http_status: The HTTP status of the API for this error.
+    """
 
     reason: str = "error"
     exit_code: int = 1
@@ -56,7 +64,7 @@ class HeroctlError(Exception):
 
     @property
     def hint(self) -> str | None:
-        """What the operator can do, in one sentence; a traceback shows it below the message."""
+        """The suggested next step for the operator. Tracebacks show it below the message."""
         return self._hint
 
     @hint.setter
@@ -66,68 +74,80 @@ class HeroctlError(Exception):
 
 
 class ConfigError(HeroctlError):
-    """A configuration that cannot be used; the message names file, line and key."""
+    """The configuration is invalid. The message names the file, line and key."""
 
     reason, exit_code, http_status = "config", 2, 422
 
 
 class UsageError(HeroctlError):
-    """A call or command line that makes no sense; nothing was done."""
+    """A call or command line is invalid. Nothing was changed."""
 
     reason, exit_code, http_status = "usage", 2, 400
 
 
 class CommandRejected(HeroctlError):
-    """The replicated state refused the command, on every node alike. Do not retry it as it is."""
+    """The command was rejected, as it would be on every node. Do not retry it unchanged."""
 
     def __init__(self, reason: str, message: str, *, hint: str | None = None) -> None:
-        # The message often names a part of the input, which can be of any length.
+        # The message often quotes part of the input, which can be of any length.
         super().__init__(shorten(message, limits.REJECTION_CHARACTERS), hint=hint)
         self.reason = reason
         self.exit_code, self.http_status = REJECT_REASONS[reason]
 
     def __reduce__(self) -> tuple[type[CommandRejected], tuple[str, str], dict[str, object]]:
-        """For pickle, which would leave out the reason: a pool of processes breaks on that."""
+        """Include the reason when pickling; without it, the error would break a process pool."""
         return type(self), (self.reason, self.message), self.__dict__
 
 
 class NotApplied(HeroctlError):
-    """The write certainly had no effect; it is safe to retry. `retry_after_s`: not before that."""
+    """The write definitely had no effect and is safe to retry.
+
+    Attributes:
+        retry_after_s: The minimum number of seconds to wait before retrying.
+    """
 
     reason, exit_code, http_status = "not_applied", 4, 503
     retry_after_s = 0
 
 
 class NoLeader(NotApplied):
-    """There is a quorum, but no leader answered before the deadline."""
+    """A quorum is reachable, but no leader responded before the deadline."""
 
     reason = "no_leader"
     default_hint = "an election takes about a second; try again"
 
 
 class ReadOnly(NotApplied):
-    """No majority of voters that can elect a leader is heard: no writes, no linearizable reads."""
+    """The node cannot reach a quorum that is able to elect a leader.
+
+    Writes and linearizable reads are unavailable.
+    """
 
     reason = "read_only"
     default_hint = (
-        "bring the missing nodes back; only if they are lost for good, and no other node has a "
-        "quorum: heroctl snapshot restore FILE --force-bootstrap"
+        "bring the missing nodes back; only if they are permanently lost and no other node has a "
+        "quorum, run: heroctl snapshot restore FILE --force-bootstrap"
     )
 
 
 class Overloaded(NotApplied):
-    """The queue of waiting proposals is full."""
+    """The queue of pending proposals is full."""
 
     reason, http_status = "overloaded", 429
     default_hint = "slow down and retry"
 
 
 class OutcomeUnknown(HeroctlError):
-    """The write may or may not have been applied. Retry only with the same `request_id`, and not
-    later than ten minutes after its first try; None: it is not known here."""
+    """The write may or may not have been applied.
+
+    Retry only with the same `request_id`, and within ten minutes of the first attempt.
+
+    Attributes:
+        request_id: The id of the request, or None if it is not known.
+    """
 
     reason, exit_code, http_status = "outcome_unknown", 15, 504
-    default_hint = "repeat it with the same request id: it cannot be applied twice"
+    default_hint = "retry with the same request id, which prevents it from being applied twice"
 
     def __init__(
         self, message: str, *, hint: str | None = None, request_id: bytes | None = None
@@ -137,30 +157,30 @@ class OutcomeUnknown(HeroctlError):
 
 
 class NodeFault(HeroctlError):
-    """This node stopped itself, because going on could harm the data."""
+    """This node stopped itself because continuing could damage the data."""
 
     reason = "node_fault"
-    default_hint = "look at this node's log and disk before it is started again"
+    default_hint = "check this node's log and disk before you restart it"
 
 
 class StateDefect(NodeFault):
-    """A command that this release does not know, or a row that it cannot have built."""
+    """The state machine met an unknown command or a row that it cannot have written."""
 
     reason = "state_defect"
-    default_hint = "every node must run a release that knows the command; upgrade this one"
+    default_hint = "upgrade this node: every node must run a release that supports the command"
 
 
 class LogFault(NodeFault):
-    """The Raft log could not be read, written or synced; it refuses everything until a restart."""
+    """The Raft log could not be read, written or synced, and is unusable until a restart."""
 
     reason = "log_fault"
 
 
 class LogFull(NodeFault):
-    """There is no space for the Raft log. Nothing of the call counts; it may be made again."""
+    """There is no disk space for the Raft log. The call had no effect and can be retried."""
 
     reason, http_status = "log_full", 507
-    default_hint = "make room on the file system of the data folder"
+    default_hint = "free up space on the file system of the data directory"
 
 
 class FileLost(NodeFault):
@@ -174,49 +194,49 @@ class FileLost(NodeFault):
 
 
 class ArchiveError(HeroctlError):
-    """A snapshot archive, a dump or a log that cannot be used."""
+    """A backup archive, Raft snapshot or Raft log cannot be used."""
 
     reason, exit_code, http_status = "archive", 7, 422
 
 
 class NotAnArchive(ArchiveError):
-    """The bytes are no HeroCtl snapshot."""
+    """The data is not a HeroCtl snapshot."""
 
     reason = "not_an_archive"
-    default_hint = "check the path: snapshots are made by heroctl snapshot save"
+    default_hint = "check the path: snapshots are created by heroctl snapshot save"
 
 
 class UnsupportedVersion(ArchiveError):
-    """The file was written by a newer HeroCtl; the message names the version that is needed."""
+    """A newer HeroCtl release wrote the file. The message names the required version."""
 
     reason = "unsupported_version"
 
 
 class Truncated(ArchiveError):
-    """The file ends too early."""
+    """The file ends prematurely."""
 
     reason = "truncated"
-    default_hint = "the copy is not complete: copy it again, or take another one"
+    default_hint = "the file is incomplete: copy it again, or use another copy"
 
 
 class Damaged(ArchiveError):
-    """The content does not fit its checksums; the message names member and chunk."""
+    """The content does not match its checksums. The message names the member and chunk."""
 
     reason = "damaged"
-    default_hint = "take another copy of it"
+    default_hint = "use another copy of the file"
 
 
 class WrongKey(ArchiveError):
-    """The archive is whole, but no configured key opens it."""
+    """The archive is intact, but none of the configured keys decrypts it."""
 
     reason, exit_code = "wrong_key", 8
 
 
 class NoKey(ArchiveError):
-    """No key, or a key file that cannot be used: missing, readable by others, wrong length."""
+    """No key was given, or the key file is missing, readable by others or malformed."""
 
     reason, exit_code = "no_key", 8
-    default_hint = "put the cluster's key there: a new one opens nothing that exists"
+    default_hint = "provide the cluster's existing key: a new key cannot decrypt existing data"
 
 
 class StorageError(HeroctlError):
@@ -226,110 +246,119 @@ class StorageError(HeroctlError):
 
 
 class ObjectMissing(StorageError):
-    """The destination has no such object."""
+    """The object does not exist at the backup destination."""
 
     reason, exit_code, http_status = "object_missing", 6, 404
 
 
 class StorageDenied(StorageError):
-    """The destination refused our credentials or rights."""
+    """The backup destination rejected the credentials or denied permission."""
 
     reason, exit_code = "storage_denied", 5
 
 
 class StorageUnavailable(StorageError):
-    """The destination did not answer; the wrapper retries."""
+    """The backup destination did not respond. The storage layer retries this error."""
 
     reason = "storage_unavailable"
 
 
 class PartialCopy(StorageError):
-    """The snapshot is safe here, but at least one remote copy failed."""
+    """The snapshot was saved locally, but at least one remote copy failed."""
 
     reason = "partial_copy"
 
 
 class ChannelError(HeroctlError):
-    """A channel did not take an alert. `retry_after_s`: before that it takes none."""
+    """A notification channel did not accept an alert.
+
+    Attributes:
+        retry_after_s: The number of seconds before the channel accepts another alert.
+    """
 
     reason, http_status = "channel", 502
     retry_after_s = 0
 
 
 class RecoveryError(HeroctlError):
-    """A guard refused a restore or forced bootstrap; the message says which, the hint how on."""
+    """A safety check refused a restore or a forced bootstrap.
+
+    The message names the check, and the hint explains how to proceed.
+    """
 
     reason, exit_code, http_status = "refused", 9, 409
 
 
 class DrillFailed(RecoveryError):
-    """A restore test found the backup to be bad."""
+    """A restore test found that the backup is bad."""
 
     reason, exit_code = "drill_failed", 11
 
 
 class DrillNoVerdict(RecoveryError):
-    """A restore test could not come to a verdict."""
+    """A restore test was inconclusive."""
 
     reason, exit_code = "drill_no_verdict", 12
 
 
 class Unreachable(HeroctlError):
-    """No node answered at the given address."""
+    """No node responded at the given address."""
 
     reason, exit_code, http_status = "unreachable", 3, 503
 
 
 class Busy(HeroctlError):
-    """Somebody else holds the lock."""
+    """Another process holds the lock."""
 
     reason, exit_code, http_status = "busy", 13, 423
 
 
 class LockLost(HeroctlError):
-    """This process does not hold the lock any more: another one may."""
+    """This process no longer holds the lock, and another process may have acquired it."""
 
     reason, exit_code, http_status = "lock_lost", 16, 409
-    default_hint = "stop what you did under it, and take it anew"
+    default_hint = "stop the work that the lock protects, then acquire the lock again"
 
 
 class WatchEnded(HeroctlError):
-    """A watch cannot go on where it was; the state itself is well."""
+    """A watch cannot continue from its position. The state itself is not affected."""
 
     reason, exit_code, http_status = "watch_ended", 14, 410
 
 
 class Compacted(WatchEnded):
-    """What changed since the cursor is not known on this node any more."""
+    """This node no longer has the changes since the watch's cursor."""
 
     reason = "compacted"
-    default_hint = "open a new watch, then list what it watches: nothing is missed between the two"
+    default_hint = "open a new watch, then list the watched rows: in that order no change is missed"
 
 
 class EpochChanged(WatchEnded):
-    """The state was restored: revisions of before mean nothing any more."""
+    """The state was restored, so earlier revisions and cursors are no longer valid."""
 
     reason = "epoch_changed"
     default_hint = Compacted.default_hint
 
 
 class RightsChanged(WatchEnded):
-    """The token of a watch, or a role or policy of it, was written: it must show anew what it may
-    see."""
+    """The watch's token, or one of its roles or policies, was modified.
+
+    Reopen the watch so that its permissions are checked again.
+    """
 
     reason = "rights_changed"
-    default_hint = "go on from the cursor of the last change"
+    default_hint = "resume the watch from the cursor of the last change"
 
 
 class SlowConsumer(WatchEnded):
-    """The watcher did not take its changes; it was cut off, so that nobody else waits."""
+    """The watcher read its changes too slowly and was disconnected to avoid delaying others."""
 
     reason = "slow_consumer"
-    default_hint = "go on from the cursor of the last change, and take changes faster"
+    default_hint = "resume the watch from the cursor of the last change, and read changes faster"
 
 
 class FileFault(HeroctlError):
-    """A file could not be read or written; the message names it and what the system said."""
+    """A file could not be read or written. The message names the file and the OS error."""
 
     reason, http_status = "file", 507
 

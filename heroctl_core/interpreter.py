@@ -1,7 +1,8 @@
-"""How long the threads of one process wait for each other.
+"""Tune the GIL and the garbage collector to keep latency low.
 
-Python lets a thread run for 5 ms while others wait for the interpreter. The engine asks for it
-several times in a turn, so a busy service can make a heartbeat or a write wait for all of them.
+By default, Python lets a thread run for 5 ms while others wait for the GIL. The Raft engine
+acquires the GIL several times in each event-loop iteration, so in a busy service a heartbeat or a
+write can wait that long several times.
 """
 
 from __future__ import annotations
@@ -14,28 +15,38 @@ from contextlib import contextmanager
 from typing import Final
 
 SWITCH_S: Final = 0.0005
-_QUIET_STEPS: Final = 16
-_HAND_OVER_S: Final = 0.000_001  # the kernel makes 50 µs of it: enough to hand over
-_STEP_ASIDE_S: Final = 0.0003  # three times as long as a step, so a quarter of it is taken
+_IDLE_STEPS: Final = 16
+# The kernel rounds this up to 50 µs, which is enough to hand over the GIL.
+_YIELD_S: Final = 0.000_001
+# This is three times the length of a step, so the work uses a quarter of the time.
+_BUSY_PAUSE_S: Final = 0.0003
 
 
 def let_threads_alternate() -> None:
-    """From now on a waiting thread gets the interpreter after half a millisecond. For the whole
-    process, so the program decides and not the library: `heroctl server` does it."""
+    """Lower Python's thread switch interval to half a millisecond.
+
+    A waiting thread then gets the GIL sooner. The setting affects the whole process, so the library
+    leaves the decision to the application. `heroctl server` calls this function.
+    """
     sys.setswitchinterval(SWITCH_S)
 
 
 def leave_out_of_collections() -> None:
-    """Python's garbage collector does not look again at what is there now. For the program, once
-    its start is done: to look through all of it holds every thread for tens of milliseconds, and
-    what a start leaves stays to the end."""
+    """Exclude all existing objects from future garbage collections.
+
+    Call it from the application once startup is complete. Objects created during startup live until
+    exit, and scanning them pauses every thread for tens of milliseconds.
+    """
     gc.freeze()
 
 
 @contextmanager
 def without_collections() -> Iterator[None]:
-    """The collector rests in the `with` block: for a program that loads modules, which stay, or
-    reads many rows, which are in no cycles. It saves a tenth of the time."""
+    """Disable the garbage collector inside a `with` block.
+
+    This saves about a tenth of the time when importing modules, which are never freed, or when
+    reading many rows, which contain no reference cycles.
+    """
     gc.disable()
     try:
         yield
@@ -44,26 +55,32 @@ def without_collections() -> Iterator[None]:
 
 
 def let_others_run() -> None:
-    """Gives the interpreter to a waiting thread; for long work, between short steps. Without it
-    that thread waits until Python itself takes turns."""
-    time.sleep(_HAND_OVER_S)
+    """Release the GIL so that a waiting thread can run.
+
+    Call it between the short steps of long work. Otherwise the other thread waits for Python's
+    switch interval.
+    """
+    time.sleep(_YIELD_S)
 
 
 class PausesWhileBusy:
-    """Rests after each of many short steps while `moves` gives new numbers, for then others wait
-    for the interpreter several times in a millisecond: the work takes longer, and what they do
-    half as long. Else it only hands over, now and then."""
+    """A callable that pauses between steps of background work while the node is busy.
 
-    def __init__(self, moves: Callable[[], int]) -> None:
-        self._moves = moves
-        self._seen = moves()
-        self._quiet_steps = _QUIET_STEPS
+    The node counts as busy while the `activity_counter` callback keeps changing. Other threads then
+    need the GIL several times per millisecond; pausing slows the background work but halves their
+    latency. An idle node only releases the GIL occasionally.
+    """
+
+    def __init__(self, activity_counter: Callable[[], int]) -> None:
+        self._activity_counter = activity_counter
+        self._last_count = activity_counter()
+        self._idle_steps = _IDLE_STEPS
 
     def __call__(self) -> None:
-        now = self._moves()
-        self._quiet_steps = self._quiet_steps + 1 if now == self._seen else 0
-        self._seen = now
-        if self._quiet_steps < _QUIET_STEPS:
-            time.sleep(_STEP_ASIDE_S)
-        elif self._quiet_steps % _QUIET_STEPS == 0:
+        count = self._activity_counter()
+        self._idle_steps = self._idle_steps + 1 if count == self._last_count else 0
+        self._last_count = count
+        if self._idle_steps < _IDLE_STEPS:
+            time.sleep(_BUSY_PAUSE_S)
+        elif self._idle_steps % _IDLE_STEPS == 0:
             let_others_run()

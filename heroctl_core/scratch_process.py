@@ -1,4 +1,4 @@
-"""The program of a scratch node: see node/scratch_node.py, which starts it."""
+"""The entry point of the scratch node subprocess that node/scratch_node.py starts."""
 
 from __future__ import annotations
 
@@ -31,70 +31,82 @@ from .recovery.replay import rebuild
 from .recovery.target import DrillResult
 from .server.wire import problem
 
-_NICE: Final = 10  # the live node comes first
+_NICE: Final = 10  # The live node has priority.
 
 
-def restore_and_ask(path: Path, keys: Sequence[BackupKey], folder: Path) -> DrillResult:
-    """What the archive is worth: restored into `folder`, started, written to once and checked.
-    Raises what says nothing about it, as WrongKey."""
+def restore_and_ask(path: Path, keys: Sequence[BackupKey], directory: Path) -> DrillResult:
+    """Test an archive: restore it into `directory`, start a node, write once and verify.
+
+    Errors that say nothing about the archive itself, such as WrongKey, are raised instead of being
+    reported in the result.
+    """
     examined = examine(path, keys)
     if isinstance(examined, Check):
         return DrillResult((examined,), {})
-    wrapping = generate_key_file(folder / "key")
+    wrapping_key = generate_key_file(directory / "key")
     times = [time.monotonic()]
     try:
-        _restore(
+        _restore_offline(
             path,
-            offline.Local(folder / "node", keys, wrapping=wrapping, cluster_name=Cluster().name),
+            offline.Local(
+                directory / "node", keys, wrapping=wrapping_key, cluster_name=Cluster().name
+            ),
         )
         times.append(time.monotonic())
-        with ControlPlane.open(data_dir=folder / "node", key_file=folder / "key") as plane:
+        with ControlPlane.open(data_dir=directory / "node", key_file=directory / "key") as node:
             times.append(time.monotonic())
-            view = plane.view()
-            plane.jobs.put(TEST_JOB, {"written": "by the restore test"})
+            view = node.view()
+            node.jobs.put(TEST_JOB, {"written": "by the restore test"})
             times.append(time.monotonic())
     except (FileFault, LogFault, LogFull, NotApplied):
-        raise  # a full disk here says nothing about the backup
+        raise  # A full disk here says nothing about the backup.
     except HeroctlError as error:
         return DrillResult((Check("restore", False, str(error)),), {})
     restored_s, started_s, written_s = (b - a for a, b in pairwise(times))
     return DrillResult(
-        check_state(view, examined.rows, keyring_of(view, [wrapping]), examined.metrics_ms),
+        check_state(view, examined.rows, keyring_of(view, [wrapping_key]), examined.metrics_ms),
         {"restore": restored_s, "start": started_s, "write": written_s},
     )
 
 
-def _restore(path: Path, local: offline.Local) -> None:
+def _restore_offline(path: Path, local: offline.Local) -> None:
     options = RestoreOptions(paused=True)
     with offline.open_restore(path, local, options, probe=lambda _: ()) as restore:
         plan = restore.plan
-        # The rows are compared with the archive's, so none gets another date.
+        # The rows are compared with those in the archive, so their timestamps must not be changed.
         time_ms = max(plan.time_ms, plan.archive.header.time_ms)
         plan = replace(plan, cluster_id=secrets.token_hex(16), time_ms=time_ms)
         replace(restore, plan=plan).execute()
 
 
-def _test(work: dict[str, Any], keys: Sequence[BackupKey]) -> dict[str, Any]:
-    return asdict(restore_and_ask(Path(work["archive"]), keys, Path(work["folder"])))
+def _handle_restore_test(request: dict[str, Any], keys: Sequence[BackupKey]) -> dict[str, Any]:
+    return asdict(restore_and_ask(Path(request["archive"]), keys, Path(request["folder"])))
 
 
-def _add_changes(work: dict[str, Any], keys: Sequence[BackupKey]) -> dict[str, Any]:
-    """What the new archive is made of, nothing when there is none."""
-    pieces = SegmentStore([DirectoryStorage("copies", Path(work["pieces"]))])
-    made = rebuild(Path(work["archive"]), pieces, keys, Target(), Path(work["file"]))
-    return asdict(made.made_of) if made and made.made_of else {}
+def _handle_segment_replay(request: dict[str, Any], keys: Sequence[BackupKey]) -> dict[str, Any]:
+    """Apply change segments to an archive and return the `made_of` fields of the result.
+
+    The result is empty if no new archive was built.
+    """
+    segments = SegmentStore([DirectoryStorage("copies", Path(request["pieces"]))])
+    rebuilt = rebuild(Path(request["archive"]), segments, keys, Target(), Path(request["file"]))
+    return asdict(rebuilt.made_of) if rebuilt and rebuilt.made_of else {}
 
 
 def _main() -> None:
-    with suppress(OSError):  # a filter of system calls forbids it: slower is better than no verdict
+    with suppress(OSError):  # A seccomp filter may forbid this call; the test should run anyway.
         os.nice(_NICE)
-    work: dict[str, Any] = json.load(sys.stdin)
+    request: dict[str, Any] = json.load(sys.stdin)
     try:
-        keys = [load_key_file(path) for path in work["key_files"]]
-        found = _add_changes(work, keys) if "pieces" in work else _test(work, keys)
+        keys = [load_key_file(path) for path in request["key_files"]]
+        result = (
+            _handle_segment_replay(request, keys)
+            if "pieces" in request
+            else _handle_restore_test(request, keys)
+        )
     except HeroctlError as error:
-        found = problem(error)
-    json.dump(found, sys.stdout)
+        result = problem(error)
+    json.dump(result, sys.stdout)
 
 
 if __name__ == "__main__":

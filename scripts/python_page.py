@@ -162,7 +162,7 @@ def arguments(function: Any) -> Iterator[str]:
 def exported(annotation: str, used_by: Any) -> str:
     """The annotation, by the names that `heroctl_core` gives to its classes."""
     module = vars(sys.modules[used_by.__module__])
-    for name, there in heroctl_core._THERE.items():
+    for name, there in heroctl_core._ORIGINAL_NAMES.items():
         if module.get(there) is getattr(heroctl_core, name):
             annotation = re.sub(rf"\b{there}\b", name, annotation)
     return re.sub(r"\b(builtins|c)\.", "", annotation)

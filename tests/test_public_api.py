@@ -49,8 +49,8 @@ def test_the_three_lists_agree() -> None:
         if isinstance(node, ast.ImportFrom)
         for alias in node.names
     }
-    there = heroctl_core._THERE
-    assert typed == {n: (home, there.get(n, n)) for n, home in heroctl_core._HOMES.items()}
+    there = heroctl_core._ORIGINAL_NAMES
+    assert typed == {n: (home, there.get(n, n)) for n, home in heroctl_core._MODULE_BY_NAME.items()}
     assert set(typed) == set(heroctl_core.__all__)
 
 

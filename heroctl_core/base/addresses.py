@@ -1,4 +1,4 @@
-"""Addresses of hosts as people write them: HOST:PORT."""
+"""Parse and validate HOST:PORT addresses and API URLs."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ class ApiUrl(NamedTuple):
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Host and port of `HOST:PORT`; ValueError when it is none. An IPv6 host stands in brackets."""
+    """Split `HOST:PORT` into its host and port, or raise ValueError.
+
+    An IPv6 host must be enclosed in brackets.
+    """
     if "@" in address:
         raise ValueError(f"must not contain a user name or password; allowed: {ADDRESS_RULE}")
     host, colon, port = address.rpartition(":")
@@ -32,7 +35,7 @@ def split_address(address: str) -> tuple[str, int]:
     elif ":" in host:
         host = ""
     if not (colon and host and port.isascii() and port.isdigit() and 0 < int(port) < 65536):
-        raise ValueError(f"{redact(address)!r} is no address; allowed: {ADDRESS_RULE}")
+        raise ValueError(f"{redact(address)!r} is not a valid address; allowed: {ADDRESS_RULE}")
     return host, int(port)
 
 
@@ -47,9 +50,9 @@ def parse_api_url(text: str) -> ApiUrl:
     scheme = next((scheme for scheme in _SCHEME_PORTS if text.startswith(scheme)), "")
     authority, slash, path = text.removeprefix(scheme).rstrip("/").partition("/")
     if "@" in text:
-        raise ValueError("has a user name, but nodes take only tokens; allowed: HOST:PORT")
+        raise ValueError("has a user name, but nodes accept only tokens; allowed: HOST:PORT")
     if not authority.isprintable() or " " in authority or not _URL_PATH.fullmatch(slash + path):
-        raise ValueError(f"{text!r} is no address; allowed: {ADDRESS_RULE}")
+        raise ValueError(f"{text!r} is not a valid address; allowed: {ADDRESS_RULE}")
     has_port = ":" in authority.rpartition("]")[2]
     address = f"{authority}:{_SCHEME_PORTS[scheme]}" if scheme and not has_port else authority
     split_address(address)
@@ -66,9 +69,9 @@ def is_loopback(address: str) -> bool:
 
 
 def check_loopback(address: str) -> str:
-    """`address`, when only this machine can reach it; ValueError otherwise.
+    """Return `address` if it is a loopback address, or raise ValueError.
 
-    Without TLS a listener that others can reach would give the whole state away.
+    Without TLS, a listener that other machines can reach would expose the whole state.
     """
     if not is_loopback(address):
         raise ValueError(

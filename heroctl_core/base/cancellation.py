@@ -1,6 +1,6 @@
-"""Long work ends when nobody waits for it any more.
+"""Cooperative cancellation of long-running work.
 
-Whoever starts the work says how to find out; loops over many rows ask now and then.
+The code that starts the work supplies a check, and loops over many rows call it periodically.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 
 T = TypeVar("T")
 
-_ROWS_AT_ONCE: Final = 500  # they take some milliseconds
+_ITEMS_PER_CHECK: Final = 500  # Processing this many items takes a few milliseconds.
 
 
 _CHECK: Final[ContextVar[Callable[[], None]]] = ContextVar("check", default=lambda: None)
@@ -20,22 +20,25 @@ _CHECK: Final[ContextVar[Callable[[], None]]] = ContextVar("check", default=lamb
 
 @contextmanager
 def awaited(check: Callable[[], None]) -> Iterator[None]:
-    """What this thread does inside ends with the error that `check` raises, or never begins."""
+    """Make long loops in this block cancellable.
+
+    `check` is called on entry and then periodically by `iter_cancellable`. It raises to cancel.
+    """
     check()
-    before = _CHECK.set(check)
+    reset_token = _CHECK.set(check)
     try:
         yield
     finally:
-        _CHECK.reset(before)
+        _CHECK.reset(reset_token)
 
 
 def while_awaited(items: Iterable[T]) -> Iterator[T]:
-    """The items, as long as somebody waits for what becomes of them."""
+    """Yield `items`, periodically calling the check of the enclosing `cancellation_scope`."""
     check = _CHECK.get()
     try:
         for number, item in enumerate(items):
-            if number % _ROWS_AT_ONCE == 0:
+            if number % _ITEMS_PER_CHECK == 0:
                 check()
             yield item
     finally:
-        del items  # or the error would keep all rows until the collector comes
+        del items  # Otherwise the traceback keeps all rows alive until the next collection.

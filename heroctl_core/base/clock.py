@@ -1,4 +1,4 @@
-"""Time as something that is handed in, so that tests and the simulator own it."""
+"""An injectable clock, which tests and the simulator replace, and time formatting helpers."""
 
 from __future__ import annotations
 
@@ -8,31 +8,33 @@ import time
 from datetime import UTC, datetime
 from typing import Final, Protocol
 
-SLACK_MS: Final = 3_600_000  # clocks may differ by so much
-LAST_MS: Final = 253_402_300_799_999  # the end of the year 9999, where RFC 3339 ends
-_FIRST_MS: Final = -30_610_224_000_000  # the first year with four digits
-_UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
-_SPAN: Final = re.compile(r"([0-9]{1,6})([smhd])")
-_SECONDS: Final = range(10**8, 10**11)  # as milliseconds these are days of 1970 to 1973
-# What OpenSSL says of a certificate that is not valid at this time.
+SLACK_MS: Final = 3_600_000  # the tolerated difference between clocks
+LAST_MS: Final = 253_402_300_799_999  # the end of the year 9999, the limit of RFC 3339
+_MIN_TIME_MS: Final = -30_610_224_000_000  # the start of the first four-digit year
+_SECONDS_PER_UNIT: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+_DURATION: Final = re.compile(r"([0-9]{1,6})([smhd])")
+_UNIX_SECONDS_RANGE: Final = range(
+    10**8, 10**11
+)  # As milliseconds, these would be dates from 1970 to 1973.
+# OpenSSL's messages for a certificate outside its validity period.
 EXPIRED: Final = "certificate has expired"
 NOT_YET_VALID: Final = "certificate is not yet valid"
 
 
 class Clock(Protocol):
-    """Two clocks: one that only goes forward, one that people read."""
+    """A source of monotonic time and wall-clock time."""
 
     def monotonic_s(self) -> float:
-        """Seconds since some start; never goes back."""
+        """Return monotonic time in seconds since an arbitrary starting point."""
 
     def time_ms(self) -> int:
-        """Milliseconds since 1970 in UTC; may jump."""
+        """Return wall-clock time in Unix milliseconds. It may jump in either direction."""
 
 
 class SystemClock:
-    """The clocks of the machine."""
+    """The operating system's monotonic and wall clocks."""
 
-    monotonic_s = staticmethod(time.monotonic)  # asked some forty times for each write
+    monotonic_s = staticmethod(time.monotonic)  # Each write calls this about 40 times.
 
     def time_ms(self) -> int:
         return time.time_ns() // 1_000_000
@@ -46,62 +48,70 @@ def is_seconds(value: object) -> bool:
 
 
 def awake_s() -> float:
-    """Seconds since this machine started, those included in which it slept."""
+    """Return the seconds since boot, including time that the machine spent suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def rfc3339(time_ms: int) -> str:
-    """The text form of a time in UTC with seconds, as in 2026-04-26T03:00:00Z (RFC 3339).
+    """Format Unix milliseconds as an RFC 3339 time in UTC, such as 2026-04-26T03:00:00Z.
 
-    A time outside the years 1000 to 9999 is shown as the nearest time within them."""
-    time_ms = min(max(time_ms, _FIRST_MS), LAST_MS)
+    A time outside the years 1000 to 9999 is clamped to that range.
+    """
+    time_ms = min(max(time_ms, _MIN_TIME_MS), LAST_MS)
     return datetime.fromtimestamp(time_ms / 1000, tz=UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def rfc3339_ms(time_ms: int) -> str:
-    """The same with milliseconds, as in 2026-04-26T03:00:00.125Z."""
-    time_ms = min(max(time_ms, _FIRST_MS), LAST_MS)
-    whole = datetime.fromtimestamp(time_ms // 1000, UTC).isoformat()  # quicker than strftime
-    return f"{whole[:19]}.{time_ms % 1000:03d}Z"
+    """Format a time as RFC 3339 with milliseconds, such as 2026-04-26T03:00:00.125Z."""
+    time_ms = min(max(time_ms, _MIN_TIME_MS), LAST_MS)
+    iso_text = datetime.fromtimestamp(time_ms // 1000, UTC).isoformat()  # faster than strftime
+    return f"{iso_text[:19]}.{time_ms % 1000:03d}Z"
 
 
 def time_as_given(time_ms: int) -> str:
-    """As somebody may have written it: with milliseconds where there are any."""
+    """Format a time as RFC 3339, including milliseconds only if they are not zero."""
     return rfc3339_ms(time_ms) if time_ms % 1000 else rfc3339(time_ms)
 
 
 def span_s(text: str) -> int | None:
-    """The seconds of a span, as in 90s, 30m, 24h, 7d; None for anything else."""
-    found = _SPAN.fullmatch(text)
-    return None if found is None else int(found[1]) * _UNITS[found[2]]
+    """Parse a duration such as 90s, 30m, 24h or 7d into seconds; return None if invalid."""
+    match = _DURATION.fullmatch(text)
+    return None if match is None else int(match[1]) * _SECONDS_PER_UNIT[match[2]]
 
 
 def unix_ms(number: int) -> int:
-    """Milliseconds since 1970 of a number that is that, or seconds since then, as `date +%s`."""
-    return number * 1000 if number in _SECONDS else number
+    """Convert a Unix timestamp in either seconds or milliseconds to milliseconds."""
+    return number * 1000 if number in _UNIX_SECONDS_RANGE else number
 
 
 def is_misdated(time_ms: int, now_ms: int) -> bool:
-    """Whether what is on record for a time is from a clock that was ahead, and was put right since:
-    it says nothing of when it was."""
+    """Check whether a recorded time is too far in the future to be explained by clock skew.
+
+    Such a time came from a clock that was ahead and has since been corrected, so it does not show
+    when the event happened.
+    """
     return time_ms > now_ms + SLACK_MS
 
 
-def is_by_date(why: str) -> bool:
-    """Whether a certificate is refused because of its dates, by `why` in OpenSSL's words. A wrong
-    clock looks the same."""
-    return plain_refusal(why) in (EXPIRED, NOT_YET_VALID)
+def is_by_date(verify_message: str) -> bool:
+    """Check whether an OpenSSL message reports an expired or not yet valid certificate.
+
+    A wrong system clock causes the same messages.
+    """
+    return plain_refusal(verify_message) in (EXPIRED, NOT_YET_VALID)
 
 
-def plain_refusal(why: str) -> str:
-    """OpenSSL's words without the advice that 3.6 adds to them: ours says more of the clock."""
-    return why.removesuffix(" or the system clock is incorrect")
+def plain_refusal(verify_message: str) -> str:
+    """Remove the advice about the system clock that OpenSSL 3.6 appends to its messages.
+
+    `add_clock_hint` gives more specific advice.
+    """
+    return verify_message.removesuffix(" or the system clock is incorrect")
 
 
-def clock_first(why: str, hint: str) -> str:
-    """What to do about a refused certificate: `hint`, and before it a look at this machine's clock
-    where that may be what is wrong."""
-    if not is_by_date(why):
+def clock_first(verify_message: str, hint: str) -> str:
+    """Prefix `hint` with advice to check the clock if a certificate's dates were rejected."""
+    if not is_by_date(verify_message):
         return hint
-    shown = rfc3339(SystemClock().time_ms())
-    return f"this machine's clock shows {shown}: if that is wrong, set it; else {hint}"
+    now = rfc3339(SystemClock().time_ms())
+    return f"this machine's clock shows {now}: correct it if it is wrong; otherwise {hint}"

@@ -1,8 +1,8 @@
-"""The door of msgpack: canonical bytes for rows and commands, plain bytes for frames.
+"""The msgpack adapter: canonical encoding for rows and commands, plain encoding for frames.
 
-Canonical (guarantees.md, "Canonical encoding"): JSON values only, no NaN or infinity, integers of
-64 bits, map keys are text in the order of their UTF-8 bytes, shortest integer form, float64. Equal
-values have equal bytes, so fingerprints and archives can be compared byte by byte.
+The canonical form (guarantees.md, "Canonical encoding") allows only JSON values: no NaN or
+infinity, 64-bit integers in their shortest form, float64, and text map keys sorted by their UTF-8
+bytes. Equal values have equal bytes, so fingerprints and archives can be compared byte by byte.
 """
 
 from __future__ import annotations
@@ -23,35 +23,39 @@ _INT_MAX: Final = 2**63 - 1
 
 
 class NotCanonical(ValueError):
-    """A value that has no canonical form; the message names the place and the reason."""
+    """A value has no canonical form. The message gives the path within it and the reason."""
 
 
 def canonical(value: object, *, place: str = "value", depth: int = 0, binary: bool = True) -> Any:
-    """A copy of `value` with map keys in canonical order; raises NotCanonical with the place, also
-    for bytes unless `binary`."""
-    # The place is only joined for an error: a long key above a long list would cost their product.
+    """Return a copy of `value` with its map keys in canonical order.
+
+    Raises:
+        NotCanonical: Part of the value has no canonical form, or is bytes while `binary` is False.
+            The message gives its path, starting with `place`.
+    """
+    # The path is joined only on error. Otherwise a long key above a long list would cost the
+    # product of their lengths.
     steps: list[str | int] = []
     try:
-        return _canonical(value, steps, depth, binary=binary)
+        return _canonicalize_value(value, steps, depth, binary=binary)
     except NotCanonical as error:
         path = "".join([f"[{step}]" if isinstance(step, int) else f".{step}" for step in steps])
         raise NotCanonical(f"{place}{path} {error}") from None
 
 
-def _canonical(value: object, steps: list[str | int], depth: int, *, binary: bool) -> Any:
+def _canonicalize_value(value: object, steps: list[str | int], depth: int, *, binary: bool) -> Any:
     """Copy `value`. After an error, `steps` leads to the part that has no canonical form."""
     kind = type(value)
     if kind is str:
-        return _text(value)  # type: ignore[arg-type]
+        return _require_valid_unicode(value)  # type: ignore[arg-type]
     if value is None or kind is bool:
         return value
     if kind is int:
         if not _INT_MIN <= value <= _INT_MAX:  # type: ignore[operator]
             bits = value.bit_length()  # type: ignore[attr-defined]
-            told = (
-                value if bits < 200 else f"a number of {bits} bits"
-            )  # Python shows no longer ones
-            raise NotCanonical(f"is {told}, beyond 64 bits")
+            # Python refuses to format very long integers.
+            description = value if bits < 200 else f"a number of {bits} bits"
+            raise NotCanonical(f"is {description}, beyond 64 bits")
         return value
     if kind is float:
         if not math.isfinite(value):  # type: ignore[arg-type]
@@ -67,16 +71,16 @@ def _canonical(value: object, steps: list[str | int], depth: int, *, binary: boo
         items = []
         for index, item in enumerate(value):
             steps.append(index)
-            items.append(_canonical(item, steps, depth + 1, binary=binary))
+            items.append(_canonicalize_value(item, steps, depth + 1, binary=binary))
             steps.pop()
         return items
-    if isinstance(value, dict | Mapping):  # most are the first, which is quicker to see
-        return _canonical_map(value, steps, depth, binary=binary)
+    if isinstance(value, dict | Mapping):  # Most are dicts, which are faster to check.
+        return _canonicalize_map(value, steps, depth, binary=binary)
     raise NotCanonical(f"is a {kind.__name__}, which JSON cannot hold: {advice(value)}")
 
 
 def is_canonical_json(value: Any, depth: int = 0) -> bool:
-    """Return whether a decoded value is one that `canonical(value, binary=False)` returns."""
+    """Check whether a decoded value is canonical and contains no bytes."""
     kind = type(value)
     if (kind is dict or kind is list) and depth >= limits.NESTING:
         return False
@@ -102,84 +106,92 @@ def is_canonical_json(value: Any, depth: int = 0) -> bool:
 
 
 def advice(value: object) -> str:
-    """What a program can give in place of a value or key that only Python has."""
+    """Return a hint on how to replace a value or key that JSON cannot represent."""
     if isinstance(value, Enum):
-        return f"give {type(value).__name__}.{value.name}.value"
+        return f"pass {type(value).__name__}.{value.name}.value"
     if isinstance(value, Set):
-        return "give a list"
+        return "pass a list"
     if isinstance(value, bytes):
-        return "give text, as base64 makes it"
-    return "give text, as str() makes it"
+        return "encode it as base64 text"
+    return "convert it to text with str()"
 
 
-def _canonical_map(
+def _canonicalize_map(
     value: Mapping[Any, object], steps: list[str | int], depth: int, *, binary: bool
 ) -> dict[str, Any]:
-    """In code point order, which is the order of UTF-8 bytes."""
+    """Copy a map with its keys in code point order, which is also UTF-8 byte order."""
     for key in value:
         if type(key) is not str:
-            raise NotCanonical(f"has the key {quote(key)}, which is no text: {advice(key)}")
+            raise NotCanonical(f"has the key {quote(key)}, which is not text: {advice(key)}")
     result: dict[str, Any] = {}
     for key in sorted(value):
         item = value[key]
-        if type(item) is not str or not item.isascii():  # most are: they need no place and no call
+        # ASCII text, the common case, needs no check.
+        if type(item) is not str or not item.isascii():
             steps.append(key)
-            item = _canonical(item, steps, depth + 1, binary=binary)
+            item = _canonicalize_value(item, steps, depth + 1, binary=binary)
             steps.pop()
-        result[key if key.isascii() else _text(key)] = item
+        result[key if key.isascii() else _require_valid_unicode(key)] = item
     return result
 
 
-def _text(text: str) -> str:
+def _require_valid_unicode(text: str) -> str:
     if not text.isascii():
         try:
             text.encode()
         except UnicodeEncodeError as error:
-            raise NotCanonical("is no valid unicode text") from error
+            raise NotCanonical("is not valid Unicode text") from error
     return text
 
 
 def pack_canonical(value: object) -> bytes:
-    """Canonical msgpack of a value from outside; raises NotCanonical."""
+    """Encode an untrusted value as canonical msgpack, or raise NotCanonical."""
     return pack(canonical(value))
 
 
-# Packers that nobody uses: making one takes as long as packing a row. Each is one call's at a time.
-_idle: Final[list[msgpack.Packer]] = []
-_BUFFER_BYTES: Final = 256 * limits.KIB  # one that had to grow is not kept
+# A pool of idle packers, because creating one takes as long as packing a row. Only one call uses a
+# packer at a time.
+_idle_packers: Final[list[msgpack.Packer]] = []
+_BUFFER_BYTES: Final = 256 * limits.KIB  # A packer whose buffer grew beyond this is not reused.
 
 
 def pack(value: object) -> bytes:
-    """Msgpack of a value that our own code built in canonical order."""
+    """Encode a value that is already in canonical order as msgpack."""
     try:
-        packer = _idle.pop()
+        packer = _idle_packers.pop()
     except IndexError:
         packer = msgpack.Packer(use_bin_type=True, strict_types=True, buf_size=_BUFFER_BYTES)
     data: bytes = packer.pack(value)
     if len(data) <= _BUFFER_BYTES:
-        _idle.append(packer)
+        _idle_packers.append(packer)
     return data
 
 
 def pack_list(
-    length: int, items: Iterable[object], each: Callable[[object], bytes] = pack
+    length: int, items: Iterable[object], pack_item: Callable[[object], bytes] = pack
 ) -> Iterator[bytes]:
-    """`pack(list(items))` in pieces. Of a long list Python would otherwise keep so many objects at
-    a time that its collector looks at all there are, and every thread waits for that."""
+    """Yield the msgpack encoding of a list incrementally: the header, then each item.
+
+    Building a long list first would keep enough objects alive to trigger a full garbage collection,
+    which pauses every thread.
+    """
     yield msgpack.Packer().pack_array_header(length)
-    yield from map(each, items)
+    yield from map(pack_item, items)
 
 
 def pack_frame(value: object) -> bytes:
-    """Msgpack of a frame between members; tuples become lists on the way."""
+    """Encode a frame for another member as msgpack. Tuples are encoded as lists."""
     return msgpack.packb(value, use_bin_type=True)  # type: ignore[no-any-return]
 
 
 def unpack(
     data: bytes | memoryview, *, max_bytes: int = limits.FRAME_BYTES, use_list: bool = True
 ) -> Any:
-    """The value in `data`, its arrays as tuples unless `use_list`; ValueError for anything that is
-    not exactly one whole value."""
+    """Decode exactly one msgpack value from `data`, or raise ValueError.
+
+    Arrays are decoded as lists, or as tuples if `use_list` is False. The error messages are part of
+    replicated outcomes and must not change.
+    """
     if len(data) > max_bytes:
         raise ValueError(f"{len(data)} bytes, more than {max_bytes}")
     try:
@@ -189,13 +201,13 @@ def unpack(
 
 
 class RecordPacker:
-    """Packs rows of archives: each record is the pair [key, row]."""
+    """An encoder for archive records, each of which is the pair [key, row]."""
 
     def __init__(self) -> None:
         self._packer = msgpack.Packer(use_bin_type=True, autoreset=False)
 
     def pack(self, records: Iterable[tuple[str, bytes]]) -> bytes:
-        """The records, one behind the other."""
+        """Return the concatenated encodings of `records`."""
         pack = self._packer.pack
         for record in records:
             pack(record)
@@ -205,7 +217,7 @@ class RecordPacker:
 
 
 class RecordUnpacker:
-    """Unpacks what RecordPacker packed, from pieces of any size."""
+    """An incremental decoder for the output of RecordPacker, fed in chunks of any size."""
 
     def __init__(self, *, max_key_bytes: int, max_row_bytes: int) -> None:
         self._unpacker = msgpack.Unpacker(
@@ -218,35 +230,36 @@ class RecordUnpacker:
             max_map_len=0,
             max_ext_len=0,
         )
-        self._fed = 0
+        self._fed_bytes = 0
 
-    def feed(self, piece: bytes) -> list[tuple[str, bytes]]:
-        """The records that are whole with this piece; ValueError for anything else."""
-        self._fed += len(piece)
+    def feed(self, chunk: bytes) -> list[tuple[str, bytes]]:
+        """Add a chunk and return the records that it completes, or raise ValueError."""
+        self._fed_bytes += len(chunk)
         try:
-            self._unpacker.feed(piece)
+            self._unpacker.feed(chunk)
             records = list(self._unpacker)
         except (msgpack.UnpackException, ValueError, RecursionError) as error:
             raise ValueError(f"not msgpack: {error}") from error
-        if records:  # sets of types and lengths: no step of Python's own for each record
+        # Comparing sets of types and lengths avoids a Python-level loop over the records.
+        if records:
             if set(map(type, records)) != {tuple} or set(map(len, records)) != {2}:
-                raise ValueError("a record is not the pair of key and row")
+                raise ValueError("a record is not a pair of key and row")
             keys, rows = zip(*records, strict=True)
             if set(map(type, keys)) != {str} or set(map(type, rows)) != {bytes}:
-                raise ValueError("a record is not a text and bytes")
+                raise ValueError("a record does not have a text key and a binary row")
         return records
 
     @property
     def rest(self) -> int:
-        """How many bytes of a record that is not whole yet."""
-        return self._fed - int(self._unpacker.tell())
+        """The number of buffered bytes that belong to an incomplete record."""
+        return self._fed_bytes - int(self._unpacker.tell())
 
 
 def shard_of(key: str) -> int:
-    """The shard of a key: the same on every node and in every release."""
+    """Return the shard number of a key, which is the same on every node and in every release."""
     return zlib.crc32(key.encode()) % limits.SHARDS
 
 
 def crc32(data: bytes | memoryview, start: int = 0) -> int:
-    """CRC-32 of `data`, continued from `start`: detects damage, not intent."""
+    """Return the CRC-32 of `data`, continuing from `start`. It does not detect tampering."""
     return zlib.crc32(data, start)

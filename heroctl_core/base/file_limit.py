@@ -1,6 +1,6 @@
-"""What listeners do when the process is out of file descriptors.
+"""Handle file descriptor exhaustion in network listeners.
 
-The limit belongs to the process, so all of its listeners report to one record.
+The limit applies to the whole process, so all listeners report to one shared object.
 """
 
 from __future__ import annotations

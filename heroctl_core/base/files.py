@@ -1,7 +1,8 @@
-"""The one way to write a file, to read a private one, and to lock a folder.
+"""Atomic file writes, reading of private files, and directory locks.
 
-A file appears whole or not at all: NAME.partial, fsync, rename, fsync of the folder. What the
-system refuses becomes a FileFault that names the file. This module knows nothing of formats.
+A file is written atomically in four steps: write NAME.partial, fsync it, rename it, and fsync the
+directory. An OS error becomes a FileFault that names the file. This module does not depend on any
+file format.
 """
 
 from __future__ import annotations
@@ -27,27 +28,27 @@ from .mounts import NETWORK_FILE_SYSTEMS, file_system_of, is_open_to_others
 
 PARTIAL: Final = ".partial"
 LOCK_NAME: Final = "lock"
-UNSYNCED_BYTES_MAX: Final = limits.MIB  # whoever syncs another file meanwhile waits for them
-_UNIT: Final = "heroctl-server.service"
+UNSYNCED_BYTES_MAX: Final = limits.MIB  # An fsync of another file may have to wait for these.
+_SYSTEMD_UNIT: Final = "heroctl-server.service"
 KEPT_COPIES: Final = 3
 KEPT_S: Final = 7 * 24 * 3600
 FREE_PART: Final = 0.1
-FREE_BYTES: Final = 5 * 1024**3  # so much is enough on a disk of any size
+FREE_BYTES: Final = 5 * 1024**3  # This much free space is enough on a disk of any size.
 
 _HINTS: Final = {
-    errno.ENOSPC: "free some space or choose another folder, then run it again",
-    errno.EDQUOT: "the quota of this user is used up: free some space, then run it again",
-    errno.EROFS: "the file system is mounted read-only: choose another folder",
-    errno.EACCES: "run it as the user it belongs to, or choose another path",
-    errno.EPERM: "run it as the user it belongs to, or choose another path",
+    errno.ENOSPC: "free some space or choose another directory, then try again",
+    errno.EDQUOT: "this user's disk quota is exhausted: free some space, then try again",
+    errno.EROFS: "the file system is mounted read-only: choose another directory",
+    errno.EACCES: "run the command as the user who owns the path, or choose another path",
+    errno.EPERM: "run the command as the user who owns the path, or choose another path",
     errno.ENOENT: "check the path",
-    errno.EIO: "the disk reports errors: look at the kernel's log and use another disk",
+    errno.EIO: "the disk reports errors: check the kernel log and use another disk",
 }
 
 
 @contextmanager
 def faults(path: Path | str) -> Iterator[None]:
-    """Turns an OSError inside into a FileFault that names `path`."""
+    """Convert an OSError raised in this block to a FileFault that names `path`."""
     try:
         yield
     except OSError as error:
@@ -56,7 +57,7 @@ def faults(path: Path | str) -> Iterator[None]:
 
 
 def fsync_dir(path: Path | str) -> None:
-    """Makes the names in a folder durable."""
+    """Fsync a directory so that changes to its entries are durable."""
     with faults(path):
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
@@ -66,25 +67,26 @@ def fsync_dir(path: Path | str) -> None:
 
 
 def write_all(fd: int, data: bytes | memoryview) -> None:
-    """Appends all of `data`; one system call unless the kernel takes less."""
-    done = os.write(fd, data)
-    while done < len(data):
-        done += os.write(fd, memoryview(data)[done:])
+    """Write all of `data` to `fd`, continuing after short writes."""
+    written = os.write(fd, data)
+    while written < len(data):
+        written += os.write(fd, memoryview(data)[written:])
 
 
 class AtomicFile:
-    """A new file that appears whole, or not at all when the block is left by an error.
+    """A context manager that creates a file atomically, or not at all if the block raises.
 
-    Written to NAME.partial, which is locked while it is written: a second writer of the same name
-    gets Busy, and what a killed writer left behind is replaced. Without `overwrite` an existing
-    file stays and is a UsageError, also when it appears while we write.
+    Data goes to NAME.partial, which is locked while it is written. A second writer of the same name
+    gets Busy, and a partial file left by a killed writer is replaced. Without `overwrite`, an
+    existing file is kept and causes a UsageError, even if it appears during the write.
     """
 
     def __init__(self, path: Path | str, *, mode: int = 0o600, overwrite: bool = True) -> None:
         self.path = Path(path)
         if not self.path.name or self.path.parts[0] == "~":
             raise UsageError(
-                f"{str(path)!r} names no file", hint="give the name of a file; only a shell knows ~"
+                f"{str(path)!r} is not a file name",
+                hint="specify a file name; ~ is expanded only by a shell",
             )
         self.partial = self.path.with_name(self.path.name + PARTIAL)
         self._mode = mode
@@ -95,19 +97,20 @@ class AtomicFile:
     def __enter__(self) -> Self:
         with faults(self.path):
             if self.path.is_dir():
-                raise UsageError(f"{self.path} is a folder", hint="give the name of a file")
+                raise UsageError(f"{self.path} is a directory", hint="specify a file name")
             if self.path.exists() and not self.path.is_file():
-                # The rename would put a file in the place of /dev/null, for all programs.
-                raise UsageError(
-                    f"{self.path} is not a regular file", hint="give the name of a file"
-                )
-            self._refuse_existing()
-            self.fd = self._create()
+                # The rename could otherwise replace /dev/null with a regular file for all programs.
+                raise UsageError(f"{self.path} is not a regular file", hint="specify a file name")
+            self._check_target_absent()
+            self.fd = self._create_partial()
         return self
 
     def write(self, data: bytes | memoryview) -> None:
-        """Appends all of `data`. The disk gets it bit by bit: with a whole archive at the end, the
-        log's next sync would wait for all of that."""
+        """Append all of `data`, syncing at regular intervals.
+
+        If a whole archive were synced at the end, the Raft log's next fsync would have to wait for
+        it.
+        """
         with faults(self.path):
             write_all(self.fd, data)
             self._unsynced_bytes += len(data)
@@ -116,7 +119,7 @@ class AtomicFile:
                 self._unsynced_bytes = 0
 
     def sync(self) -> None:
-        """Everything written so far is on the disk, and is read from there next time."""
+        """Sync the data written so far and evict it from the page cache, so reads hit the disk."""
         with faults(self.path):
             os.fsync(self.fd)
             os.posix_fadvise(self.fd, 0, 0, os.POSIX_FADV_DONTNEED)
@@ -131,43 +134,44 @@ class AtomicFile:
             if error is None:
                 with faults(self.path):
                     os.fsync(self.fd)
-                    self._publish()
+                    self._move_into_place()
         finally:
-            self._discard()
+            self._discard_partial()
             os.close(self.fd)
         if error is None:
             fsync_dir(self.path.parent)
 
-    def _create(self) -> int:
+    def _create_partial(self) -> int:
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         try:
             fd = os.open(self.partial, flags, self._mode)
         except FileExistsError:
-            self._drop_left_behind()
+            self._remove_stale_partial()
             fd = os.open(self.partial, flags, self._mode)
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            os.fchmod(fd, self._mode)  # whatever the umask is
+            os.fchmod(fd, self._mode)  # This overrides the umask.
         except BlockingIOError as error:
             os.close(fd)
-            raise self._busy() from error
+            raise self._build_busy_error() from error
         return fd
 
-    def _drop_left_behind(self) -> None:
-        """Unlinks the partial file of a writer that is gone; Busy when it still writes.
+    def _remove_stale_partial(self) -> None:
+        """Delete the partial file of a dead writer, or raise Busy if the writer is still active.
 
-        A file or link that somebody else put there (in /tmp) is never written to: it is unlinked.
+        A file or link that another user planted there, as is possible in /tmp, is unlinked and
+        never written to.
         """
-        with self._opened_partial() as fd:
+        with self._open_existing_partial() as fd:
             if fd is not None:
                 try:
                     fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 except BlockingIOError as error:
-                    raise self._busy() from error
+                    raise self._build_busy_error() from error
             self.partial.unlink(missing_ok=True)
 
     @contextmanager
-    def _opened_partial(self) -> Iterator[int | None]:
+    def _open_existing_partial(self) -> Iterator[int | None]:
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         try:
             fd = os.open(self.partial, flags)
@@ -181,61 +185,63 @@ class AtomicFile:
         finally:
             os.close(fd)
 
-    def _publish(self) -> None:
-        if not self._is_ours():
-            raise self._busy()
+    def _move_into_place(self) -> None:
+        if not self._owns_partial():
+            raise self._build_busy_error()
         if self._overwrite:
             self.partial.replace(self.path)
             return
         try:
-            os.link(self.partial, self.path)  # unlike a rename it never replaces
+            os.link(self.partial, self.path)  # Unlike a rename, a link never replaces a file.
         except FileExistsError:
-            self._refuse_existing()
+            self._check_target_absent()
             raise
         except OSError as error:
             if error.errno not in (errno.EPERM, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK):
                 raise
-            self._refuse_existing()  # a file system without hard links: as near as it gets
+            # This is the closest equivalent on a file system without hard links.
+            self._check_target_absent()
             self.partial.rename(self.path)
 
-    def _discard(self) -> None:
-        """Drops the partial name; after a rename there is none."""
+    def _discard_partial(self) -> None:
+        """Unlink the partial file, unless it has already been renamed."""
         try:
-            if self._is_ours():
+            if self._owns_partial():
                 self.partial.unlink()
         except OSError:
-            pass  # the next writer replaces it, and the error under way matters more
+            pass  # The next writer replaces it, and the exception in progress matters more.
 
-    def _is_ours(self) -> bool:
-        """Whether NAME.partial is still the file that we write."""
+    def _owns_partial(self) -> bool:
+        """Check whether NAME.partial still refers to the file that this object is writing."""
         try:
-            there = os.lstat(self.partial)
+            partial_status = os.lstat(self.partial)
         except OSError:
             return False
-        return os.path.samestat(there, os.fstat(self.fd))
+        return os.path.samestat(partial_status, os.fstat(self.fd))
 
-    def _refuse_existing(self) -> None:
+    def _check_target_absent(self) -> None:
         if not self._overwrite and os.path.lexists(self.path):
             raise UsageError(
-                f"{self.path} exists already", hint="choose another name, or say --overwrite"
+                f"{self.path} already exists", hint="choose another name, or pass --overwrite"
             )
 
-    def _busy(self) -> Busy:
-        return Busy(f"somebody else is writing {self.path}", hint="wait until it is done")
+    def _build_busy_error(self) -> Busy:
+        return Busy(f"another process is writing {self.path}", hint="wait until it has finished")
 
 
 def write_atomic(
     path: Path | str, data: bytes, *, mode: int = 0o600, overwrite: bool = True
 ) -> None:
-    """`path` has exactly `data`, durably; after any error it is as it was before."""
+    """Write `data` to `path` atomically and durably. A failed write leaves `path` unchanged."""
     with AtomicFile(path, mode=mode, overwrite=overwrite) as file:
         file.write(data)
 
 
 def read_private(path: Path | str, *, max_bytes: int, any_mode: bool = False) -> bytes:
-    """The content of a file that only its owner can read; FileFault names mode and chmod.
+    """Read a file that only its owner may access, or raise FileFault with a chmod hint.
 
-    `any_mode` is for folders that are private themselves, such as systemd's credentials.
+    `any_mode` skips the permission check. Use it for directories that are private themselves, such
+    as systemd's credentials directory.
     """
     with faults(path):
         fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
@@ -246,7 +252,7 @@ def read_private(path: Path | str, *, max_bytes: int, any_mode: bool = False) ->
             if not any_mode and is_open_to_others(path, status):
                 mode = stat.S_IMODE(status.st_mode)
                 raise FileFault(
-                    f"{path} can be read or written by others (mode {mode:04o}, allowed is 0600)",
+                    f"{path} can be read or written by others (mode {mode:04o}, must be 0600)",
                     hint=f"chmod 600 {in_command(Path(path))}",
                 )
             data = file.read(max_bytes + 1)
@@ -256,30 +262,33 @@ def read_private(path: Path | str, *, max_bytes: int, any_mode: bool = False) ->
 
 
 class Holder(Protocol):
-    """What has descriptors of its own."""
+    """An object that owns file descriptors which a forked child must not keep."""
 
     def leave_to_parent(self) -> None: ...
 
 
-_HOLDERS: Final[WeakSet[Holder]] = WeakSet()
+_DESCRIPTOR_OWNERS: Final[WeakSet[Holder]] = WeakSet()
 
 
-def tell_of_forks(holder: Holder) -> None:
-    """From now on `holder` is told in each fork, as long as anybody else knows it: a fork must not
-    keep a lock, a port or a connection of a parent that is gone."""
-    _HOLDERS.add(holder)
+def tell_of_forks(owner: Holder) -> None:
+    """Arrange for `owner.reset_after_fork()` to be called in every forked child.
+
+    A child must not keep a lock, port or connection open after its parent has exited. The registry
+    holds only a weak reference to `owner`.
+    """
+    _DESCRIPTOR_OWNERS.add(owner)
 
 
-def _leave_to_parent() -> None:
-    for holder in list(_HOLDERS):
-        holder.leave_to_parent()
+def _reset_all_after_fork() -> None:
+    for owner in list(_DESCRIPTOR_OWNERS):
+        owner.leave_to_parent()
 
 
-os.register_at_fork(after_in_child=_leave_to_parent)
+os.register_at_fork(after_in_child=_reset_all_after_fork)
 
 
 class DirLock:
-    """The lock of a folder, held until release() or the end of the process; not by its forks."""
+    """A directory lock, held until `release` or process exit. Forks do not inherit it."""
 
     def __init__(self, path: Path, fd: int) -> None:
         self.path = path
@@ -287,15 +296,16 @@ class DirLock:
         tell_of_forks(self)
 
     def release(self) -> None:
-        """Gives the folder free; a second call does nothing."""
+        """Release the lock. A second call does nothing."""
         if self._fd >= 0:
-            # The file stays: unlinking it would let two processes lock two files of that name.
+            # The file is kept: after an unlink, two processes could lock different files with that
+            # name.
             os.ftruncate(self._fd, 0)
             os.close(self._fd)
             self._fd = -1
 
     def leave_to_parent(self) -> None:
-        """In a fork: the lock is the parent's alone, so that it ends with the parent."""
+        """Close the descriptor in a forked child, so that the lock ends when the parent exits."""
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
@@ -308,97 +318,101 @@ class DirLock:
 
 
 def lock_dir(path: Path | str) -> DirLock:
-    """The lock of a data folder; Busy names the process that has it.
+    """Lock a data directory, or raise Busy with the name of the process that holds it.
 
-    A network file system is refused: two machines could both hold the lock.
+    Network file systems are rejected, because two machines could both acquire the lock.
     """
-    folder = Path(path)
-    require_local_disk(folder)
-    name = folder / LOCK_NAME
-    with faults(name):
-        fd = os.open(name, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+    directory = Path(path)
+    require_local_disk(directory)
+    lock_file = directory / LOCK_NAME
+    with faults(lock_file):
+        fd = os.open(lock_file, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
-            holder = os.pread(fd, 256, 0).decode(errors="replace").split()
+            owner = os.pread(fd, 256, 0).decode(errors="replace").split()
             os.close(fd)
-            raise _in_use(folder, holder) from error
+            raise _build_in_use_error(directory, owner) from error
         try:
             os.ftruncate(fd, 0)
-            os.pwrite(fd, f"{os.getpid()} {_program()}\n".encode(), 0)
+            os.pwrite(fd, f"{os.getpid()} {_program_name()}\n".encode(), 0)
         except OSError:
-            os.close(fd)  # or this process would hold the folder for good
+            os.close(fd)  # Otherwise this process would keep the directory locked until it exits.
             raise
-    return DirLock(folder, fd)
+    return DirLock(directory, fd)
 
 
-def process_in(folder: Path) -> str | None:
-    """Who has a data folder open, as in `uvicorn (pid 7817)`; None when nobody has, or nobody says.
+def process_in(directory: Path) -> str | None:
+    """Describe the process that has a data directory open, such as `uvicorn (pid 7817)`.
 
-    Only to tell people: the lock itself is not tried, because its owner may just want it.
+    Return None if there is no such process or the lock file does not identify it. The result is
+    only for messages. The lock itself is not probed, because its owner may be acquiring it just
+    then.
     """
     try:
-        pid, program = (folder / LOCK_NAME).read_text().split()
+        pid, program = (directory / LOCK_NAME).read_text().split()
     except (OSError, ValueError):
         return None
     return f"{program} (pid {pid})" if Path("/proc", pid).exists() else None
 
 
-def _program() -> str:
-    """What people know this process by; of `python -m service` it is the package's name."""
+def _program_name() -> str:
+    """Return the name of this program. For `python -m service`, that is the package name."""
     path = Path(sys.argv[0] or "python")
     name = path.parent.name if path.name == "__main__.py" else path.name
     return name.replace(" ", "-")
 
 
-def _in_use(folder: Path, holder: list[str]) -> Busy:
-    who = f"{holder[1]} (pid {holder[0]})" if len(holder) == 2 else "another process"
+def _build_in_use_error(directory: Path, owner: list[str]) -> Busy:
+    process = f"{owner[1]} (pid {owner[0]})" if len(owner) == 2 else "another process"
     return Busy(
-        f"{folder} is in use by {who}",
-        hint="stop that process first, or let it do the work: give its --addr or its socket",
+        f"{directory} is in use by {process}",
+        hint="stop that process first, or send the command to it through --addr or its socket",
     )
 
 
-def is_nearly_full(free: int, whole: int) -> bool:
-    """Whether somebody should make room on a disk of so many bytes."""
-    return free < min(whole * FREE_PART, FREE_BYTES)
+def is_nearly_full(free_bytes: int, total_bytes: int) -> bool:
+    """Check whether a disk is so low on free space that the operator should act."""
+    return free_bytes < min(total_bytes * FREE_PART, FREE_BYTES)
 
 
 def require_local_disk(path: Path | str) -> None:
-    """Nothing when `path` is on a local disk; UsageError names the network file system."""
+    """Raise UsageError if `path` is on a network file system."""
     with faults("/proc/self/mounts"):
         kind = file_system_of(path)
     if kind in NETWORK_FILE_SYSTEMS:
         raise UsageError(
             f"{path} is on a network file system ({kind}), whose locks and fsync are not safe",
-            hint="put the data folder on a local disk",
+            hint="put the data directory on a local disk",
         )
 
 
 def give_to_owner(path: Path | str, like: Path | str) -> None:
-    """`path` and all below it belong to the owner of `like`; does nothing unless run by root.
+    """Recursively change the owner of `path` to the owner of `like`, if running as root.
 
-    For commands that root runs on the folder of a service: the service must be able to read what
-    they wrote. Links are not followed, and a file with a second name is left alone, because that
-    name may be somewhere else.
+    When root runs a command on a service's directory, the service must be able to read what the
+    command wrote. Symbolic links are not followed. Files with several hard links are skipped,
+    because another link may be outside the directory.
     """
     if os.geteuid() != 0:
         return
     with faults(path):
         owner = Path(like).stat()
-        _give(os.fspath(path), owner)
-        # By descriptors: the owner could put a link in the place of a folder while we walk.
-        for _, names, files, folder_fd in os.fwalk(path):
+        _chown_entry(os.fspath(path), owner)
+        # Walk by descriptor, because the owner could replace a directory with a link during the
+        # walk.
+        for _, names, files, directory_fd in os.fwalk(path):
             for name in (*names, *files):
                 try:
-                    _give(name, owner, folder_fd)
+                    _chown_entry(name, owner, directory_fd)
                 except FileNotFoundError:
-                    pass  # somebody else works in the folder: it was a partial file
+                    pass  # It was a partial file of another process that works in the directory.
 
 
-def _give(name: str, owner: os.stat_result, folder_fd: int | None = None) -> None:
-    # By a descriptor: the owner could put another name of a file of root in this place meanwhile.
-    fd = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder_fd)
+def _chown_entry(name: str, owner: os.stat_result, directory_fd: int | None = None) -> None:
+    # Use a descriptor, because the owner could meanwhile replace the entry with a hard link to one
+    # of root's files.
+    fd = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory_fd)
     try:
         status = os.fstat(fd)
         if stat.S_ISREG(status.st_mode) and status.st_nlink > 1:
@@ -410,23 +424,27 @@ def _give(name: str, owner: os.stat_result, folder_fd: int | None = None) -> Non
 
 
 def old_copies(paths: Iterable[Path]) -> list[Path]:
-    """Those of a former state that need not be kept any more: the newest three are, and all of a
-    week."""
+    """Return the copies of earlier states that may be deleted.
+
+    The newest three copies are kept, as are all copies from the last week.
+    """
     copies = sorted(paths, key=lambda path: path.stat().st_mtime, reverse=True)
     oldest_s = time.time() - KEPT_S
     return [path for path in copies[KEPT_COPIES:] if path.stat().st_mtime < oldest_s]
 
 
 def has_unit() -> bool:
-    """Whether systemd runs a server on this machine, as scripts/install sets it up; for hints."""
-    folders = ("/etc/systemd/system", "/usr/lib/systemd/system")
-    return any(Path(folder, _UNIT).exists() for folder in folders)
+    """Check whether HeroCtl's systemd unit is installed on this machine, for use in hints."""
+    directories = ("/etc/systemd/system", "/usr/lib/systemd/system")
+    return any(Path(directory, _SYSTEMD_UNIT).exists() for directory in directories)
 
 
 @cache
 def is_unit() -> bool:
-    """Whether this process is that server, and no other one of the same machine; for hints."""
+    """Check whether this process runs in HeroCtl's systemd unit, for use in hints."""
     try:
-        return _UNIT in Path("/proc/self/cgroup").read_text(encoding="utf-8", errors="replace")
+        return _SYSTEMD_UNIT in Path("/proc/self/cgroup").read_text(
+            encoding="utf-8", errors="replace"
+        )
     except OSError:
         return False

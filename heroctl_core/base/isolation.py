@@ -27,12 +27,12 @@ class Isolation:
         try:
             return compute()
         except Exception as error:  # noqa: BLE001 – it is logged, and reported by the caller
-            self.failures[part] = _describe(error)
+            self.failures[part] = _describe_error(error)
             _log_once(part, self.failures[part])
             return fallback
 
 
-def _describe(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     """Describe an error. The message of an unexpected one is omitted: it may quote stored data."""
     if isinstance(error, HeroctlError):
         return error.message

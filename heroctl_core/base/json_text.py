@@ -1,7 +1,7 @@
-"""JSON from outside as values, read strictly: what is wrong is told with line and column.
+"""Strict parsing of untrusted JSON, with line and column numbers in errors, and JSON diffs.
 
-Pure. Strict: no key twice, no NaN, no half characters. Numbers are what JSON says they are. No
-message shows a value: it may be a secret.
+Duplicate keys, NaN and lone surrogates are rejected. Numbers follow the JSON specification. Error
+messages never quote a value, because it may be a secret. All functions are pure.
 """
 
 from __future__ import annotations
@@ -21,51 +21,53 @@ from .redaction import is_plain_word
 from .text import Unreadable, place
 
 Path = tuple[str | int, ...]
-Place = tuple[int, int]  # line and column, both from 1
+Place = tuple[int, int]  # line and column, both starting at 1
 
 _SPACE: Final = re.compile(r"[ \t\r\n]*")
-_BEGIN: Final = re.compile(r'[\[{][\[{\s]*(?:"|//|/\*)|//|/\*')
+_JSON_START: Final = re.compile(r'[\[{][\[{\s]*(?:"|//|/\*)|//|/\*')
 _CONSTANT: Final = re.compile(r"NaN|-?Infinity")
-_VALUES: Final = "allowed: text in double quotes, a number, true, false, null, {...} and [...]"
-Pair = tuple[Any, Any]  # before and after; None where there is nothing
+_ALLOWED_VALUES: Final = (
+    "allowed: text in double quotes, a number, true, false, null, {...} and [...]"
+)
+Pair = tuple[Any, Any]  # the old and new value; None if absent
 
 
-def is_meant(text: str, at: int = 0) -> bool:
-    """True for what begins as JSON does, and as no YAML that people write by hand."""
-    return bool(_BEGIN.match(text, skip_space(text, at)))
+def is_meant(text: str, offset: int = 0) -> bool:
+    """Check whether the text starts like JSON rather than like handwritten YAML."""
+    return bool(_JSON_START.match(text, skip_space(text, offset)))
 
 
-def skip_space(text: str, at: int) -> int:
-    """Where the next character stands that is no white space."""
-    return _SPACE.match(text, at).end()  # type: ignore[union-attr]
+def skip_space(text: str, offset: int) -> int:
+    """Return the index of the first non-whitespace character at or after `offset`."""
+    return _SPACE.match(text, offset).end()  # type: ignore[union-attr]
 
 
 def load(text: str) -> Any:
-    """The value of a text that is one JSON value; Unreadable for anything else."""
+    """Parse text that contains exactly one JSON value, or raise TextParseError."""
     value, end = load_next(text, 0)
     if end < len(text):
-        raise Unreadable("there is more text behind the value", *place(text[:end]))
+        raise Unreadable("there is extra text after the value", *place(text[:end]))
     return value
 
 
-def load_next(text: str, at: int) -> tuple[Any, int]:
-    """The value that begins there, and where the next thing behind it stands."""
-    at = skip_space(text, at)
+def load_next(text: str, offset: int) -> tuple[Any, int]:
+    """Parse the JSON value at `offset`; return it and the index of the next token."""
+    offset = skip_space(text, offset)
     try:
-        value, end = _STRICT.raw_decode(text, at)
-        if text.find("\\u", at, end) >= 0:  # only these can be half of a pair
+        value, end = _STRICT_DECODER.raw_decode(text, offset)
+        if text.find("\\u", offset, end) >= 0:  # Only these escapes can produce a lone surrogate.
             json.dumps(value, ensure_ascii=False).encode()
     except json.JSONDecodeError as error:
-        raise _syntax(text, error) from error
+        raise _convert_syntax_error(text, error) from error
     except (ValueError, RecursionError) as error:
-        locate(text, at)
-        raise Unreadable("JSON that cannot be kept", *place(text[:at])) from error
+        locate(text, offset)
+        raise Unreadable("this JSON value cannot be stored", *place(text[:offset])) from error
     return value, skip_space(text, end)
 
 
 @dataclass(slots=True)
 class Located:
-    """Where each value and each key of a JSON value stands."""
+    """The line and column of each value and each key in a JSON document."""
 
     places: dict[Path, Place] = field(default_factory=dict)
     keys: dict[Path, Place] = field(default_factory=dict)
@@ -76,115 +78,127 @@ def find_line_starts(text: str) -> list[int]:
     return [0, *(match.end() for match in re.finditer("\n", text))]
 
 
-def locate(text: str, at: int = 0, line_starts: list[int] | None = None) -> Located:
-    """The places in the JSON value that begins there; Unreadable for what is JSON, but not strict.
-    Its syntax must be right up to the first such place. Pass `line_starts` to locate many values
-    in one text without scanning it for each."""
-    walk = _Walk(text, line_starts or find_line_starts(text))
-    walk.value(at, ())
-    return walk.found
+def locate(text: str, offset: int = 0, line_starts: list[int] | None = None) -> Located:
+    """Return the positions of all values and keys in the JSON value at `offset`.
+
+    Raise TextParseError at the first violation of strict JSON. The syntax must be valid up to that
+    point. Pass `line_starts` to locate many values in one text without rescanning it.
+    """
+    scanner = _PositionScanner(text, line_starts or find_line_starts(text))
+    scanner.scan_value(offset, ())
+    return scanner.positions
 
 
-class _Walk:
-    """Goes through a text that JSON's own reader, which forgets all places, has read before."""
+class _PositionScanner:
+    """A scanner that records positions in text that the standard JSON parser has accepted."""
 
     def __init__(self, text: str, line_starts: list[int]) -> None:
-        self.found = Located()
+        self.positions = Located()
         self._text = text
-        self._lines = line_starts
+        self._line_starts = line_starts
 
-    def value(self, at: int, path: Path) -> int:
-        """Takes the value that begins there; where it ends."""
-        at = skip_space(self._text, at)
-        self.found.places[path] = self._place(at)
-        if self._text[at] not in "[{":
-            return self._scalar(at)[1]
+    def scan_value(self, offset: int, path: Path) -> int:
+        """Record the positions within the value at `offset`, and return where it ends."""
+        offset = skip_space(self._text, offset)
+        self.positions.places[path] = self._position_at(offset)
+        if self._text[offset] not in "[{":
+            return self._scan_scalar(offset)[1]
         if len(path) >= limits.NESTING:
-            raise self._wrong(f"nested deeper than {limits.NESTING} levels", at)
-        is_map, number, at = self._text[at] == "{", 0, skip_space(self._text, at + 1)
-        while self._text[at] not in "]}":
-            here = (*path, number)
+            raise self._build_error(f"nested deeper than {limits.NESTING} levels", offset)
+        is_map, index, offset = self._text[offset] == "{", 0, skip_space(self._text, offset + 1)
+        while self._text[offset] not in "]}":
+            child_path = (*path, index)
             if is_map:
-                here, at = self._key(at, path)
-            at = skip_space(self._text, self.value(at, here))
-            number += 1
-            if self._text[at] == ",":
-                at = skip_space(self._text, at + 1)
-        return at + 1
+                child_path, offset = self._scan_key(offset, path)
+            offset = skip_space(self._text, self.scan_value(offset, child_path))
+            index += 1
+            if self._text[offset] == ",":
+                offset = skip_space(self._text, offset + 1)
+        return offset + 1
 
-    def _key(self, at: int, path: Path) -> tuple[Path, int]:
-        key, end = self._scalar(at)
-        here = (*path, key)
-        if here in self.found.keys:
-            line = self.found.keys[here][0]
-            raise self._wrong(
-                f"{key if is_plain_word(key) else HIDDEN}: duplicate key, first in line {line}", at
+    def _scan_key(self, offset: int, path: Path) -> tuple[Path, int]:
+        key, end = self._scan_scalar(offset)
+        child_path = (*path, key)
+        if child_path in self.positions.keys:
+            line = self.positions.keys[child_path][0]
+            raise self._build_error(
+                f"{key if is_plain_word(key) else HIDDEN}: duplicate key, first in line {line}",
+                offset,
             )
-        self.found.keys[here] = self._place(at)
-        return here, skip_space(self._text, end) + 1  # behind the colon
+        self.positions.keys[child_path] = self._position_at(offset)
+        return child_path, skip_space(self._text, end) + 1  # Skip the colon.
 
-    def _scalar(self, at: int) -> tuple[Any, int]:
-        if constant := _CONSTANT.match(self._text, at):
-            raise self._wrong(f"{constant[0]} is no JSON value; {_VALUES}", at)
+    def _scan_scalar(self, offset: int) -> tuple[Any, int]:
+        if constant := _CONSTANT.match(self._text, offset):
+            raise self._build_error(f"{constant[0]} is not a JSON value; {_ALLOWED_VALUES}", offset)
         try:
-            value, end = _PLAIN.raw_decode(self._text, at)
-        except ValueError as error:  # its syntax is right
-            raise self._wrong("a number of too many digits: quote this", at) from error
+            value, end = _LENIENT_DECODER.raw_decode(self._text, offset)
+        except ValueError as error:  # The syntax is known to be valid.
+            raise self._build_error("the number has too many digits: quote this", offset) from error
         if isinstance(value, str) and re.search("[\ud800-\udfff]", value):
-            raise self._wrong("an escape is half a character: write the character itself", at)
+            raise self._build_error(
+                "an escape is a lone surrogate: write the character itself", offset
+            )
         return value, end
 
-    def _place(self, at: int) -> Place:
-        line = bisect(self._lines, at)
-        return line, at - self._lines[line - 1] + 1
+    def _position_at(self, offset: int) -> Place:
+        line = bisect(self._line_starts, offset)
+        return line, offset - self._line_starts[line - 1] + 1
 
-    def _wrong(self, what: str, at: int) -> Unreadable:
-        return Unreadable(what, *self._place(at))
+    def _build_error(self, problem: str, offset: int) -> Unreadable:
+        return Unreadable(problem, *self._position_at(offset))
 
 
-def _syntax(text: str, error: json.JSONDecodeError) -> Unreadable:
-    """What is wrong, in our words: those of the library differ between releases of Python."""
-    at = skip_space(text, error.pos)
-    before = text[:at].rstrip()
-    here = text[at : at + 1]
+def _convert_syntax_error(text: str, error: json.JSONDecodeError) -> Unreadable:
+    """Describe a syntax error in our own words, because json's messages vary by version."""
+    offset = skip_space(text, error.pos)
+    before = text[:offset].rstrip()
+    character = text[offset : offset + 1]
     if error.msg.startswith("Unterminated"):
-        what = "this text has no closing quote"
+        problem = "this string has no closing quote"
     elif error.msg.startswith("Invalid control"):
-        at, what = error.pos, "a line break or tab in a text; write \\n or \\t"
+        offset, problem = error.pos, "a string contains a line break or tab; write \\n or \\t"
     elif error.msg.startswith("Invalid \\"):
-        at, what = error.pos, "an unknown escape; write a backslash twice, as in C:\\\\data"
-    elif here == "," and text[skip_space(text, at + 1) :][:1] in ("}", "]"):
-        what = "a comma behind the last item: remove it"
-    elif before.endswith(",") and here in ("}", "]"):
-        at, what = len(before) - 1, "a comma behind the last item: remove it"
-    elif here == "":
-        what = "the text ends here, in the middle" if before else "the text is empty"
-    elif here in ("/", "#"):
-        what = "JSON has no comments: remove this one, or write YAML"
+        offset, problem = (
+            error.pos,
+            "unknown escape sequence; double the backslash, as in C:\\\\data",
+        )
+    elif character == "," and text[skip_space(text, offset + 1) :][:1] in ("}", "]"):
+        problem = "trailing comma after the last item: remove it"
+    elif before.endswith(",") and character in ("}", "]"):
+        offset, problem = len(before) - 1, "trailing comma after the last item: remove it"
+    elif character == "":
+        problem = "the text ends unexpectedly" if before else "the text is empty"
+    elif character in ("/", "#"):
+        problem = "JSON has no comments: remove this one, or write YAML"
     elif error.msg.startswith("Expecting property"):
-        what = "a key must be in double quotes"
+        problem = "a key must be in double quotes"
     elif error.msg.startswith("Expecting ':'"):
-        what = "a colon is missing before this"
-    elif error.msg.startswith("Expecting ','") and text[at - 1].isspace() | (here in "\"'[{"):
-        what = "a comma is missing before this"
+        problem = "a colon is missing before this"
+    elif error.msg.startswith("Expecting ','") and text[offset - 1].isspace() | (
+        character in "\"'[{"
+    ):
+        problem = "a comma is missing before this"
     else:
-        what = f"this is no JSON value; {_VALUES}"
-    return Unreadable(what, *place(text[:at]))
+        problem = f"this is not a JSON value; {_ALLOWED_VALUES}"
+    return Unreadable(problem, *place(text[:offset]))
 
 
-def _mapping(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _build_unique_dict(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     result = dict(pairs)
     if len(result) < len(pairs):
-        raise ValueError("a key is there twice")
+        raise ValueError("duplicate key")
     return result
 
 
-def _constant(name: str) -> Never:
-    raise ValueError(f"{name} is no JSON")
+def _reject_constant(name: str) -> Never:
+    raise ValueError(f"{name} is not valid JSON")
 
 
-_PLAIN: Final = json.JSONDecoder()
-_STRICT: Final = json.JSONDecoder(object_pairs_hook=_mapping, parse_constant=_constant)
+_LENIENT_DECODER: Final = json.JSONDecoder()
+_STRICT_DECODER: Final = json.JSONDecoder(
+    object_pairs_hook=_build_unique_dict, parse_constant=_reject_constant
+)
 
 
 def differences(
@@ -226,9 +240,9 @@ def _find_changes(
     changes: list[_FieldChange] = []
     total_length = 0
     for step, pair in children:
-        found = _find_changes(*pair, (*steps, step), path_length + len(step))
-        changes += found
-        total_length += sum(change.path_length for change in found)
+        child_changes = _find_changes(*pair, (*steps, step), path_length + len(step))
+        changes += child_changes
+        total_length += sum(change.path_length for change in child_changes)
         if total_length > limits.DIFF_PATH_BYTES:
             return [_FieldChange(steps, path_length, (old, new))]
     return changes
@@ -247,7 +261,7 @@ def replace_non_json(value: Any, depth: int = 0) -> Any:
 
 
 def is_same(old: Any, new: Any) -> bool:
-    """True for equal values only; Python itself takes 1, 1.0 and true for the same."""
-    if type(old) is type(new) is str:  # most are
+    """Compare two JSON values strictly. Unlike `==`, treat 1, 1.0 and true as different."""
+    if type(old) is type(new) is str:  # This is the common case.
         return bool(old == new)
     return json.dumps(old, sort_keys=True) == json.dumps(new, sort_keys=True)

@@ -88,7 +88,7 @@ class NonBlockingLogHandler(logging.Handler):
         self._queue: list[bytes] = []
         self._unwritten_bytes = 0
         self._flush_timed_out = self._is_closed = False
-        threading.Thread(target=self._run, name="heroctl-log", daemon=True).start()
+        threading.Thread(target=self._run_writer, name="heroctl-log", daemon=True).start()
 
     def emit(self, record: logging.LogRecord) -> None:
         """Write or queue one record, or count it as dropped."""
@@ -96,7 +96,7 @@ class NonBlockingLogHandler(logging.Handler):
             with self._changed:
                 if not self._repeats.allows(record):
                     return
-            line = self._encode(record)
+            line = self._encode_record(record)
         except Exception:  # noqa: BLE001 - a handler must not raise into the code that logs
             self.handleError(record)
             return
@@ -126,15 +126,17 @@ class NonBlockingLogHandler(logging.Handler):
             self._changed.notify_all()
         super().close()
 
-    def _encode(self, record: logging.LogRecord) -> bytes:
+    def _encode_record(self, record: logging.LogRecord) -> bytes:
         return (self.format(record) + "\n").encode(errors="backslashreplace")
 
-    def _run(self) -> None:
+    def _run_writer(self) -> None:
         while not self._is_closed:
             with self._changed:
                 self._changed.wait_for(lambda: self._queue or self._is_closed, _REPORT_EVERY_S)
                 lines, self._queue = self._queue, []
-            failed = sum(len(batch) for batch in _batch(lines) if not self._write(b"".join(batch)))
+            failed = sum(
+                len(batch) for batch in _batch_lines(lines) if not self._write(b"".join(batch))
+            )
             with self._changed:
                 self.dropped_lines += failed
             self._report_losses()
@@ -156,7 +158,7 @@ class NonBlockingLogHandler(logging.Handler):
 
     def _write_warning(self, message: str) -> bool:
         record = logging.LogRecord("heroctl.log", logging.WARNING, __file__, 0, message, (), None)
-        return self._write(self._encode(record))
+        return self._write(self._encode_record(record))
 
     def _write(self, data: bytes) -> bool:
         """Write all of `data`; return False if the descriptor fails."""
@@ -172,7 +174,7 @@ class NonBlockingLogHandler(logging.Handler):
         return True
 
 
-def _batch(lines: list[bytes]) -> Iterator[list[bytes]]:
+def _batch_lines(lines: list[bytes]) -> Iterator[list[bytes]]:
     """Group lines into writes that a pipe does not interleave with those of other processes."""
     batch: list[bytes] = []
     size_bytes = 0

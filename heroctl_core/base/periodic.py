@@ -1,4 +1,4 @@
-"""What a node does on its own now and then: a duty is a function that looks whether it is due."""
+"""Run a node's periodic background tasks. Each task decides for itself whether work is due."""
 
 from __future__ import annotations
 
@@ -17,62 +17,65 @@ log = logging.getLogger("heroctl.duties")
 Duty = Callable[[], object]
 
 
-def unless(is_paused: Callable[[], bool], *duties: Duty) -> list[Duty]:
-    """The same duties, which do nothing while it is paused."""
+def unless(is_paused: Callable[[], bool], *tasks: Duty) -> list[Duty]:
+    """Wrap `tasks` so that they do nothing while `is_paused()` returns True."""
 
-    def resting(duty: Duty) -> Duty:
-        return wraps(duty)(lambda: None if is_paused() else duty())
+    def make_pausable(task: Duty) -> Duty:
+        return wraps(task)(lambda: None if is_paused() else task())
 
-    return [resting(duty) for duty in duties]
+    return [make_pausable(task) for task in tasks]
 
 
 class Duties:
-    """A thread that calls every duty once in `every_s` seconds."""
+    """A background thread that calls each of its tasks every `every_s` seconds."""
 
-    def __init__(self, *duties: Duty, every_s: float = INTERVAL_S) -> None:
-        self._duties = duties
+    def __init__(self, *tasks: Duty, every_s: float = INTERVAL_S) -> None:
+        self._tasks = tasks
         self._every_s = every_s
-        self._failures: dict[Duty, Exception] = {}  # of the last call
+        self._failures: dict[Duty, Exception] = {}  # the error of each task's last call
         self._stopped = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="heroctl-duties", daemon=True)
+        self._thread = threading.Thread(
+            target=self._run_until_stopped, name="heroctl-duties", daemon=True
+        )
 
     def start(self) -> None:
         self._thread.start()
 
     def close(self, wait_s: float | None = None) -> None:
-        """Returns when nothing is done any more, at the latest after `wait_s` seconds."""
+        """Stop the thread and wait for running tasks, for at most `wait_s` seconds if given."""
         self._stopped.set()
         if self._thread.is_alive():
             self._thread.join(wait_s)
 
     def run_all(self) -> None:
-        """Calls every duty once; one that fails keeps no other from its turn."""
-        for duty in self._duties:
+        """Call every task once. A task that fails does not prevent the others from running."""
+        for task in self._tasks:
             try:
-                duty()
-            except HeroctlError as error:  # it is tried again after the interval
-                if self._record_failure(duty, error):
-                    log.warning("%s: %s", duty.__qualname__, error)
-            except Exception as error:  # a defect of one: without this thread certificates run out
-                if self._record_failure(duty, error):
-                    log.exception("%s failed", duty.__qualname__)
+                task()
+            except HeroctlError as error:  # The task is retried after the interval.
+                if self._record_failure(task, error):
+                    log.warning("%s: %s", task.__qualname__, error)
+            # A bug in one task must not end this thread, or certificates would expire.
+            except Exception as error:
+                if self._record_failure(task, error):
+                    log.exception("%s failed", task.__qualname__)
             else:
-                if self._failures.pop(duty, None) is not None:
-                    log.info("%s works again", duty.__qualname__)
+                if self._failures.pop(task, None) is not None:
+                    log.info("%s works again", task.__qualname__)
 
     def list_warnings(self) -> list[str]:
-        """Return a warning for each duty whose last call hit an unexpected error. Thread-safe."""
+        """Return a warning for each task whose last call hit an unexpected error. Thread-safe."""
         return [
-            f"the periodic task {duty.__qualname__} fails with {type(error).__name__}: see the log"
-            for duty, error in self._failures.copy().items()
+            f"the periodic task {task.__qualname__} fails with {type(error).__name__}: see the log"
+            for task, error in self._failures.copy().items()
             if not isinstance(error, HeroctlError)
         ]
 
-    def _record_failure(self, duty: Duty, error: Exception) -> bool:
+    def _record_failure(self, task: Duty, error: Exception) -> bool:
         """Record a failure, and return whether it differs from that of the previous call."""
-        previous, self._failures[duty] = self._failures.get(duty), error
+        previous, self._failures[task] = self._failures.get(task), error
         return repr(previous) != repr(error)
 
-    def _run(self) -> None:
+    def _run_until_stopped(self) -> None:
         while not self._stopped.wait(self._every_s):
             self.run_all()

@@ -1,12 +1,12 @@
-"""When the schedule of a cron line is due. The door of croniter. Must not know the clock.
+"""Compute the due times of cron expressions. This is the croniter adapter; it reads no clock.
 
-A line means the time that clocks on the wall show. Where they are put forward, what the skipped
-hour had runs once, right after it; where they are put back, the repeated hour counts once, the
-first time. `elapsed` is for work that has to go on through such a night: as with cron(8) a line
-whose hour is a star or a step counts the repeated hour both times.
+An expression refers to local wall-clock time. When daylight saving time skips an hour, the runs in
+that hour happen once, immediately after it. When an hour is repeated, only its first occurrence
+counts. `iter_with_repeated_hour` is for work that must continue through such a night: as in
+cron(8), an expression whose hour is `*` or a step runs in both occurrences.
 
-croniter knows the corners of the syntax. What happens when clocks change is decided here, because
-libraries differ there.
+croniter handles the details of the syntax. Clock changes are handled here, because libraries
+disagree about them.
 """
 
 from __future__ import annotations
@@ -25,197 +25,219 @@ from croniter.croniter import CroniterBadCronError, CroniterBadDateError
 
 from .. import limits
 
-_EXAMPLES: Final = 'five fields as in "0 3 * * *" (minute, hour, day, month, weekday)'
+_ALLOWED_FORMAT: Final = 'five fields as in "0 3 * * *" (minute, hour, day, month, weekday)'
 _FIELDS: Final = ("minute", "hour", "day", "month", "weekday")
 _WEEKDAY: Final = 4
 _WEEKDAYS: Final = (
     *("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"),
 )
-_RANDOM_FIELDS: Final = re.compile(r"\b[RH]\b", re.IGNORECASE)  # MAR and THU are none
+_RANDOM_FIELDS: Final = re.compile(r"\b[RH]\b", re.IGNORECASE)  # This does not match MAR or THU.
 _RANGE: Final = re.compile(r"([0-9a-z]+)-([0-9a-z]+)(?:/0*([1-9][0-9]*))?")
-_SAMPLED_DAYS: Final = 40  # enough to tell how far apart the times are
+_SAMPLED_DAYS: Final = 40  # enough to estimate the gaps between runs
 
 
 def complaint(line: str) -> str | None:
-    """What is wrong with a cron line, together with what is allowed; None when it is valid.
+    """Return what is wrong with a cron expression and what is allowed, or None if it is valid.
 
-    Strict: five fields only, and neither `R` (random) nor `H` (hashed): a backup must run at the
-    same time on every node. A line that never fires, such as 30 February, is refused too.
+    Only the five-field form is accepted. `R` (random) and `H` (hashed) are rejected, because a
+    backup must be due at the same time on every node. So is an expression that never fires, such as
+    one for February 30.
     """
     if len(line) > limits.CRON_BYTES:
         return f"has {len(line)} characters, the limit is {limits.CRON_BYTES}"
     fields = line.split()
     if len(fields) != 5:
-        return f"has {len(fields)} fields; allowed: {_EXAMPLES}"
+        return f"has {len(fields)} fields; allowed: {_ALLOWED_FORMAT}"
     if _RANDOM_FIELDS.search(line):
-        return f"has a random or hashed field; allowed: {_EXAMPLES}"
-    for place, field in enumerate(fields):
+        return f"has a random or hashed field; allowed: {_ALLOWED_FORMAT}"
+    for position, field in enumerate(fields):
         try:
-            _cron(" ".join(field if other == place else "*" for other in range(5)))
+            _build_croniter(" ".join(field if other == position else "*" for other in range(5)))
         except CroniterBadCronError:
-            return f'is no cron line: "{field}" is no {_FIELDS[place]}; allowed: {_EXAMPLES}'
+            problem = f'"{field}" is not a valid {_FIELDS[position]}'
+            return f"is not a cron expression: {problem}; allowed: {_ALLOWED_FORMAT}"
     try:
-        _cron(line).get_next(float)
+        _build_croniter(line).get_next(float)
     except CroniterBadDateError:
         return "never fires"
     return None
 
 
 def zone_complaint(name: str) -> str | None:
-    """What is wrong with the name of a time zone, together with what is allowed; None: nothing."""
+    """Return what is wrong with a time zone name and what is allowed, or None if it is valid."""
     try:
         ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError, RecursionError):  # it imports each part
-        return "is no time zone; allowed: as in UTC or Europe/Lisbon"
+    # ZoneInfo imports each part of the name as a package, which can exceed the recursion limit.
+    except (ZoneInfoNotFoundError, ValueError, OSError, RecursionError):
+        return "is not a time zone; allowed: a name such as UTC or Europe/Lisbon"
     return None
 
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """A valid cron line in a time zone. Times are milliseconds since 1970, UTC."""
+    """A valid cron expression in a time zone. All times are in Unix milliseconds."""
 
     line: str
     timezone: str = "UTC"
 
     def after(self, time_ms: int) -> Iterator[int]:
-        """Every time behind `time_ms`, the next one first."""
-        wall = self._wall(time_ms)
-        times = _cron(self.line, wall.timestamp())
+        """Yield every due time after `time_ms`, earliest first."""
+        wall = self._to_wall_clock(time_ms)
+        times = _build_croniter(self.line, wall.timestamp())
         last_ms = time_ms
         while True:
-            found_ms = self._instant_ms(times.get_next(float))
-            if found_ms > last_ms:  # a skipped hour has one, a repeated one none the second time
-                last_ms = found_ms
-                yield found_ms
+            due_ms = self._from_wall_clock(times.get_next(float))
+            # A skipped hour yields one time, and the repeat of an hour yields none.
+            if due_ms > last_ms:
+                last_ms = due_ms
+                yield due_ms
 
     def until(self, time_ms: int) -> Iterator[int]:
-        """Every time up to and with `time_ms`, the newest first."""
-        # In a repeated hour clocks would show an hour more had they not been put back, and all that
-        # is up to there was due the first time.
-        wall = self._wall(time_ms, as_before=True) + timedelta(seconds=1)
-        times = _cron(self.line, wall.timestamp())
+        """Yield every due time up to and including `time_ms`, latest first."""
+        # During the repeat of an hour, use the offset from before the change, because every time in
+        # that hour was already due during its first occurrence.
+        wall = self._to_wall_clock(time_ms, use_earlier_offset=True) + timedelta(seconds=1)
+        times = _build_croniter(self.line, wall.timestamp())
         last_ms = time_ms + 1
         while True:
-            found_ms = self._instant_ms(times.get_prev(float))
-            if found_ms < last_ms:
-                last_ms = found_ms
-                yield found_ms
+            due_ms = self._from_wall_clock(times.get_prev(float))
+            if due_ms < last_ms:
+                last_ms = due_ms
+                yield due_ms
 
     def elapsed(self, time_ms: int) -> Iterator[int]:
-        """As `after`, but a line for every hour, or every few, runs in a repeated hour again."""
-        hour = self.line.split()[1]
-        return self._as_shown(time_ms, hour) if hour.startswith("*") else self.after(time_ms)
+        """Yield every due time after `time_ms`, including those in the repeat of an hour.
 
-    def _as_shown(self, time_ms: int, hour: str) -> Iterator[int]:
-        """Every time behind `time_ms` at which clocks show the line, also for the second time."""
+        The repeat counts only if the hour field is `*` or a step such as `*/2`.
+        """
+        hour = self.line.split()[1]
+        return (
+            self._iter_wall_clock_matches(time_ms, hour)
+            if hour.startswith("*")
+            else self.after(time_ms)
+        )
+
+    def _iter_wall_clock_matches(self, time_ms: int, hour: str) -> Iterator[int]:
+        """Yield every time after `time_ms` at which the wall clock matches, including repeats."""
         zone, last_s = ZoneInfo(self.timezone), time_ms // 1000
         while True:
-            offset_s = _offset_s(last_s + 1, zone)
-            times = _cron(self.line, last_s + offset_s)
-            while _offset_s(found_s := int(times.get_next(float)) - offset_s, zone) == offset_s:
-                last_s = found_s
-                yield found_s * 1000
-            # Clocks change before that: on from there, as they show it then.
-            changed_s = int(_change(last_s + 1, found_s, zone).timestamp())
+            offset_s = _utc_offset_s(last_s + 1, zone)
+            times = _build_croniter(self.line, last_s + offset_s)
+            while _utc_offset_s(due_s := int(times.get_next(float)) - offset_s, zone) == offset_s:
+                last_s = due_s
+                yield due_s * 1000
+            # The clocks change before that time, so continue from the change with the new offset.
+            changed_s = int(_find_offset_change(last_s + 1, due_s, zone).timestamp())
             last_s = changed_s - 1
-            skipped_s = _offset_s(changed_s, zone) - offset_s
-            if hour != "*" and found_s < changed_s + skipped_s:
+            skipped_s = _utc_offset_s(changed_s, zone) - offset_s
+            if hour != "*" and due_s < changed_s + skipped_s:
                 last_s = changed_s
                 yield changed_s * 1000
 
     def longest_gap_ms(self) -> int:
-        """The longest time without a run, as far as some days with runs tell."""
+        """Return the longest gap between two runs, estimated from a sample of days."""
         *_, day, month, weekday = self.line.split()
         days = islice(Schedule(f"0 0 {day} {month} {weekday}").after(0), _SAMPLED_DAYS)
-        minutes, hours, *_ = _cron(self.line).expanded
+        minutes, hours, *_ = _build_croniter(self.line).expanded
         times = [
             (60 * hour + minute) * 60_000
             for hour in (range(24) if "*" in hours else hours)
             for minute in (range(60) if "*" in minutes else minutes)
         ]
-        over_night = max(b - a for a, b in pairwise(days)) - times[-1] + times[0]
-        return max([over_night, *(b - a for a, b in pairwise(times))])
+        longest_between_days = max(b - a for a, b in pairwise(days)) - times[-1] + times[0]
+        return max([longest_between_days, *(b - a for a, b in pairwise(times))])
 
     def repeated_ms(self, since_ms: int, until_ms: int) -> int:
-        """By how much clocks were put back in that time."""
-        shown = self._wall(until_ms) - self._wall(since_ms)
-        return max(until_ms - since_ms - int(shown.total_seconds()) * 1000, 0)
+        """Return how far the wall clock was set back between `since_ms` and `until_ms`."""
+        wall_elapsed = self._to_wall_clock(until_ms) - self._to_wall_clock(since_ms)
+        return max(until_ms - since_ms - int(wall_elapsed.total_seconds()) * 1000, 0)
 
     def words(self) -> str:
-        """The line as people say it, as in `every day at 03:00 (UTC)`."""
+        """Describe the schedule in English, such as `every day at 03:00 (UTC)`."""
         minute, hour, day, month, weekday = self.line.split()
-        days, times = _days(day, month, weekday), _times(minute, hour)
+        days, times = _describe_days(day, month, weekday), _describe_times(minute, hour)
         if (day, month, weekday) == ("*", "*", "*") and times.startswith("every"):
             return f"{times} ({self.timezone})"
         return f"{days} {times} ({self.timezone})"
 
-    def _wall(self, time_ms: int, *, as_before: bool = False) -> datetime:
-        """What clocks on the wall show, as if it were UTC: croniter knows no time zones then."""
+    def _to_wall_clock(self, time_ms: int, *, use_earlier_offset: bool = False) -> datetime:
+        """Return the local wall-clock time labeled as UTC, so that croniter ignores time zones."""
         instant = datetime.fromtimestamp(time_ms // 1000, UTC)
         local = instant.astimezone(ZoneInfo(self.timezone))
-        offset = local.replace(fold=0).utcoffset() if as_before else local.utcoffset()
+        offset = local.replace(fold=0).utcoffset() if use_earlier_offset else local.utcoffset()
         return instant + (offset or timedelta())
 
-    def _instant_ms(self, wall_s: float) -> int:
-        """When clocks show that the first time; for a time that they skip, when they go on."""
+    def _from_wall_clock(self, wall_s: float) -> int:
+        """Return the first instant at which the wall clock shows `wall_s`.
+
+        For a time that a clock change skips, return the instant of the change.
+        """
         zone = ZoneInfo(self.timezone)
         naive = datetime.fromtimestamp(wall_s, UTC).replace(tzinfo=None)
         instant = naive.replace(tzinfo=zone).astimezone(UTC)
         if instant.astimezone(zone).replace(tzinfo=None) != naive:
-            # Skipped: with the offset of afterwards it is before the change, with the other behind.
+            # The time was skipped. With the later offset it falls before the change, and with the
+            # earlier offset after it.
             before = naive.replace(tzinfo=zone, fold=1).astimezone(UTC)
-            instant = _change(int(before.timestamp()), int(instant.timestamp()), zone)
+            instant = _find_offset_change(int(before.timestamp()), int(instant.timestamp()), zone)
         return int(instant.timestamp()) * 1000
 
 
-def _cron(line: str, start_s: float = 0.0) -> croniter:
-    """The times of a line before and after that one, as cron(8) has them."""
+def _build_croniter(line: str, start_s: float = 0.0) -> croniter:
+    """Build a croniter that starts at `start_s` and interprets the expression as cron(8) does."""
     _, _, day, _, weekday = fields = line.lower().split()
-    plain = []
-    for place, field in enumerate(fields):
-        parts = ",".join(_without_range(place, part) for part in field.split(",")).split(",")
-        plain.append(",".join(dict.fromkeys(parts)))  # croniter is quadratic in repeated parts
-    return croniter(" ".join(plain), start_s, day_or=_either(day, weekday))
+    expanded = []
+    for position, field in enumerate(fields):
+        parts = ",".join(_expand_range(position, part) for part in field.split(",")).split(",")
+        expanded.append(",".join(dict.fromkeys(parts)))  # croniter is quadratic in repeated parts.
+    return croniter(" ".join(expanded), start_s, day_or=_matches_day_or_weekday(day, weekday))
 
 
-def _either(day: str, weekday: str) -> bool:
-    """Whether a day has to fit only one of the two fields: not if one begins with a star (*/2)."""
+def _matches_day_or_weekday(day: str, weekday: str) -> bool:
+    """Check whether a date needs to match only one of the day and weekday fields.
+
+    It must match both if either field starts with `*`, as `*/2` does.
+    """
     return not (day.startswith("*") or weekday.startswith("*"))
 
 
-def _without_range(place: int, part: str) -> str:
-    """The part with the values of a range in its place, because croniter takes 3-3 for all."""
-    lowest, highest = croniter.RANGES[place]
-    numbers = {**croniter.ALPHACONV[place], "l": highest}
-    if not (found := _RANGE.fullmatch(part)):
+def _expand_range(position: int, part: str) -> str:
+    """Expand a range to a list of values, because croniter treats 3-3 as "every value"."""
+    lowest, highest = croniter.RANGES[position]
+    numbers = {**croniter.ALPHACONV[position], "l": highest}
+    if not (match := _RANGE.fullmatch(part)):
         return part
     try:
-        first, last = (int(end) if end.isdigit() else numbers[end] for end in found.group(1, 2))
+        first, last = (int(end) if end.isdigit() else numbers[end] for end in match.group(1, 2))
     except KeyError:
         return part
-    if max(first, last) > (7 if place == _WEEKDAY else highest):
+    if max(first, last) > (7 if position == _WEEKDAY else highest):
         return part
-    values = [*range(first, highest + 1), *range(lowest, last + 1)]  # as in 22-2
+    # The range wraps around, as in 22-2.
+    values = [*range(first, highest + 1), *range(lowest, last + 1)]
     if first <= last:
         values = [*range(max(first, lowest), last + 1)]
-    return ",".join(map(str, values[:: int(found[3] or 1)]))
+    return ",".join(map(str, values[:: int(match[3] or 1)]))
 
 
-def jitter_ms(cluster_id: str, scheduled_ms: int, most_s: int) -> int:
-    """By how much a run is late, at most `most_s`: the same on every node, another one for every
-    cluster, so that many of them do not meet at one destination."""
+def jitter_ms(cluster_id: str, scheduled_ms: int, max_s: int) -> int:
+    """Return a deterministic delay of at most `max_s` seconds for a scheduled run.
+
+    It is the same on every node but differs between clusters, so that clusters that share a
+    destination do not all upload at once.
+    """
     digest = sha256(f"{cluster_id} {scheduled_ms}".encode()).digest()
-    return int.from_bytes(digest[:8]) % (most_s * 1000 + 1)
+    return int.from_bytes(digest[:8]) % (max_s * 1000 + 1)
 
 
-def _offset_s(time_s: int, zone: ZoneInfo) -> int:
-    """By how much clocks are ahead of UTC at that time."""
+def _utc_offset_s(time_s: int, zone: ZoneInfo) -> int:
+    """Return the zone's UTC offset in seconds at the given time."""
     offset = datetime.fromtimestamp(time_s, zone).utcoffset()
     return int((offset or timedelta()).total_seconds())
 
 
-def _change(before_s: int, after_s: int, zone: ZoneInfo) -> datetime:
-    """The instant between these two from which clocks show what they do at the second."""
+def _find_offset_change(before_s: int, after_s: int, zone: ZoneInfo) -> datetime:
+    """Find the instant between `before_s` and `after_s` at which the UTC offset changes."""
     offset = datetime.fromtimestamp(after_s, zone).utcoffset()
     while after_s - before_s > 1:
         middle_s = (before_s + after_s) // 2
@@ -226,49 +248,53 @@ def _change(before_s: int, after_s: int, zone: ZoneInfo) -> datetime:
     return datetime.fromtimestamp(after_s, UTC)
 
 
-def _times(minute: str, hour: str) -> str:
-    """The times of a day: `at 03:00`, `every 6 hours at minute 0`."""
-    minute, hour = _evenly(minute, 60), _evenly(hour, 24)
+def _describe_times(minute: str, hour: str) -> str:
+    """Describe the times of day, such as `at 03:00` or `every 6 hours at minute 0`."""
+    minute, hour = _expand_uneven_step(minute, 60), _expand_uneven_step(hour, 24)
     if minute.isdigit() and all(part.isdigit() for part in hour.split(",")):
-        return "at " + _listed(f"{int(part):02d}:{int(minute):02d}" for part in hour.split(","))
-    hours = _steps(hour, "hour")
+        return "at " + _join_with_and(
+            f"{int(part):02d}:{int(minute):02d}" for part in hour.split(",")
+        )
+    hours = _describe_interval(hour, "hour")
     if minute == "*" or _is_step(minute):
-        every = _steps(minute, "minute")
+        every = _describe_interval(minute, "minute")
         return every if hour == "*" else f"{every} of {hours}"
     return f"{hours} at minute {minute}"
 
 
-def _evenly(field: str, whole: int) -> str:
-    """The field, with the times themselves in the place of steps that are not all equally long:
-    after minute 56 of */7 comes 0."""
+def _expand_uneven_step(field: str, period: int) -> str:
+    """Expand a step that does not divide `period` evenly to a list of its values.
+
+    For example, `*/7` is not "every 7 minutes", because minute 0 follows minute 56.
+    """
     if not _is_step(field):
         return field
     step = int(field[2:])
-    if whole % step:
-        return ",".join(map(str, range(0, whole, step)))
+    if period % step:
+        return ",".join(map(str, range(0, period, step)))
     return "*" if step == 1 else field
 
 
-def _days(day: str, month: str, weekday: str) -> str:
-    """The days of a year."""
-    found = []
+def _describe_days(day: str, month: str, weekday: str) -> str:
+    """Describe the days on which the schedule runs, such as `on Monday and Friday`."""
+    phrases = []
     if day not in ("*", "?"):
-        found.append(f"day {day} of the month")
+        phrases.append(f"day {day} of the month")
     if weekday not in ("*", "?"):
-        found.append(_weekdays(weekday))
+        phrases.append(_describe_weekdays(weekday))
     months = "" if month == "*" else f" in month {month}"
-    link = " or on " if _either(day, weekday) else " and only on "
-    return (f"on {link.join(found)}" if found else "every day") + months
+    conjunction = " or on " if _matches_day_or_weekday(day, weekday) else " and only on "
+    return (f"on {conjunction.join(phrases)}" if phrases else "every day") + months
 
 
-def _weekdays(field: str) -> str:
+def _describe_weekdays(field: str) -> str:
     parts = field.split(",")
     if all(part.isdigit() for part in parts):
-        return _listed(_WEEKDAYS[int(part) % 7] for part in parts)
+        return _join_with_and(_WEEKDAYS[int(part) % 7] for part in parts)
     return f"weekday {field}"
 
 
-def _steps(field: str, unit: str) -> str:
+def _describe_interval(field: str, unit: str) -> str:
     if field == "*":
         return f"every {unit}"
     if _is_step(field):
@@ -280,6 +306,6 @@ def _is_step(field: str) -> bool:
     return field.startswith("*/") and field[2:].isdigit()
 
 
-def _listed(parts: Iterable[str]) -> str:
-    *most, last = parts
-    return f"{', '.join(most)} and {last}" if most else last
+def _join_with_and(parts: Iterable[str]) -> str:
+    *leading, last = parts
+    return f"{', '.join(leading)} and {last}" if leading else last

@@ -1,7 +1,7 @@
-"""Files that hold one secret each: a key, a token, a password, an address with a secret in it.
+"""Read files that each contain one secret: a key, token, password or URL with credentials.
 
-People write them with editors, shells, password managers and container engines; here is the one
-rule for what they mean. Must not know what a secret is for.
+Such files come from editors, shells, password managers and container engines, and this module
+defines the single rule for interpreting them. It must not depend on what a secret is used for.
 """
 
 from __future__ import annotations
@@ -22,33 +22,40 @@ _QUOTES: Final = ("'", '"', "`")
 
 
 def credential_path(path: Path | str, environ: Mapping[str, str] | None = None) -> Path:
-    """The file that systemd handed in under the same base name, else `path` itself; so also for an
-    empty line, which our unit hands in when there was no file."""
-    folder = _credentials(environ)
-    if folder is not None:
-        credential = folder / Path(path).name
+    """Return the systemd credential with the same base name as `path`, or else `path`.
+
+    A credential that is just an empty line is ignored. The systemd unit passes one when the file
+    does not exist.
+    """
+    directory = _find_credentials_dir(environ)
+    if directory is not None:
+        credential = directory / Path(path).name
         if credential.is_file() and credential.stat().st_size > 1:
             return credential
     return Path(path)
 
 
 def is_exposed(path: Path | str) -> bool:
-    """Whether others can read the file that is taken for `path`. False when it is out of reach:
-    whoever needs the file says so."""
-    found = credential_path(path)
+    """Check whether other users can read the secret file that `path` resolves to.
+
+    Return False if the file is inaccessible. The code that needs the file reports that error.
+    """
+    resolved = credential_path(path)
     try:
-        return found.parent != _credentials(None) and is_open_to_others(found, found.stat())
+        return resolved.parent != _find_credentials_dir(None) and is_open_to_others(
+            resolved, resolved.stat()
+        )
     except OSError:
         return False
 
 
 def read_bytes(path: Path | str, environ: Mapping[str, str] | None = None) -> bytes:
-    """The content of a secret file as it is; FileFault when others can read it."""
-    found = credential_path(path, environ)
-    # The folder of credentials is private itself, and its files have the mode that systemd gives.
-    is_credential = found.parent == _credentials(environ)
-    check_is_path(path, found)
-    return read_private(found, max_bytes=limits.KEY_FILE_BYTES, any_mode=is_credential)
+    """Return the raw content of a secret file, or raise FileFault if others can read it."""
+    resolved = credential_path(path, environ)
+    # The credentials directory is private itself, and systemd chooses the mode of its files.
+    is_credential = resolved.parent == _find_credentials_dir(environ)
+    check_is_path(path, resolved)
+    return read_private(resolved, max_bytes=limits.KEY_FILE_BYTES, any_mode=is_credential)
 
 
 def check_is_path(given: Path | str, resolved: Path | None = None) -> None:
@@ -56,40 +63,45 @@ def check_is_path(given: Path | str, resolved: Path | None = None) -> None:
     if not (os.path.lexists(resolved or given) or looks_like_path(given)):
         raise FileFault(
             f"{HIDDEN}: no such file or directory",
-            hint="give the path of a file that contains the secret, not the secret itself",
+            hint="pass the path of a file that contains the secret, not the secret itself",
         )
 
 
 def read_secret(path: Path | str, *, has_any_text: bool = False) -> str:
-    """The secret in a file, without byte order mark and outer white space. FileFault when others
-    can read it, it is empty, or has quotes around it or characters that nobody sees; these belong
-    to the secret where it `has_any_text`, as a password that somebody chose. No message shows it.
+    """Read a secret from a file, without any byte order mark or surrounding whitespace.
+
+    Set `allow_any_text` for a secret such as a user-chosen password, in which quotes and invisible
+    characters are legitimate.
+
+    Raises:
+        FileFault: Other users can read the file, it is empty, or the secret is enclosed in quotes
+            or contains invisible characters. The message never quotes the secret.
     """
     return secret_in(read_bytes(path), str(path), has_any_text=has_any_text)
 
 
 def secret_in(data: bytes, name: str, *, has_any_text: bool = False) -> str:
-    """The same for the content of a file, or a copy of it, that messages call `name`."""
+    """Extract a secret from file content as `read_secret` does. Errors refer to it as `name`."""
     try:
         text = decode(data).strip()
     except Unreadable:
-        raise FileFault(f"{name} is no text", hint="save it as UTF-8") from None
+        raise FileFault(f"{name} is not valid text", hint="save it as UTF-8") from None
     if not text:
-        raise FileFault(f"{name} is empty", hint="put the secret into it, or name another file")
-    fault = None if has_any_text else around(text)
-    if fault is not None:
-        raise FileFault(f"{name} {fault}")
+        raise FileFault(f"{name} is empty", hint="write the secret to it, or specify another file")
+    problem = None if has_any_text else around(text)
+    if problem is not None:
+        raise FileFault(f"{name} {problem}")
     return text
 
 
 def around(text: str) -> str | None:
-    """What stands around or in a secret and is no part of it, or None."""
+    """Describe quotes or stray characters that were pasted along with a secret, if any."""
     if len(text) > 1 and text[0] == text[-1] and text[0] in _QUOTES:
         return "has quotes around the secret: remove them"
     return typed_fault(" ".join(text.split()))
 
 
-def _credentials(environ: Mapping[str, str] | None) -> Path | None:
-    """The folder of the credentials that systemd hands in."""
-    folder = (os.environ if environ is None else environ).get("CREDENTIALS_DIRECTORY")
-    return Path(folder) if folder else None
+def _find_credentials_dir(environ: Mapping[str, str] | None) -> Path | None:
+    """Return systemd's credentials directory, or None if it is not set."""
+    directory = (os.environ if environ is None else environ).get("CREDENTIALS_DIRECTORY")
+    return Path(directory) if directory else None

@@ -1,8 +1,9 @@
-"""Bytes from outside as text: one rule for documents, configurations, request bodies and secrets.
+"""Decode and check untrusted text in documents, configurations, request bodies and secrets.
 
-Pure. Must not know what the text means. Characters that nobody sees, or that a word processor put
-there, make a name another one than it seems; the rules of state/ must not ask for them here,
-because nodes of other releases apply the same commands."""
+The functions are pure and must not depend on what the text means. Invisible characters, and those
+inserted by word processors, make a name differ from how it looks. The rules in state/ must not call
+these checks, because nodes of other releases apply the same commands.
+"""
 
 from __future__ import annotations
 
@@ -12,73 +13,82 @@ import re
 import unicodedata
 from typing import Final
 
-_MARKS: Final = (  # the longer one first: that of UTF-32 begins as that of UTF-16 does
+_BYTE_ORDER_MARKS: Final = (  # Longest first, because the UTF-32 mark starts with the UTF-16 mark.
     (codecs.BOM_UTF32_LE, "utf-32-le"),
     (codecs.BOM_UTF32_BE, "utf-32-be"),
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
     (codecs.BOM_UTF8, "utf-8"),
 )
-# Controls, spaces that look like the plain one, what turns the reading, and what has no width.
-_UNSEEN: Final = (
+# Control characters, lookalike spaces, bidirectional controls and zero-width characters.
+_INVISIBLE: Final = (
     "\x00-\x1f\x7f-\xa0\xad\u034f\u061c\u115f\u1160\u1680\u17b4\u17b5\u180e\u2000-\u200b\u200e\u200f"
     "\u2028-\u202f\u205f-\u206f\u2800\u3164\ufeff\uffa0\ufff9-\ufffb\ud800-\udfff\U000e0000-\U000e007f"
 )
-_JOINERS: Final = "\u200c\u200d"  # some languages need them in words
+_JOINERS: Final = "\u200c\u200d"  # Some languages need these inside words.
 _SPACES: Final = " \u3000"
 _TYPOGRAPHIC: Final = (
     "\xab\xbb\u2010-\u2015\u2018-\u201f\u2039\u203a\u2212\u301d-\u301f\uff02\uff07"
 )
 _STRAY: Final = re.compile(
-    f"[{_UNSEEN}{_JOINERS}]|^[{_SPACES}{_TYPOGRAPHIC}]|[{_SPACES}{_TYPOGRAPHIC}]\\Z"
+    f"[{_INVISIBLE}{_JOINERS}]|^[{_SPACES}{_TYPOGRAPHIC}]|[{_SPACES}{_TYPOGRAPHIC}]\\Z"
 )
 _STRAY_UNQUOTED: Final = re.compile(
-    f"[{_UNSEEN}]|^[{_JOINERS}{_SPACES}{_TYPOGRAPHIC}]|[{_JOINERS}{_SPACES}]\\Z"
+    f"[{_INVISIBLE}]|^[{_JOINERS}{_SPACES}{_TYPOGRAPHIC}]|[{_JOINERS}{_SPACES}]\\Z"
 )
 _NAME: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
 NAME_RULE: Final = "1 to 63 letters, digits, '.', '-' and '_', with a letter or digit at both ends"
 
 
 class Unreadable(ValueError):
-    """A text that cannot be read: what is wrong, and where; line and column count from 1."""
+    """Text cannot be decoded or parsed. `line` and `column` both start at 1."""
 
-    def __init__(self, what: str, line: int = 1, column: int = 1) -> None:
-        super().__init__(f"line {line}, column {column}: {what}")
-        self.what, self.line, self.column = what, line, column
+    def __init__(self, problem: str, line: int = 1, column: int = 1) -> None:
+        super().__init__(f"line {line}, column {column}: {problem}")
+        self.what, self.line, self.column = problem, line, column
 
 
 def decode(data: bytes) -> str:
-    """The text in `data`, without a byte order mark: UTF-8, or what Windows calls Unicode.
+    """Decode UTF-8, UTF-16 or UTF-32 text and strip any byte order mark.
 
-    Raises Unreadable. No message shows any of the text: it may be a secret.
+    Raises:
+        TextParseError: The data is not valid text. The message never quotes it, because it may be a
+            secret.
     """
-    mark, encoding = next((pair for pair in _MARKS if data.startswith(pair[0])), (b"", ""))
+    mark, encoding = next(
+        (pair for pair in _BYTE_ORDER_MARKS if data.startswith(pair[0])), (b"", "")
+    )
     data = data[len(mark) :]
     if data and not data.strip(b"\0"):
-        raise Unreadable("nothing but zero bytes, as a power cut leaves a file")
-    encoding = encoding or _guessed(data)
+        raise Unreadable("contains only zero bytes, which a power failure can cause")
+    encoding = encoding or _guess_encoding(data)
     try:
         return data.decode(encoding)
     except UnicodeDecodeError as error:
         if encoding != "utf-8":
-            raise Unreadable(f"is no whole {encoding[:6].upper()}: save it as UTF-8") from error
+            raise Unreadable(f"is not valid {encoding[:6].upper()}: save it as UTF-8") from error
         before = data[: error.start].decode()
-        raise Unreadable("a byte that is no UTF-8: save it as UTF-8", *place(before)) from error
+        raise Unreadable(
+            "contains a byte that is not valid UTF-8: save it as UTF-8", *place(before)
+        ) from error
 
 
 def from_base64(text: str) -> bytes:
-    """What `text` says in base64, also in lines, as `base64 FILE` writes it. ValueError for
-    anything else, without any of it."""
+    """Decode base64 text, which may be split into lines as `base64 FILE` does.
+
+    Raises:
+        ValueError: The text is not base64. The message does not quote it.
+    """
     return base64.b64decode("".join(text.split()), validate=True)
 
 
 def place(before: str) -> tuple[int, int]:
-    """Line and column, both from 1, of what comes behind this text."""
+    """Return the line and column, both starting at 1, of the character that follows `before`."""
     return before.count("\n") + 1, len(before) - before.rfind("\n")
 
 
-def _guessed(data: bytes) -> str:
-    """The encoding of a text without a mark, whose first character is one of ASCII."""
+def _guess_encoding(data: bytes) -> str:
+    """Guess the encoding of text that has no byte order mark and starts with ASCII."""
     if data[:1] and data[1:2] == b"\0" and data[:1] != b"\0":
         return "utf-16-le"
     if data[:1] == b"\0" and data[1:2] not in (b"", b"\0"):
@@ -87,34 +97,37 @@ def _guessed(data: bytes) -> str:
 
 
 def check_name(name: str) -> str:
-    """`name`, when a cluster or node may be called so; ValueError otherwise."""
+    """Return `name` if it is a valid cluster or node name, or raise ValueError."""
     if not _NAME.fullmatch(name):
-        raise ValueError(f"{name!r} is no name; allowed: {NAME_RULE}")
+        raise ValueError(f"{name!r} is not a valid name; allowed: {NAME_RULE}")
     return name
 
 
 def stray_unquoted(text: str) -> str | None:
-    """The first character that nobody means in a value that stands in a document without quotes: an
-    invisible one, a space at an edge, a typographic quote or dash at the begin."""
-    found = _STRAY_UNQUOTED.search(text)
-    return None if found is None else found[0]
+    """Return the first probably unintended character in an unquoted document value, if any.
+
+    That is an invisible character, a leading or trailing space, or a leading typographic quote or
+    dash.
+    """
+    match = _STRAY_UNQUOTED.search(text)
+    return None if match is None else match[0]
 
 
 def called(character: str) -> str:
-    """How people find a character: U+00A0 (no-break space)."""
+    """Describe a character by its code point and name, such as `U+00A0 (no-break space)`."""
     name = unicodedata.name(character, "control character").lower()
     return f"U+{ord(character):04X} ({name})"
 
 
 def typed_fault(text: str) -> str | None:
-    """Why a name, label, host or pattern is another one than it seems, or None."""
+    """Explain why a name, label, host or pattern differs from how it looks, or return None."""
     if text.isascii() and text.isprintable() and " " not in (text[:1], text[-1:]):
-        return None  # nearly every one; each write asks
+        return None  # This is the fast path; every write calls this function.
     stray = _STRAY.search(text)
     if stray is not None:
-        return f"has {called(stray[0])} in it: remove that"
-    usual = unicodedata.normalize("NFC", text)
-    if usual != text:
-        other = next(new for old, new in zip(text, usual, strict=False) if old != new)
-        return f"has a character in parts, as macOS writes file names: write {called(other)}"
+        return f"has {called(stray[0])} in it: remove that character"
+    normalized = unicodedata.normalize("NFC", text)
+    if normalized != text:
+        composed = next(new for old, new in zip(text, normalized, strict=False) if old != new)
+        return f"has a decomposed character, as in macOS file names: write {called(composed)}"
     return None

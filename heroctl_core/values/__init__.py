@@ -1,1 +1,1 @@
-"""What callers get and give. `from heroctl_core import Job` loads nothing else: no engine."""
+"""The value types of the public API. Importing them does not load the Raft engine."""

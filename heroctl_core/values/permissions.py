@@ -1,4 +1,4 @@
-"""Who may do what, as values: rules, policies, roles, tokens, and one decision."""
+"""Value types for access control: rules, policies, roles, tokens and decisions."""
 
 from __future__ import annotations
 
@@ -13,31 +13,55 @@ from ..base.clock import LAST_MS, time_as_given
 from .value import shown
 
 
-@lru_cache(maxsize=10_000)  # fnmatch keeps 256, and compiles anew what is beyond that
+@lru_cache(maxsize=10_000)  # fnmatch caches only 256 patterns and recompiles the rest.
 def matcher(glob: str) -> Callable[[str], re.Match[str] | None]:
-    """Tells whether a name fits one pattern: * ? [abc], where * also takes "/"."""
+    """Compile a glob (`*`, `?`, `[abc]`) into a match function. `*` also matches "/"."""
     return re.compile(translate(glob)).match
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """Allows or denies actions on the resources whose name fits a glob."""
+    """An access rule that allows or denies actions on resources whose names match a glob.
 
-    resource: str  # one of state.rights.RESOURCES
-    name: str  # glob: * ? [abc]; * also matches "/"
-    actions: tuple[str, ...]  # of state.rights.ACTIONS
+    Attributes:
+        resource: The resource type, such as "job" or "secret", or "*" for all types.
+        name: A glob for resource names, with `*`, `?` and `[abc]`. `*` also matches "/".
+        actions: The actions, such as "read" or "write", or "*" for all actions.
+        effect: Either "allow" or "deny".
+    """
+
+    resource: str
+    name: str
+    actions: tuple[str, ...]
     effect: str = "allow"
 
     def fits(self, action: str, resource: str, name: str) -> bool:
-        """True when the rule says something about this."""
+        """Check whether the rule applies to an action on one named resource.
+
+        Args:
+            action: The action, such as "read".
+            resource: The resource type, such as "job".
+            name: The name of the resource.
+
+        Returns:
+            True if the rule applies, whatever its effect.
+        """
         return self.is_about(action, resource) and matcher(self.name)(name) is not None
 
     def is_about(self, action: str, resource: str) -> bool:
-        """True when the rule says something about this for some names."""
+        """Check whether the rule covers an action on a resource type, ignoring names.
+
+        Args:
+            action: The action, such as "read".
+            resource: The resource type, such as "job".
+
+        Returns:
+            True if the rule applies to at least some names.
+        """
         return self.resource in (resource, "*") and (action in self.actions or "*" in self.actions)
 
     def to_json(self) -> dict[str, Any]:
-        """The rule as in a document and in a row."""
+        """Return the rule in the form used by documents and stored rows."""
         return {
             "actions": list(self.actions),
             "effect": self.effect,
@@ -47,13 +71,21 @@ class Rule:
 
 
 def rules_of(fields: Iterable[Mapping[str, Any]]) -> tuple[Rule, ...]:
-    """The rules in a row."""
+    """Convert the rules stored in a policy row to `Rule` objects."""
     return tuple(Rule(f["resource"], f["name"], tuple(f["actions"]), f["effect"]) for f in fields)
 
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """A named list of rules."""
+    """A named list of access rules.
+
+    Attributes:
+        name: The name of the policy.
+        rules: The rules of the policy.
+        revision: The state revision of the last write, or 0 if the policy is not stored.
+        created_ms: The creation time, in Unix milliseconds.
+        modified_ms: The time of the last change, in Unix milliseconds.
+    """
 
     name: str
     rules: tuple[Rule, ...]
@@ -62,14 +94,21 @@ class Policy:
     modified_ms: int = 0
 
     def to_json(self) -> dict[str, Any]:
-        """The policy as JSON has it; the API puts what the cluster knows into `meta`."""
+        """Return the policy as a JSON object. The API moves cluster-managed fields to `meta`."""
         return {**shown("policy", self), "rules": [rule.to_json() for rule in self.rules]}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Decision:
-    """Whether something is allowed. `rule`, counted from 1, of `policy` decided; without one no
-    rule fits, or the token has expired. `role` brought the policy, None: the token names it."""
+    """The result of an authorization check.
+
+    Attributes:
+        allowed: Whether the action is allowed.
+        role: The role that granted the policy, or None if the token has the policy directly.
+        policy: The deciding policy, or None if no rule matched or the token has expired.
+        rule: The position of the deciding rule in `policy`, starting at 1.
+        expired: Whether the token has expired.
+    """
 
     allowed: bool
     role: str | None = None
@@ -79,7 +118,7 @@ class Decision:
 
     @property
     def why(self) -> str:
-        """The reason in words."""
+        """A human-readable explanation of the decision."""
         if self.expired:
             return "the token has expired"
         if self.policy is None:
@@ -89,14 +128,22 @@ class Decision:
         return f"rule {self.rule} of policy {self.policy}{by_role} {verb} it"
 
     def to_json(self) -> dict[str, Any]:
-        """As the API answers."""
-        where = {"role": self.role, "policy": self.policy, "rule": self.rule}
-        return {"allowed": self.allowed, **where, "why": self.why}
+        """Return the decision as the JSON object that the API sends."""
+        origin = {"role": self.role, "policy": self.policy, "rule": self.rule}
+        return {"allowed": self.allowed, **origin, "why": self.why}
 
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """A role as it was at `revision`. Who has it has its policies."""
+    """A named set of policies. A token with the role has all of its policies.
+
+    Attributes:
+        name: The name of the role.
+        policies: The names of its policies.
+        revision: The state revision of the last write.
+        created_ms: The creation time, in Unix milliseconds.
+        modified_ms: The time of the last change, in Unix milliseconds.
+    """
 
     name: str
     policies: tuple[str, ...]
@@ -105,13 +152,24 @@ class Role:
     modified_ms: int
 
     def to_json(self) -> dict[str, Any]:
-        """The role as JSON has it; the API puts what the cluster knows into `meta`."""
+        """Return the role as a JSON object. The API moves cluster-managed fields to `meta`."""
         return {**shown("role", self), "policies": list(self.policies)}
 
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """A token as it was at `revision`; nothing here opens a door."""
+    """The metadata of an access token. It contains nothing that can be used to authenticate.
+
+    Attributes:
+        name: The name of the token.
+        accessor: The public identifier of the token.
+        policies: The names of the policies that the token has directly.
+        roles: The names of its roles.
+        expires_ms: The expiry time in Unix milliseconds, or None if it never expires.
+        revision: The state revision of the last write.
+        created_ms: The creation time, in Unix milliseconds.
+        modified_ms: The time of the last change, in Unix milliseconds.
+    """
 
     name: str
     accessor: str
@@ -123,7 +181,7 @@ class Token:
     modified_ms: int
 
     def to_json(self) -> dict[str, Any]:
-        """The token as JSON has it; the API puts what the cluster knows into `meta`."""
+        """Return the token as a JSON object. The API moves cluster-managed fields to `meta`."""
         document = shown("token", self)
         expires_ms = document.pop("expires_ms")
         document["expires"] = None if expires_ms is None else time_as_given(expires_ms)
@@ -134,13 +192,19 @@ class Token:
 
 @dataclass(frozen=True, slots=True)
 class TokenWritten:
-    """A token that was made or changed; `text` only when it was made: nobody can show it again."""
+    """The result of creating or updating a token.
+
+    Attributes:
+        revision: The state revision right after the write.
+        accessor: The public identifier of the token.
+        text: The secret token if it was just created, otherwise None. It cannot be retrieved later.
+    """
 
     revision: int
     accessor: str
     text: str | None = field(default=None, repr=False)
 
     def to_json(self) -> dict[str, Any]:
-        """As the API answers."""
-        shown: dict[str, Any] = {"revision": self.revision, "accessor": self.accessor}
-        return shown if self.text is None else {**shown, "token": self.text}
+        """Return the result as the JSON object that the API sends."""
+        document: dict[str, Any] = {"revision": self.revision, "accessor": self.accessor}
+        return document if self.text is None else {**document, "token": self.text}

@@ -1,6 +1,6 @@
-"""What callers get of the catalogue: frozen values, the same embedded and over HTTP.
+"""Immutable values for catalog resources, identical for embedded nodes and HTTP clients.
 
-Standard library only: a program that only talks to a cluster loads no engine.
+This module needs only the standard library, so a client program does not load the Raft engine.
 """
 
 from __future__ import annotations
@@ -15,57 +15,92 @@ from .value import shown
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """A write that is on a quorum. `revision` is the state's revision right after it, and the one
-    that the row now has: the next `expect`. Only the status of a job leaves the row's as it was."""
+    """The result of a write that a quorum has committed.
+
+    Attributes:
+        revision: The state revision right after the write. It is also the row's new revision, so
+            pass it as the next `expect`. Writing a job's status does not change the row's revision.
+    """
 
     revision: int
 
     def to_json(self) -> dict[str, Any]:
-        """As the API answers."""
+        """Return the result as the JSON object that the API sends."""
         return {"revision": self.revision}
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One row as it is after `revision`, or what a deletion dropped. A secret's value is never in
-    it."""
+    """A watch event for one row. It never contains the value of a secret.
+
+    Attributes:
+        cursor: The position from which to resume the watch after this change.
+        revision: The state revision that made the change.
+        action: Either "put" or "delete".
+        kind: One of job, secret, setting, policy, role, token, ingress, node, lock or ext-NAME.
+        name: The name of the row.
+        value: The row after the change, or the deleted row: a Job, Secret, ExtensionRow and so on.
+    """
 
     cursor: str
     revision: int
     action: Literal["put", "delete"]
-    kind: str  # job | secret | setting | policy | role | token | ingress | node | lock | ext-NAME
+    kind: str
     name: str
-    value: Any  # a Job, Secret, Policy, ...; an ExtensionRow of an extension
+    value: Any
 
     def to_json(self) -> dict[str, Any]:
-        """As JSON has it."""
-        shown = {"cursor": self.cursor, "revision": self.revision, "action": self.action}
-        return {**shown, "kind": self.kind, "name": self.name, "value": self.value.to_json()}
+        """Return the change as a JSON object."""
+        document = {"cursor": self.cursor, "revision": self.revision, "action": self.action}
+        return {**document, "kind": self.kind, "name": self.name, "value": self.value.to_json()}
 
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A job as it was at `revision`."""
+    """A job definition and its last reported status.
+
+    Attributes:
+        name: The name of the job.
+        spec: The job definition, which may be any JSON object.
+        labels: The labels by which the job can be selected.
+        version: A counter that increases with each put that changes the job.
+        revision: The state revision of the last put.
+        created_ms: The creation time, in Unix milliseconds.
+        modified_ms: The time of the last change, in Unix milliseconds.
+        status: The status reported by the program that runs the job, or None.
+        status_ms: The time at which the status was written, in Unix milliseconds.
+        problem: The reason why this node cannot show the whole row, or None.
+    """
 
     name: str
     spec: dict[str, Any]
     labels: dict[str, str]
-    version: int  # rises when a put changes something
+    version: int
     revision: int
     created_ms: int
     modified_ms: int
-    status: dict[str, Any] | None = None  # what was observed, by whoever runs the job
+    status: dict[str, Any] | None = None
     status_ms: int | None = None
-    problem: str | None = None  # why this node cannot show the row completely
+    problem: str | None = None
 
     def to_json(self) -> dict[str, Any]:
-        """The job as JSON has it; the API puts what the cluster knows into `meta`."""
+        """Return the job as a JSON object. The API moves cluster-managed fields to `meta`."""
         return shown("job", self)
 
 
 @dataclass(frozen=True, slots=True)
 class Secret:
-    """A secret as it was at `revision`; `value` is None in a list, and never in repr."""
+    """A secret and its metadata.
+
+    Attributes:
+        name: The name of the secret.
+        metadata: Descriptive key-value pairs.
+        version: A counter that increases with each put that changes the secret.
+        revision: The state revision of the last write.
+        created_ms: The creation time, in Unix milliseconds.
+        modified_ms: The time of the last change, in Unix milliseconds.
+        value: The decrypted value, or None in a listing. `repr()` never shows it.
+    """
 
     name: str
     metadata: dict[str, str]
@@ -76,7 +111,7 @@ class Secret:
     value: bytes | None = field(default=None, repr=False)
 
     def to_json(self) -> dict[str, Any]:
-        """The secret as JSON has it; with its value, as text or base64, when it was read."""
+        """Return the secret as a JSON object, with its value as text or base64 if it was read."""
         document = shown("secret", self)
         del document["value"]
         if self.value is not None:
@@ -89,24 +124,46 @@ class Secret:
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """A setting as it was at `revision`."""
+    """A named configuration value.
+
+    Attributes:
+        name: The name of the setting.
+        value: Any JSON value, including null.
+        version: A counter that increases with each put that changes the value.
+        revision: The state revision of the last write.
+        created_ms: The creation time, in Unix milliseconds.
+        modified_ms: The time of the last change, in Unix milliseconds.
+        problem: The reason why this node cannot show the whole row, or None.
+    """
 
     name: str
-    value: Any  # what JSON can hold, null included
-    version: int  # rises when a put changes something
+    value: Any
+    version: int
     revision: int
     created_ms: int
     modified_ms: int
-    problem: str | None = None  # why this node cannot show the row completely
+    problem: str | None = None
 
     def to_json(self) -> dict[str, Any]:
-        """The setting as JSON has it; the API puts what the cluster knows into `meta`."""
+        """Return the setting as a JSON object. The API moves cluster-managed fields to `meta`."""
         return shown("setting", self)
 
 
 @dataclass(frozen=True, slots=True)
 class IngressRoute:
-    """A route as it was at `revision`."""
+    """An ingress route, which maps a host and path to a port of a job.
+
+    Attributes:
+        name: The name of the route.
+        host: The host name, which may be a wildcard.
+        path: The URL path at which the route starts.
+        job: The name of the target job.
+        port: The target port.
+        tls: Whether the route uses TLS.
+        revision: The state revision of the last write.
+        created_ms: The creation time, in Unix milliseconds.
+        modified_ms: The time of the last change, in Unix milliseconds.
+    """
 
     name: str
     host: str
@@ -119,13 +176,27 @@ class IngressRoute:
     modified_ms: int
 
     def to_json(self) -> dict[str, Any]:
-        """The route as JSON has it; the API puts what the cluster knows into `meta`."""
+        """Return the route as a JSON object. The API moves cluster-managed fields to `meta`."""
         return shown("ingress", self)
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A node as it was at `revision`."""
+    """A catalog entry for a machine that runs jobs. It is not a Raft member.
+
+    Attributes:
+        name: The name of the node.
+        address: The address of the node.
+        labels: The labels by which the node can be selected.
+        resources: The amount of each resource that the node has.
+        revision: The state revision of the last put.
+        created_ms: The creation time, in Unix milliseconds.
+        modified_ms: The time of the last change, in Unix milliseconds.
+        state: Either "ready" or "lost", or None if the node has never sent a heartbeat.
+        state_ms: The time at which the node entered that state, in Unix milliseconds.
+        ttl_s: The number of seconds after which a lost node is deleted, or None.
+        seen_ms: The time of the last heartbeat known to the leader. It is None in a stale read.
+    """
 
     name: str
     address: str
@@ -134,33 +205,42 @@ class Node:
     revision: int
     created_ms: int
     modified_ms: int
-    state: str | None = None  # ready | lost; None: it never sent a heartbeat
-    state_ms: int | None = None  # when it came into this state
-    ttl_s: int | None = None  # a node that is lost for so long is dropped
-    seen_ms: int | None = None  # its last heartbeat, as the leader knows; None in a stale read
+    state: str | None = None
+    state_ms: int | None = None
+    ttl_s: int | None = None
+    seen_ms: int | None = None
 
     def to_json(self) -> dict[str, Any]:
-        """The node as JSON has it; the API puts what the cluster knows into `meta`."""
+        """Return the node as a JSON object. The API moves cluster-managed fields to `meta`."""
         return shown("node", self)
 
 
 @dataclass(frozen=True, slots=True)
 class MetricSeries:
-    """One series with its labels. `samples` are (time in milliseconds, value) by time; a list of
-    series leaves them out. `least` and `most` are of all samples there, before they came in steps;
-    None where nobody looked at all."""
+    """A metric time series, identified by its name and labels.
+
+    Attributes:
+        series: The name of the metric.
+        labels: The labels of the series.
+        samples: Pairs of Unix milliseconds and value, oldest first. A listing omits them.
+        first_ms: The time of the oldest sample, in Unix milliseconds.
+        last_ms: The time of the newest sample, in Unix milliseconds.
+        last: The newest value.
+        least: The minimum before downsampling, or None if the samples were not all read.
+        most: The maximum before downsampling, or None if the samples were not all read.
+    """
 
     series: str
     labels: dict[str, str]
     samples: tuple[Sample, ...]
     first_ms: int
     last_ms: int
-    last: float  # the newest value
+    last: float
     least: float | None = None
     most: float | None = None
 
     def to_json(self) -> dict[str, Any]:
-        """The series as JSON has it; the API puts what the cluster knows into `meta`."""
+        """Return the series and its samples as a JSON object."""
         return {
             "kind": "metrics",
             "series": self.series,
@@ -176,46 +256,76 @@ class MetricSeries:
 
 @dataclass(frozen=True, slots=True)
 class HeldLock:
-    """A lock that somebody holds. Its `revision` is the fence: it rises with each holder."""
+    """A distributed lock that is currently held.
+
+    Attributes:
+        name: The name of the lock.
+        holder: A description of the process that holds it.
+        note: The holder's free-form note.
+        ttl_s: The number of seconds for which the lease lasts without a renewal.
+        revision: The fencing token, which increases with each new holder.
+        created_ms: The time at which the lock was acquired, in Unix milliseconds.
+        is_broken: Whether the lock was broken. It then cannot be renewed and expires after its TTL.
+        waiting: The waiters in order of arrival. A stale read does not include them.
+    """
 
     name: str
     holder: str
     note: str
     ttl_s: float
     revision: int
-    created_ms: int  # since when it is held
-    is_broken: bool = False  # it cannot be renewed, and is free after its ttl
-    waiting: tuple[str, ...] = ()  # who would hold it, the first to come first; not in a stale copy
+    created_ms: int
+    is_broken: bool = False
+    waiting: tuple[str, ...] = ()
 
     def to_json(self) -> dict[str, Any]:
-        """The lock as JSON has it; the API puts what the cluster knows into `meta`."""
+        """Return the lock as a JSON object. The API moves cluster-managed fields to `meta`."""
         return {**shown("lock", self), "waiting": list(self.waiting)}
 
 
 @dataclass(frozen=True, slots=True)
 class ExtensionRow:
-    """One row of an extension, as a watcher gets it."""
+    """A row of an extension table, as delivered to a watcher.
 
-    section: str  # ext-NAME
+    Attributes:
+        section: The name of the table, in the form ext-NAME.
+        name: The key of the row.
+        row: The content, which only the extension can interpret.
+    """
+
+    section: str
     name: str
     row: bytes
 
     def to_json(self) -> dict[str, Any]:
-        """As the API shows it: only the extension knows what is in the row."""
+        """Return the row as a JSON object, with its content in base64."""
         return {"kind": self.section, "name": self.name, "row": base64.b64encode(self.row).decode()}
 
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """How a cluster is, seen from one of its nodes."""
+    """The status of a cluster as seen by one of its nodes.
+
+    Attributes:
+        cluster: The name of the cluster.
+        node: The name of the reporting node.
+        version: The HeroCtl version of that node.
+        mode: The node's operating mode, which is a value of `Mode`.
+        leader: The name of the leader, or None if no leader is known.
+        has_quorum: Whether the node can reach a quorum.
+        is_ready: Whether the node would accept a write.
+        revision: The revision of the node's local state.
+        age_s: The maximum staleness of that state in seconds, or None if it was never up to date.
+        warnings: Problems that need an operator's attention.
+    """
 
     cluster: str
     node: str
     version: str
-    mode: str  # see raft.port.Mode
+    mode: str
     leader: str | None
     has_quorum: bool
-    is_ready: bool  # a write sent to this node would be taken
+    is_ready: bool
     revision: int
-    age_s: float | None  # how far its copy may be behind; None: it never was up to date
+    age_s: float | None
     warnings: list[str]

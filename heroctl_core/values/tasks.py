@@ -1,4 +1,4 @@
-"""Scheduled tasks and their runs, as values."""
+"""Value types for scheduled tasks and their runs."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import Any, Final
 from ..base.clock import rfc3339_ms, time_as_given
 from .value import shown
 
-# Those of a schedule are whole minutes.
-_TIMES: Final = {
+# The formatter of each timestamp. Scheduled times are whole minutes, so they omit milliseconds.
+_TIME_FORMATTERS: Final = {
     "due": time_as_given,
     "first": time_as_given,
     "noted": rfc3339_ms,
@@ -19,71 +19,99 @@ _TIMES: Final = {
 
 
 class TaskRunState(StrEnum):
-    """Of one run, or of due times that have none."""
+    """The state of a task run, or of scheduled times for which no run started."""
 
-    REQUESTED = "requested"  # by hand; whoever holds the task begins it
+    REQUESTED = "requested"  # Requested manually; the process that holds the task will start it.
     RUNNING = "running"
     DONE = "done"
-    FAILED = "failed"  # the function raised, the command ended with a code, or it took too long
-    LOST = "lost"  # its process ended or lost the task meanwhile: nobody knows how far it came
-    MISSED = "missed"  # nobody was there to begin it in time
-    UNKNOWN = "unknown"  # it was due or running when the cluster was restored
+    FAILED = "failed"  # The function raised, the command exited with an error, or it timed out.
+    LOST = "lost"  # Its process exited or lost the task, so its progress is unknown.
+    MISSED = "missed"  # No process was available to start it in time.
+    UNKNOWN = "unknown"  # It was due or running when the cluster was restored.
 
 
 @dataclass(frozen=True, slots=True)
 class TaskRun:
-    """One run of a task, or the word on due times without one. Times are milliseconds since 1970,
-    UTC. It stands for all times of the schedule from `first_ms` to `due_ms`; one by hand for none,
-    and its `due_ms` is when it was asked for."""
+    """One run of a task, or a record of scheduled times for which no run started.
+
+    A scheduled run covers all scheduled times from `first_ms` to `due_ms`. A manual run covers
+    none. All times are in Unix milliseconds.
+
+    Attributes:
+        due_ms: The last scheduled time that the run covers, or the time of a manual request.
+        first_ms: The first scheduled time that the run covers.
+        noted_ms: The time at which the run started or was given up.
+        state: The state of the run.
+        ended_ms: The time at which the run ended, or None.
+        runner: A description of the process that ran it.
+        fence: The fencing token of the task's lock, or 0 if the run never started.
+        attempt: The attempt number, starting at 1.
+        by: The actor who requested a manual run, or None for a scheduled run.
+        error: The error message, or None.
+    """
 
     due_ms: int
     first_ms: int
-    noted_ms: int  # when it began, or was given up
+    noted_ms: int
     state: TaskRunState = TaskRunState.RUNNING
     ended_ms: int | None = None
-    runner: str = ""  # the process, in words
-    fence: int = 0  # that of its lock; 0: nothing has begun
+    runner: str = ""
+    fence: int = 0
     attempt: int = 1
-    by: str | None = None  # who asked for one by hand
+    by: str | None = None
     error: str | None = None
 
     @property
     def has_begun(self) -> bool:
-        """Whether its work was done, or a part of it."""
+        """Whether the run started, and so may have done some or all of its work."""
         return self.fence > 0
 
     def to_json(self) -> dict[str, Any]:
-        """As the API and the command line show it."""
-        shown = asdict(self)
-        for name, text in _TIMES.items():
-            time_ms = shown.pop(f"{name}_ms")
-            shown[f"{name}_at"] = None if time_ms is None else text(time_ms)
-        return shown
+        """Return the run as the JSON object that the API and the command line show."""
+        document = asdict(self)
+        for name, format_time in _TIME_FORMATTERS.items():
+            time_ms = document.pop(f"{name}_ms")
+            document[f"{name}_at"] = None if time_ms is None else format_time(time_ms)
+        return document
 
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """A scheduled task as it was at `revision`. Its schedule is that of the process that had it
-    last."""
+    """A scheduled task. Its schedule is the one set by the process that held it last.
+
+    Attributes:
+        name: The name of the task.
+        cron: The cron expression.
+        zone: The time zone of the cron expression.
+        next_ms: The next due time, in Unix milliseconds. A time in the past means that the run was
+            missed or is waiting for the previous run to end. If it is None, see `problem`.
+        process: The process that holds the task. If it is None, the task does not run.
+        paused_by: The actor who paused the task, or None if it is not paused.
+        done_ms: The end of the last successful run in Unix milliseconds, or 0 if there was none.
+        runs: The last ten runs, newest first.
+        revision: The state revision of the last write.
+        created_ms: The creation time, in Unix milliseconds.
+        modified_ms: The time of the last change, in Unix milliseconds.
+        problem: The reason why this node cannot show the whole row, or None.
+    """
 
     name: str
     cron: str
     zone: str
-    # When it is due; past: it is missed, or waits until a run is over; None: see `problem`.
     next_ms: int | None
-    process: str | None  # that has it now, None: none does, so it does not run
-    paused_by: str | None  # None: it is not paused
-    done_ms: int  # when a run that was done ended last; 0: there was none
-    runs: tuple[TaskRun, ...]  # the last ten, the newest first
+    process: str | None
+    paused_by: str | None
+    done_ms: int
+    runs: tuple[TaskRun, ...]
     revision: int
     created_ms: int
     modified_ms: int
-    problem: str | None = None  # why this node cannot show the row completely
+    problem: str | None = None
 
     def to_json(self) -> dict[str, Any]:
-        """The task as JSON has it; the API puts what the cluster knows into `meta`."""
-        told = shown("task", self)
-        next_ms, done_ms = told.pop("next_ms"), told.pop("done_ms")
-        told["next_at"] = None if next_ms is None else time_as_given(next_ms)
-        told["done_at"] = rfc3339_ms(done_ms) if done_ms else None
-        return {**told, "runs": [run.to_json() for run in self.runs]}
+        """Return the task as a JSON object. The API moves cluster-managed fields to `meta`."""
+        document = shown("task", self)
+        next_ms, done_ms = document.pop("next_ms"), document.pop("done_ms")
+        document["next_at"] = None if next_ms is None else time_as_given(next_ms)
+        document["done_at"] = rfc3339_ms(done_ms) if done_ms else None
+        return {**document, "runs": [run.to_json() for run in self.runs]}

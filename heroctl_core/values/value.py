@@ -1,4 +1,4 @@
-"""How a value of a row is made, and how JSON shows it. Standard library only."""
+"""Build value objects from stored rows and serialize them. Uses only the standard library."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, ClassVar, Protocol, TypeVar
 
 
 class Value(Protocol):
-    """A row as users get it: a frozen dataclass."""
+    """The interface of a frozen dataclass that represents a row in the public API."""
 
     __dataclass_fields__: ClassVar[dict[str, Any]]
 
@@ -23,22 +23,23 @@ V = TypeVar("V", bound=Value)
 
 
 def value_of(kind: type[V], row: Mapping[str, Any]) -> V:
-    """The value of a row's fields; what the row has beside them is left out.
+    """Build a value object from a row's fields, ignoring fields that the class does not have.
 
-    Each read makes one: a frozen dataclass that is called takes three times as long.
+    This runs on every read, so it sets the slots directly: calling the constructor of a frozen
+    dataclass takes three times as long.
     """
     value: V = object.__new__(kind)
-    required, optional = _slots(kind)
-    for name, fill in required:
-        fill(value, row[name])
-    for name, fill, default in optional:
-        fill(value, row.get(name, default))
+    required, optional = _field_setters(kind)
+    for name, set_field in required:
+        set_field(value, row[name])
+    for name, set_field, default in optional:
+        set_field(value, row.get(name, default))
     return value
 
 
 @cache
-def _slots(kind: type[Any]) -> tuple[list[tuple[Any, ...]], list[tuple[Any, ...]]]:
-    """Name and setter of each field without a default, and with the default of the others."""
+def _field_setters(kind: type[Any]) -> tuple[list[tuple[Any, ...]], list[tuple[Any, ...]]]:
+    """Return (name, setter) for required fields and (name, setter, default) for the others."""
     slots = [
         (field.name, getattr(kind, field.name).__set__, field.default) for field in fields(kind)
     ]
@@ -46,8 +47,8 @@ def _slots(kind: type[Any]) -> tuple[list[tuple[Any, ...]], list[tuple[Any, ...]
 
 
 def shown(kind: str, value: Value) -> dict[str, Any]:
-    """The fields of a value as JSON has them, with its kind."""
-    document = {"kind": kind, **{name: getattr(value, name) for name in _names(type(value))}}
+    """Return the fields of a value as a JSON object that also includes its `kind`."""
+    document = {"kind": kind, **{name: getattr(value, name) for name in _field_names(type(value))}}
     if document.get("problem", "") is None:
         del document["problem"]
     return document
@@ -77,5 +78,5 @@ def _field_types(kind: type[Any]) -> dict[str, tuple[type, ...]]:
 
 
 @cache
-def _names(kind: type[Any]) -> tuple[str, ...]:
+def _field_names(kind: type[Any]) -> tuple[str, ...]:
     return tuple(field.name for field in fields(kind))

@@ -73,9 +73,9 @@ def test_backups_that_cannot_begin_leave_nothing_behind(
         with monkeypatch.context() as broken, pytest.raises(FileFault):
             broken.setattr(NodeBackups, "start", fail)
             plane.reload(config)
-        assert plane._duties._thread.is_alive()
+        assert plane._periodic_tasks._thread.is_alive()
         plane.reload(config)
-        assert plane._backing_up._scheduler is not None
+        assert plane._node_backups._scheduler is not None
         assert list(plane.alerts.deliveries) == ["ops"]
     with monkeypatch.context() as broken, pytest.raises(FileFault):
         broken.setattr(NodeBackups, "start", fail)

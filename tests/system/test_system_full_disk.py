@@ -150,7 +150,7 @@ def test_a_node_on_a_full_disk_is_read_only_until_there_is_room(node_disk: Path)
         wait(lambda: plane.status().mode is Mode.READ_ONLY)
         with pytest.raises(ReadOnly, match="no space") as caught:
             plane.jobs.put("more", {})
-        assert "make room" in str(caught.value.hint)
+        assert "free up space" in str(caught.value.hint)
         assert any("no space" in warning for warning in plane.status().raft.warnings)
         assert plane.jobs.get("job-0", consistency="stale").spec["value"]
         ballast.unlink()

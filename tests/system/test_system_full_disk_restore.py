@@ -98,7 +98,7 @@ def test_a_forced_bootstrap(tmp_path: Path) -> None:
         node = cluster.nodes["node-1"]
         lose_quorum(cluster)
         only_archive = archive.stat().st_size + MIB
-        for but, hint in ((0, "free some space"), (only_archive, "make room")):
+        for but, hint in ((0, "free some space"), (only_archive, "free up space")):
             disk.fill(but=but)
             code, said = restore(node, archive, "--force-bootstrap")
             assert code == 1 and "no space left" in said and hint in said

@@ -67,7 +67,7 @@ def test_a_node_on_a_full_disk_waits_for_room_and_loses_nothing(disk: Path) -> N
         with pytest.raises(ReadOnly, match="no space") as caught:
             plane.jobs.put("after", {})
         assert str(disk / "node") in str(caught.value)
-        assert "make room" in str(caught.value.hint)
+        assert "free up space" in str(caught.value.hint)
         assert plane.fault is None
         ballast.unlink()
         while plane.status().mode is Mode.READ_ONLY:

@@ -59,7 +59,7 @@ def test_an_answer_that_is_lost_twice_is_unknown(node: Callable[..., ScriptedNod
     there = node(None, None)
     with pytest.raises(OutcomeUnknown, match="request id") as caught:
         Client(there.address).write("PUT", "/v1/jobs/a", {})
-    assert "repeat it with the same request id" in str(caught.value.hint)
+    assert "retry with the same request id" in str(caught.value.hint)
     assert "is this the Raft port?" in str(caught.value.hint)
 
 

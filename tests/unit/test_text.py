@@ -21,10 +21,10 @@ def test_a_text_is_read_as_editors_and_shells_save_it(encoding: str) -> None:
 @pytest.mark.parametrize(
     ("data", "place", "said"),
     [
-        (b"a: 1\nb: J\xf6rg", (2, 5), "a byte that is no UTF-8: save it as UTF-8"),
-        ("ä: ".encode() + b"\xff", (1, 4), "no UTF-8"),
-        (bytes(4096), (1, 1), "as a power cut leaves a file"),
-        ("name".encode("utf-16")[:-1], (1, 1), "is no whole UTF-16"),
+        (b"a: 1\nb: J\xf6rg", (2, 5), "contains a byte that is not valid UTF-8: save it as UTF-8"),
+        ("ä: ".encode() + b"\xff", (1, 4), "not valid UTF-8"),
+        (bytes(4096), (1, 1), "which a power failure can cause"),
+        ("name".encode("utf-16")[:-1], (1, 1), "is not valid UTF-16"),
     ],
 )
 def test_what_is_no_text_is_told_with_its_place(
@@ -39,5 +39,5 @@ def test_what_is_no_text_is_told_with_its_place(
 @pytest.mark.parametrize("data", [b"\xe4\x00hya", "\xe4 a".encode("utf-16-be")[:-1]])
 def test_utf_16_without_a_mark_that_is_cut_off_is_unreadable(data: bytes) -> None:
     """It was a defect of the server, and a traceback of the command line."""
-    with pytest.raises(Unreadable, match="no whole UTF-16"):
+    with pytest.raises(Unreadable, match="not valid UTF-16"):
         decode(data)

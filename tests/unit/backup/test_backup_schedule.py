@@ -124,11 +124,11 @@ def test_a_line_in_words(line: str, words: str) -> None:
 @pytest.mark.parametrize(
     ("line", "cause"),
     [
-        ("0 /6 * * *", '"/6" is no hour'),
-        ("60 3 * * *", '"60" is no minute'),
-        ("0 3 * * mo", '"mo" is no weekday'),
-        ("0 3 0 * *", '"0" is no day'),
-        ("0 3 * * 5-9", '"5-9" is no weekday'),
+        ("0 /6 * * *", '"/6" is not a valid hour'),
+        ("60 3 * * *", '"60" is not a valid minute'),
+        ("0 3 * * mo", '"mo" is not a valid weekday'),
+        ("0 3 0 * *", '"0" is not a valid day'),
+        ("0 3 * * 5-9", '"5-9" is not a valid weekday'),
         ("0 3 * * * *", "has 6 fields"),
         ("@daily", "has 1 fields"),
         ("0 3 30 2 *", "never fires"),

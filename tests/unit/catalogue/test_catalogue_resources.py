@@ -76,7 +76,7 @@ def test_what_is_no_command_is_refused(catalogue: Catalogue) -> None:
         lambda: catalogue.submit(wrong, Actor("ci")),
         lambda: catalogue.transaction([wrong]),
     ):
-        with pytest.raises(CommandRejected, match="int is no command"):
+        with pytest.raises(CommandRejected, match="int is not a command"):
             ask()
 
 
@@ -206,25 +206,34 @@ def test_a_limit_is_a_number_from_one(catalogue: Catalogue, limit: Any) -> None:
         (["a"], "spec of job web is a list, not a map"),
         (
             {"since": date(2026, 1, 1)},
-            "spec of job web.since is a date, which JSON cannot hold: give text, as str()",
+            "spec of job web.since is a date, which JSON cannot hold: convert it to text with str",
         ),
         ({"a": [1, {"b": b"x"}]}, "spec of job web.a[1].b is bytes, which JSON cannot hold"),
-        ({"a": float("nan")}, "spec of job web.a is nan, which JSON cannot hold: give text"),
-        ({"a": {1, 2}}, "spec of job web.a is a set, which JSON cannot hold: give a list"),
-        ({"a": [float("-inf")]}, "spec of job web.a[0] is -inf, which JSON cannot hold: give text"),
+        (
+            {"a": float("nan")},
+            "spec of job web.a is nan, which JSON cannot hold: convert it to text",
+        ),
+        ({"a": {1, 2}}, "spec of job web.a is a set, which JSON cannot hold: pass a list"),
+        (
+            {"a": [float("-inf")]},
+            "spec of job web.a[0] is -inf, which JSON cannot hold: convert it to text",
+        ),
         (
             {"env": {False: "x"}},
-            "spec of job web.env has the key False, which is no text: give text",
+            "spec of job web.env has the key False, which is not text: convert it to text",
         ),
-        ({5: "x"}, "spec of job web has the key 5, which is no text: give text, as str() makes it"),
+        (
+            {5: "x"},
+            "spec of job web has the key 5, which is not text: convert it to text with str()",
+        ),
         (
             {Colour.RED: 1},
-            "has the key <Colour.RED: 'red'>, which is no text: give Colour.RED.value",
+            "has the key <Colour.RED: 'red'>, which is not text: pass Colour.RED.value",
         ),
         ({"a": 2**63}, f"spec of job web.a is {2**63}, beyond 64 bits"),
         ({"a": 10**5000}, "spec of job web.a is a number of 16610 bits, beyond 64 bits"),
-        ({"a": Colour.RED}, "is a Colour, which JSON cannot hold: give Colour.RED.value"),
-        ({"a": "\ud800"}, "spec of job web.a is no valid unicode text"),
+        ({"a": Colour.RED}, "is a Colour, which JSON cannot hold: pass Colour.RED.value"),
+        ({"a": "\ud800"}, "spec of job web.a is not valid Unicode text"),
     ],
 )
 def test_values_that_json_cannot_hold_are_refused(
@@ -300,12 +309,12 @@ def test_bad_names_are_refused(catalogue: Catalogue, name: Any) -> None:
         ({"a": 1}, "labels of job web.a is a number, not text: quote this"),
         (
             {"a": date(2026, 1, 1)},
-            "labels of job web.a is a date, not text: give text, as str() makes it",
+            "labels of job web.a is a date, not text: convert it to text with str()",
         ),
-        ({"a": Colour.RED}, "labels of job web.a is a Colour, not text: give Colour.RED.value"),
+        ({"a": Colour.RED}, "labels of job web.a is a Colour, not text: pass Colour.RED.value"),
         (
             {1: "a"},
-            "labels of job web has the key 1, which is no text: give text, as str() makes it",
+            "labels of job web has the key 1, which is no text: convert it to text with str()",
         ),
         ({"": "a"}, "labels of job web has an empty key"),
         (["a"], "labels of job web is a list, not a map of text to text"),

@@ -232,7 +232,7 @@ def test_a_command_that_cannot_be_encoded_is_refused(catalogue: Catalogue) -> No
         (lambda c: c.watches.open(notify=5), "notify is 5"),
         (lambda c: c.audit.list(limit=1 << 63), "limit is 9223372036854775808"),
         (lambda c: c.jobs.revert("web", to=1 << 64), "version cannot be encoded"),
-        (lambda c: c.submit("web"), "str is no command"),
+        (lambda c: c.submit("web"), "str is not a command"),
         (lambda c: c.members.remove(5), "member is 5"),
         (lambda c: c.members.transfer_leader(5), "to is 5"),
         (lambda c: c.metrics.expire("now"), "before_ms must be milliseconds"),

@@ -92,7 +92,7 @@ def test_what_stdin_cannot_say_is_told(
     """No text, as in a file, and more than the memory may hold: both ended with a traceback."""
     monkeypatch.setattr(limits, "TEXT_BYTES", 100)
     for stdin, told in (
-        (b"a: \xff", "stdin:1:4: a byte that is no UTF-8"),
+        (b"a: \xff", "stdin:1:4: contains a byte that is not valid UTF-8"),
         (b" " * 101, "more than 100 bytes"),
     ):
         done = cli("apply", "-f", "-", stdin=stdin)

@@ -161,7 +161,7 @@ def test_what_is_no_document_does_not_keep_rows(
     [
         ("kind: Kustomization\nresources: [web.yaml]\n", "kind is 'Kustomization'; allowed: node"),
         ("replicas: 3\n", "kind is missing; allowed: node"),
-        ("\0" * 100, "nothing but zero bytes"),
+        ("\0" * 100, "contains only zero bytes"),
     ],
 )
 def test_a_file_that_should_have_documents_and_has_none_stops_everything(

@@ -188,7 +188,7 @@ def test_a_service_that_opened_no_socket_is_named_with_the_way_to_open_one(
 def test_an_address_that_is_none_or_not_safe_is_refused(cli: Callable[..., Any], addr: str) -> None:
     """A token must not cross a network without TLS."""
     done = cli("job", "list", "--addr", addr)
-    assert done.code == 2 and ("needs TLS" in done.err or "is no address" in done.err)
+    assert done.code == 2 and ("needs TLS" in done.err or "is not a valid address" in done.err)
 
 
 def test_a_reader_that_goes_away_is_no_error(tmp_path: Path) -> None:

@@ -167,9 +167,9 @@ def test_what_is_no_text_is_refused() -> None:
     ("text", "wrong"),
     [
         ("a: " + "9" * 5000, r"f:1:4: a: 9{100} is ambiguous"),  # more digits than int() takes
-        ('{"a": ' + "9" * 5000 + "}", r"f:1:7: a number of too many digits: quote this"),
+        ('{"a": ' + "9" * 5000 + "}", r"f:1:7: the number has too many digits: quote this"),
         (r'a: "\ud800"', r"f:1:4: .*lone surrogate"),
-        (r'{"\ud800": 1}', r"f:1:2: .*half a character"),
+        (r'{"\ud800": 1}', r"f:1:2: .*a lone surrogate"),
         ('a: !!python/object/apply:os.system ["id"]', r"f:1:4: a: has the tag python/"),
         ("!!set {a, b}", r"f:1:1: has the tag set"),
     ],
@@ -192,7 +192,7 @@ def test_a_file_without_text_is_told_in_the_systems_words(tmp_path: Path) -> Non
     for name, words in (
         ("missing", "no such file or directory"),
         ("", "is a directory"),
-        ("binary:1:4", "a byte that is no UTF-8: save it as UTF-8"),
+        ("binary:1:4", "contains a byte that is not valid UTF-8: save it as UTF-8"),
     ):
         with pytest.raises(ConfigError) as caught:
             text_of(tmp_path / name.partition(":")[0])

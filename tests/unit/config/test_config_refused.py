@@ -42,8 +42,8 @@ def test_loopback_listeners_are_allowed(tmp_path: Path, address: str) -> None:
             "10.1.0.1:7100",
             "needs TLS; allowed: a loopback address, as in 127.0.0.1:7101, or https:",
         ),
-        ("10.1.0.1", "is no address; allowed: HOST:PORT"),
-        ("unix:/run/heroctl.sock", "is no address; allowed: HOST:PORT"),
+        ("10.1.0.1", "is not a valid address; allowed: HOST:PORT"),
+        ("unix:/run/heroctl.sock", "is not a valid address; allowed: HOST:PORT"),
     ],
 )
 def test_the_address_of_another_cluster(tmp_path: Path, address: str, said: str | None) -> None:

@@ -105,7 +105,7 @@ def test_an_existing_file_is_refused(tmp_path: Path) -> None:
     """Without overwrite the existing file stays, and the hint says how to replace it."""
     path = tmp_path / "a"
     write_atomic(path, b"old", overwrite=False)
-    with pytest.raises(UsageError, match="exists already") as caught:
+    with pytest.raises(UsageError, match="already exists") as caught:
         write_atomic(path, b"new", overwrite=False)
     assert "--overwrite" in str(caught.value.hint)
     assert path.read_bytes() == b"old"
@@ -173,14 +173,14 @@ def test_a_folder_that_is_not_there(tmp_path: Path, name: str) -> None:
 
 def test_a_folder_in_place_of_the_file(tmp_path: Path) -> None:
     """A folder is not replaced by a file."""
-    with pytest.raises(UsageError, match="is a folder"):
+    with pytest.raises(UsageError, match="is a directory"):
         write_atomic(tmp_path, b"")
 
 
 @pytest.mark.parametrize("path", ["", ".", "/", "~/snap.tar.gz"])
 def test_a_path_without_a_name(path: str) -> None:
     """An empty variable in a script ends with words, not with a traceback."""
-    with pytest.raises(UsageError, match="names no file"):
+    with pytest.raises(UsageError, match="is not a file name"):
         write_atomic(path, b"")
 
 

@@ -66,14 +66,14 @@ def test_what_was_shown_is_what_is_done(tmp_path: Path, monkeypatch: pytest.Monk
             with pytest.raises(CommandRejected, match=words):
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions(plan=name))
             assert _generation(plane) == 1
-        assert plane._runtime.call(lambda: plane._folder.mark("frozen")).result(WAIT_S) is None
+        assert plane._runtime.call(lambda: plane._data_dir.mark("frozen")).result(WAIT_S) is None
         serving = Peer("127.0.0.1:1", "node-2", shown["cluster_id"], has_quorum=True)
         plane.lifecycle._pending_plans["now"] = plan
         with monkeypatch.context() as patch, pytest.raises(RecoveryError, match="running with a"):
             patch.setattr(probing, "probe_peers", lambda *_: [serving])
             plane.lifecycle.force_bootstrap(archive, RestoreOptions(plan="now"))
         done = plane.lifecycle.force_bootstrap(archive, RestoreOptions(plan=restore_id)).to_json()
-        header = plane._folder.header
+        header = plane._data_dir.header
         assert header is not None
         assert header.restore_id == done["restore_id"] == restore_id
 
@@ -91,7 +91,7 @@ def test_an_engine_without_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions())
         finally:
             go_on.set()
-        assert plane._runtime.call(lambda: plane._folder.mark("frozen")).result(WAIT_S) is None
+        assert plane._runtime.call(lambda: plane._data_dir.mark("frozen")).result(WAIT_S) is None
         assert _generation(plane) == 1
 
 
@@ -119,7 +119,7 @@ def test_a_freeze_that_takes_too_long(tmp_path: Path, monkeypatch: pytest.Monkey
             with pytest.raises(OutcomeUnknown, match="has not finished the operation"):
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions())
             go_on.set()
-        assert plane._runtime.call(lambda: plane._folder.mark("frozen")).result(WAIT_S) is None
+        assert plane._runtime.call(lambda: plane._data_dir.mark("frozen")).result(WAIT_S) is None
         assert _generation(plane) == 1
         plane.lifecycle.force_bootstrap(archive, RestoreOptions())
         assert _generation(plane) == 2
@@ -145,7 +145,7 @@ def test_a_freeze_without_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
 
 def _generation(plane: ControlPlane) -> int:
     """What CURRENT names; the status may not have been published yet."""
-    header = plane._folder.header
+    header = plane._data_dir.header
     assert header is not None
     return header.generation
 

@@ -100,7 +100,7 @@ def test_a_row_over_its_limit_is_refused(served: ServedNode) -> None:
     [
         (b"{", "is not valid JSON"),
         (b'{"spec": {}, "spec": {}}', "duplicate key"),
-        (b'{"spec": {"a": NaN}}', "NaN is no JSON"),
+        (b'{"spec": {"a": NaN}}', "NaN is not a JSON"),
         (b'{"spec": {"a": 1e999}}', "JSON cannot hold"),
         (b'{"spec": ' + b'{"a":' * 40 + b"1" + b"}" * 41, "nested deeper"),
         (b"[" * 100_000, "nested deeper"),

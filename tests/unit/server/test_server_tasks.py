@@ -70,7 +70,7 @@ def test_a_client_claims_runs_and_ends_them(served: ServedNode) -> None:
     [
         ({"cron": "0 3 * *"}, "has 4 fields"),
         ({"cron": 3}, "cron is a number, not text"),
-        ({"zone": "Mars"}, "is no time zone"),
+        ({"zone": "Mars"}, "is not a time zone"),
         ({"late_s": -1}, "late_s is -1"),
         ({"on_lost": "panic"}, "allowed: leave, again"),
         ({"fence": 0}, "fence must be the revision"),

@@ -106,7 +106,7 @@ PLAN = {"cron": "0 3 * * *", "zone": "UTC", "on_lost": "leave", "runner": "r", "
     [
         ("task-claim/web", {**PLAN, "fence": 2**63}, "fence is outside the range of 64-bit"),
         ("task-claim/web", {**PLAN, "cron": "9" * 5000 + "-1 * * * *"}, "cron is"),
-        ("task-claim/web", {**PLAN, "zone": "a/" * 400 + "b"}, "is no time zone"),
+        ("task-claim/web", {**PLAN, "zone": "a/" * 400 + "b"}, "is not a time zone"),
         ("metrics", {"series": "m", "start": 1, "step_s": 1e308, "values": [1, 2]}, "step_s is"),
     ],
     ids=["fence", "cron", "zone", "step_s"],

@@ -107,7 +107,7 @@ def test_a_forgotten_cursor_is_said(served: ServedNode, monkeypatch: pytest.Monk
         served.node.jobs.put(f"job-{number}", {})
     with pytest.raises(Compacted) as caught:
         next(served.client().events("/v1/watch", {"since": "1.1"}))
-    assert "list what it watches" in str(caught.value.hint)
+    assert "list the watched rows" in str(caught.value.hint)
 
 
 def test_a_token_watches_what_it_may_see(served: ServedNode) -> None:

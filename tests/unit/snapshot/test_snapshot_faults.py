@@ -26,7 +26,7 @@ OTHER = BackupKey(bytes(32), source="other.key")
 def test_an_existing_file_needs_the_word(workshop: Workshop) -> None:
     """Without overwrite it stays as it is."""
     workshop.target.write_bytes(b"old")
-    with pytest.raises(UsageError, match="exists already"):
+    with pytest.raises(UsageError, match="already exists"):
         workshop.save()
     assert workshop.target.read_bytes() == b"old"
     workshop.save(overwrite=True)

@@ -42,7 +42,7 @@ def test_a_function_runs_and_writes_under_its_lock(plane: ControlPlane) -> None:
     ("more", "words"),
     [
         ({"cron": "0 3 * *"}, "has 4 fields"),
-        ({"zone": "Mars"}, "no time zone"),
+        ({"zone": "Mars"}, "not a time zone"),
         ({"on_lost": "panic"}, "allowed: leave, again"),
         ({"max_s": 0}, "max_s is 0"),
         ({"name": "a//b"}, "task name"),
