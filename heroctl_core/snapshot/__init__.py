@@ -1,1 +1,4 @@
-"""The snapshot archive: docs/archive-format.md in code. It must not know Raft or the server."""
+"""The snapshot archive format, as specified in docs/archive-format.md.
+
+This package must not depend on Raft or the server.
+"""

@@ -1,7 +1,7 @@
-"""The snapshot archive: write it, look into it, open it. docs/archive-format.md has the bytes.
+"""The interface for writing, inspecting and opening snapshot archives.
 
-This module is the door of the room; the work is in writer, reader, container,
-sections, file_keys and rewrap.
+The format is specified in docs/archive-format.md. The implementation is in `writer`, `reader`,
+`container`, `sections` and `file_keys`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""A piece of continuous backup: the changes between two revisions, in one small encrypted file.
+"""The change segment format: the changes between two revisions in one small encrypted file.
 
-docs/archive-format.md, "Changes", has the bytes. Like an archive it says in clear only whose it is
-and of which revisions. It must not know where pieces are kept, nor how a state is made of them.
+The format is specified in docs/archive-format.md. Only the header, which identifies the cluster and
+the revision range, is unencrypted. This module must not know where segments are stored or how they
+are replayed.
 """
 
 from __future__ import annotations
@@ -30,18 +31,20 @@ from .sections import compress, inflate
 from .strict_json import load_json, read_text, read_uint
 
 FORMAT: Final = 1
-KINDS_OF_CHANGES: Final = frozenset(KINDS) - {"metrics"}  # and those of extensions
-_SECTION: Final = 1  # the number under which the only stream is sealed
+KINDS_OF_CHANGES: Final = frozenset(KINDS) - {"metrics"}  # Extension kinds are allowed too.
+_SECTION: Final = 1  # The section number used to encrypt the file's only stream.
 _KEYRING: Final = "keyring"
-_WHERE: Final = "continuous backup keeps them at a destination, in changes/"
-_START: Final = b'{"format":'
+_LOCATION_HINT: Final = (
+    "continuous backup stores change segments under changes/ at each destination"
+)
+_HEADER_PREFIX: Final = b'{"format":'
 _FEED_BYTES: Final = limits.MIB
 
-RowChange = tuple[str, str, bytes | None]  # kind, key, row; None: it was deleted
+RowChange = tuple[str, str, bytes | None]  # The kind, key and row. The row is None for a deletion.
 
 
 class Step(NamedTuple):
-    """What one revision changed, in the order of the writes; `time_ms` is the cluster's then."""
+    """The row changes of one revision in write order, and the cluster time of that revision."""
 
     revision: int
     time_ms: int
@@ -50,8 +53,11 @@ class Step(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PieceHead:
-    """What a piece says in clear: it holds what came above the revision `after`, up to `revision`.
-    `lineage` has the pairs (generation, restore id), the oldest first."""
+    """The unencrypted header of a change segment.
+
+    The segment holds the revisions greater than `after`, up to and including `revision`. `lineage`
+    lists pairs of generation and restore id, oldest first.
+    """
 
     cluster_id: str
     lineage: tuple[tuple[int, str], ...]
@@ -62,12 +68,17 @@ class PieceHead:
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """The changes, and what the state is at `head.revision`: its time, the real time then (see
-    Replicator.clock_ms), the versions of extensions, the head of the audit log, and the
-    fingerprints by kind; one without rows may be missing.
+    """A decoded change segment: its changes, and a summary of the state at `head.revision`.
 
-    `steps` ascend; a revision that changed no row needs none. As in an archive a row of the keyring
-    is the keyring itself, in clear.
+    Attributes:
+        head: The unencrypted header.
+        time_ms: The state machine's time at that revision.
+        real_ms: The wall-clock time at that revision. See `Replicator.clock_ms`.
+        versions: The schema version of each extension.
+        audit_head: The head of the audit log's hash chain.
+        fingerprints: The state fingerprint of each kind. A kind without rows may be omitted.
+        steps: The changes in ascending revision order. A revision that changed no row may be
+            omitted. As in an archive, a keyring row holds the unwrapped keyring.
     """
 
     head: PieceHead
@@ -80,76 +91,94 @@ class Piece:
 
 
 def write_piece(
-    piece: Piece,
+    segment: Piece,
     keyring: Keyring | None,
     wrappers: Sequence[Wrapper],
-    opened: Callable[[bytes], Keyring | None],
+    unwrap_keyring: Callable[[bytes], Keyring | None],
 ) -> bytes:
-    """The file; each of `wrappers` opens it. NoKey without any, UsageError for more changes than a
-    file holds.
+    """Serialize, compress and encrypt a change segment, and return the file's bytes.
 
-    `piece` has rows, versions and fingerprints as the state machine gives them. `keyring` is that
-    of its last revision; `opened` gives the one in a row of the table of keyrings.
+    Args:
+        segment: The segment, with rows, versions and fingerprints as the state machine has them.
+        keyring: The keyring at the segment's last revision.
+        wrappers: The keys that must each be able to decrypt the file.
+        unwrap_keyring: Returns the keyring stored in a row of the keyring table.
+
+    Raises:
+        NoKey: `wrappers` is empty.
+        UsageError: The changes are invalid or exceed the size limit of a segment.
     """
     if not wrappers:
         raise NoKey("continuous backup needs a backup key")
-    piece = _as_archived(piece, keyring, opened)
+    segment = _to_stored_form(segment, keyring, unwrap_keyring)
     file_keys = FileKeys.of(secrets.token_bytes(FILE_KEY_BYTES))
-    head = _head_line(piece.head, file_keys, wrappers)
+    head = _build_header_line(segment.head, file_keys, wrappers)
     sealer = ChunkSealer(file_keys.data, _SECTION, hashlib.sha256(head).digest())
     try:
-        if unknown := _check(piece):
-            raise ValueError(f"{', '.join(unknown)} cannot be among them")
-        sealed = [sealer.feed(part) for part in compress(_plain(piece))]
+        if unknown := _validate_segment(segment):
+            raise ValueError(f"a change segment cannot hold rows of kind {', '.join(unknown)}")
+        sealed = [sealer.feed(part) for part in compress(_serialize_content(segment))]
     except ValueError as error:
         raise UsageError(f"these changes cannot be stored: {error}") from error
     return b"".join([head, *sealed, sealer.finish()])
 
 
-def head_of(data: bytes, place: str = "changes") -> PieceHead:
-    """What a file says of itself, which nothing proves without a key. NotAnArchive, Truncated,
-    Damaged, UnsupportedVersion; `place` begins each message."""
-    return _outside(data, place).head
+def head_of(data: bytes, location: str = "changes") -> PieceHead:
+    """Parse the header of a change segment without authenticating it.
+
+    Raises NotAnArchive, Truncated, Damaged or UnsupportedVersion. Error messages start with
+    `location`.
+    """
+    return _parse_envelope(data, location).head
 
 
-def read_key_ids(data: bytes, place: str = "changes") -> tuple[str, ...]:
+def read_key_ids(data: bytes, location: str = "changes") -> tuple[str, ...]:
     """Return the ids of the keys that open a segment, given at least its first line."""
-    return tuple(slot.key_id for slot in _outside(data, place).slots)
+    return tuple(slot.key_id for slot in _parse_envelope(data, location).slots)
 
 
-def read_piece(data: bytes, keys: Sequence[BackupKey], place: str = "changes") -> Piece:
-    """The piece, each byte of it authenticated. Errors as head_of, and NoKey and WrongKey."""
-    outside = _outside(data, place)
-    file_keys = open_file_key(outside.slots, keys, place)
-    if file_keys.commit.hex() != outside.key_check:
-        raise Damaged(f"{place}: the wrapped key is that of another file")
-    body = memoryview(data)[len(outside.line) :]
+def read_piece(data: bytes, keys: Sequence[BackupKey], location: str = "changes") -> Piece:
+    """Decrypt, authenticate and decode a change segment.
+
+    Raises NoKey, WrongKey, NotAnArchive, Truncated, Damaged or UnsupportedVersion.
+    """
+    envelope = _parse_envelope(data, location)
+    file_keys = open_file_key(envelope.slots, keys, location)
+    if file_keys.commit.hex() != envelope.key_check:
+        raise Damaged(f"{location}: the wrapped key belongs to another file")
+    body = memoryview(data)[len(envelope.line) :]
     chunks = open_chunks(
         file_keys.data,
         _SECTION,
-        hashlib.sha256(outside.line).digest(),
+        hashlib.sha256(envelope.line).digest(),
         lambda start, size: bytes(body[start : start + size]),
         len(body),
-        place,
+        location,
     )
     try:
-        plain = b"".join(_bounded(inflate(chunks, place)))
-        facts, *steps = unpack(plain, max_bytes=limits.CHANGES_BYTES, use_list=False)
-        time_ms, real_ms, versions, audit_head, digests = facts
+        plain = b"".join(_enforce_size_limit(inflate(chunks, location)))
+        summary, *steps = unpack(plain, max_bytes=limits.CHANGES_BYTES, use_list=False)
+        time_ms, real_ms, versions, audit_head, digests = summary
         fingerprints = {kind: int.from_bytes(digest) for kind, digest in digests.items()}
-        in_order = tuple(Step(*step) for step in steps)
-        piece = Piece(outside.head, time_ms, real_ms, versions, audit_head, fingerprints, in_order)
-        unknown = _check(piece)
+        parsed_steps = tuple(Step(*step) for step in steps)
+        segment = Piece(
+            envelope.head, time_ms, real_ms, versions, audit_head, fingerprints, parsed_steps
+        )
+        unknown = _validate_segment(segment)
     except (ValueError, TypeError, AttributeError) as error:
-        raise Damaged(f"{place}: not the changes that heroctl writes: {error}") from error
+        raise Damaged(f"{location}: invalid change segment content: {error}") from error
     if unknown:
-        raise too_new(place, f"this heroctl knows no {', '.join(unknown)}", outside.writer)
-    return piece
+        raise too_new(
+            location,
+            f"this heroctl does not support rows of kind {', '.join(unknown)}",
+            envelope.writer,
+        )
+    return segment
 
 
 @dataclass(frozen=True, slots=True)
-class _Outside:
-    """What a file has in front of its sealed part: one line, with its line feed."""
+class _SegmentEnvelope:
+    """The unencrypted first line of a segment file, including its newline, and its fields."""
 
     line: bytes
     head: PieceHead
@@ -158,8 +187,8 @@ class _Outside:
     slots: tuple[KeySlot, ...]
 
 
-def _head_line(head: PieceHead, file_keys: FileKeys, wrappers: Sequence[Wrapper]) -> bytes:
-    tree = {
+def _build_header_line(head: PieceHead, file_keys: FileKeys, wrappers: Sequence[Wrapper]) -> bytes:
+    fields = {
         "format": FORMAT,
         "heroctl_version": __version__,
         "cluster_id": head.cluster_id,
@@ -170,94 +199,110 @@ def _head_line(head: PieceHead, file_keys: FileKeys, wrappers: Sequence[Wrapper]
         "key_check": file_keys.commit.hex(),
         "keys": file_keys.slots_for(wrappers),
     }
-    return json.dumps(tree, separators=(",", ":")).encode() + b"\n"
+    return json.dumps(fields, separators=(",", ":")).encode() + b"\n"
 
 
-def _outside(data: bytes, place: str) -> _Outside:
-    if not data.startswith(_START):
-        raise NotAnArchive(f"{place}: changes not of heroctl", hint=_WHERE)
+def _parse_envelope(data: bytes, location: str) -> _SegmentEnvelope:
+    if not data.startswith(_HEADER_PREFIX):
+        raise NotAnArchive(f"{location}: not a heroctl change segment", hint=_LOCATION_HINT)
     end = data.find(b"\n", 0, limits.ARCHIVE_JSON_BYTES) + 1
     if not end:
-        raise Truncated(f"{place}: its first line has no end")
+        raise Truncated(f"{location}: the header line is truncated")
     try:
-        tree = load_json(data[:end])
-        writer = read_writer(tree, place, FORMAT)
+        fields = load_json(data[:end])
+        writer = read_writer(fields, location, FORMAT)
         head = PieceHead(
-            read_text(tree, "cluster_id"),
-            read_lineage(tree),
-            read_uint(tree, "epoch"),
-            read_uint(tree, "after"),
-            read_uint(tree, "revision"),
+            read_text(fields, "cluster_id"),
+            read_lineage(fields),
+            read_uint(fields, "epoch"),
+            read_uint(fields, "after"),
+            read_uint(fields, "revision"),
         )
         if head.after >= head.revision:
-            raise ValueError("revision is not above after")
-        check, slots = read_text(tree, "key_check"), read_slots(tree, place)
+            raise ValueError("revision must be greater than after")
+        key_check, slots = read_text(fields, "key_check"), read_slots(fields, location)
     except ValueError as error:
-        raise Damaged(f"{place}: first line: {error}") from error
-    return _Outside(data[:end], head, writer, check, slots)
+        raise Damaged(f"{location}: invalid header line: {error}") from error
+    return _SegmentEnvelope(data[:end], head, writer, key_check, slots)
 
 
-def _as_archived(
-    piece: Piece, keyring: Keyring | None, opened: Callable[[bytes], Keyring | None]
+def _to_stored_form(
+    segment: Piece, keyring: Keyring | None, unwrap_keyring: Callable[[bytes], Keyring | None]
 ) -> Piece:
-    """The same as an archive has it: without what is in none, and with the keyring in clear."""
-    prints = {kind: found for kind, found in piece.fingerprints.items() if _is_known(kind)}
+    """Return the segment with the keyring unwrapped and only the fingerprints that are stored."""
+    fingerprints = {
+        kind: fingerprint
+        for kind, fingerprint in segment.fingerprints.items()
+        if _is_known_kind(kind)
+    }
     if keyring is not None:
-        prints[_KEYRING] = row_digest(_KEYRING, KEYRING_KEY, keyring.export())
+        fingerprints[_KEYRING] = row_digest(_KEYRING, KEYRING_KEY, keyring.export())
     steps = tuple(
-        step._replace(changes=tuple(_in_clear(change, opened) for change in step.changes))
+        step._replace(
+            changes=tuple(_unwrap_keyring_change(change, unwrap_keyring) for change in step.changes)
+        )
         if any(kind == _KEYRING for kind, _, _ in step.changes)
         else step
-        for step in piece.steps
+        for step in segment.steps
     )
-    return replace(piece, fingerprints=prints, steps=steps)
+    return replace(segment, fingerprints=fingerprints, steps=steps)
 
 
-def _in_clear(change: RowChange, opened: Callable[[bytes], Keyring | None]) -> RowChange:
+def _unwrap_keyring_change(
+    change: RowChange, unwrap_keyring: Callable[[bytes], Keyring | None]
+) -> RowChange:
     kind, key, row = change
-    if kind != _KEYRING or row is None or (keyring := opened(row)) is None:
+    if kind != _KEYRING or row is None or (keyring := unwrap_keyring(row)) is None:
         return change
     return kind, key, keyring.export()
 
 
-def _is_known(kind: str) -> bool:
+def _is_known_kind(kind: str) -> bool:
     return kind in KINDS_OF_CHANGES or is_extension(kind)
 
 
-def _check(piece: Piece) -> list[str]:
-    """The kinds that this release does not know; ValueError or TypeError for what no state machine
-    tells."""
-    if type(piece.real_ms) is not int or type(piece.audit_head) is not bytes:
-        raise ValueError("no time, or no head of the audit log")
-    kinds = {*piece.fingerprints, *piece.versions}
-    last, last_ms = piece.head.after, 0
-    for revision, time_ms, changes in piece.steps:
-        if not (last < revision <= piece.head.revision and last_ms <= time_ms <= piece.time_ms):
-            raise ValueError(f"revision {revision} is not in its place")
+def _validate_segment(segment: Piece) -> list[str]:
+    """Validate a segment and return the row kinds that this release does not know.
+
+    Raises ValueError or TypeError for content that no state machine could have produced.
+    """
+    if type(segment.real_ms) is not int or type(segment.audit_head) is not bytes:
+        raise ValueError("the timestamp or the audit log head is missing")
+    kinds = {*segment.fingerprints, *segment.versions}
+    last, last_ms = segment.head.after, 0
+    for revision, time_ms, changes in segment.steps:
+        if not (last < revision <= segment.head.revision and last_ms <= time_ms <= segment.time_ms):
+            raise ValueError(f"revision {revision} is out of order or out of range")
         last, last_ms = revision, time_ms
         for kind, key, row in changes:
             if type(key) is not str or not (row is None or type(row) is bytes):
-                raise ValueError(f"revision {revision}: a change is not of a text and bytes")
+                raise ValueError(
+                    f"revision {revision}: a change must have a string key and a bytes row"
+                )
             kinds.add(kind)
-    return sorted(kind for kind in kinds if not _is_known(kind))
+    return sorted(kind for kind in kinds if not _is_known_kind(kind))
 
 
-def _plain(piece: Piece) -> Iterator[bytes]:
-    """The content before it is compressed, in parts of about a MiB."""
-    prints = {kind: found.to_bytes(32) for kind, found in piece.fingerprints.items()}
-    facts = (piece.time_ms, piece.real_ms, piece.versions, piece.audit_head, prints)
-    waiting, size = [], 0
-    for part in _bounded(pack_list(1 + len(piece.steps), (facts, *piece.steps), pack_frame)):
-        waiting.append(part)
+def _serialize_content(segment: Piece) -> Iterator[bytes]:
+    """Yield the uncompressed content of a segment in chunks of about 1 MiB."""
+    fingerprints = {
+        kind: fingerprint.to_bytes(32) for kind, fingerprint in segment.fingerprints.items()
+    }
+    summary = (segment.time_ms, segment.real_ms, segment.versions, segment.audit_head, fingerprints)
+    buffered, size = [], 0
+    for part in _enforce_size_limit(
+        pack_list(1 + len(segment.steps), (summary, *segment.steps), pack_frame)
+    ):
+        buffered.append(part)
         size += len(part)
         if size >= _FEED_BYTES:
-            yield b"".join(waiting)
-            waiting, size = [], 0
-    yield b"".join(waiting)
+            yield b"".join(buffered)
+            buffered, size = [], 0
+    yield b"".join(buffered)
 
 
-def _bounded(parts: Iterable[bytes]) -> Iterator[bytes]:
-    """The same; ValueError beyond what one file holds."""
+def _enforce_size_limit(parts: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield `parts` unchanged, and raise ValueError once they exceed the segment size limit."""
     size = 0
     for part in parts:
         size += len(part)

@@ -1,7 +1,8 @@
-"""What differs between two states, by what people wrote: two streams of rows side by side. Pure.
+"""Compare the user-written content of two states by merging their sorted row streams.
 
-Stamps, former versions and what was observed of jobs and nodes do not count, and neither does how a
-secret is sealed, which differs each time: its value is opened in memory and never given out.
+Timestamps, version history and the observed status of jobs and nodes are ignored. So is the
+ciphertext of a secret, which differs with every write: the value is decrypted in memory for the
+comparison and never included in the result. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -22,15 +23,16 @@ from .sections import Record
 
 Action = Literal["added", "removed", "changed"]
 
-_LEFT_OUT: Final = ("keyring", DIGESTS)
-_ONLY_COUNTED: Final = "metrics"  # thousands of blocks, whose keys say nothing to people
-_NOT_WRITTEN: Final = (
+_IGNORED_KINDS: Final = ("keyring", DIGESTS)
+# There are thousands of blocks, with keys that mean nothing to users.
+_COUNT_ONLY_KIND: Final = "metrics"
+_METADATA_FIELDS: Final = (
     *("created_ms", "created_revision", "modified_ms", "version", "history"),
     *("status", "status_ms", "state", "state_ms", "ttl_s"),
 )
 _ENCODED_FIELDS: Final = {"jobs": "spec", SETTINGS: "value", TASKS: "record"}
-_SECRET: Final = ("value", "secret_hash")
-# Word of the command line → table, and what its keys begin with.
+_SECRET_FIELDS: Final = ("value", "secret_hash")
+# Maps each kind, as the command line names it, to its table and key prefix.
 PLACES: Final = {
     "ingress": ("ingress", ""),
     "job": ("jobs", ""),
@@ -48,8 +50,11 @@ class UndecodableValue(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """One of the two states. `rows` gives those of a kind in the order of shard and key, each once;
-    `keyring` opens its secrets."""
+    """One of the two states being compared.
+
+    `rows` returns the rows of a kind without duplicates, ordered by shard and key. `keyring`
+    decrypts the state's secrets.
+    """
 
     kinds: Sequence[str]
     rows: Callable[[str], Iterable[Record]]
@@ -58,44 +63,54 @@ class Side:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One object that differs. `fields`: path → value before and after, of a changed one."""
+    """An object that differs between two states.
+
+    For a changed object, `fields` maps the path of each differing field to its old and new value.
+    """
 
     action: Action
     kind: str  # job, secret, setting, policy, role, token, ingress, node, metrics or ext-NAME
     name: str
     fields: Mapping[str, Pair] = field(default_factory=dict)
-    problem: str | None = None  # why the fields could not be compared
+    problem: str | None = None  # The reason why the fields could not be compared.
 
     def to_json(self) -> dict[str, Any]:
-        """As the command line shows it."""
+        """Serialize the change for command-line output."""
         changed = {path: list(pair) for path, pair in self.fields.items()}
-        shown = {"action": self.action, "kind": self.kind, "name": self.name, "fields": changed}
-        return shown if self.problem is None else {**shown, "problem": self.problem}
+        serialized = {
+            "action": self.action,
+            "kind": self.kind,
+            "name": self.name,
+            "fields": changed,
+        }
+        return serialized if self.problem is None else {**serialized, "problem": self.problem}
 
 
 def diff(before: Side, after: Side) -> Iterator[Change]:
-    """Every object that differs, kind by kind; what only `after` has is added."""
+    """Yield every object that differs, by kind. An object that only `after` has is "added"."""
     for kind in dict.fromkeys([*before.kinds, *after.kinds]):
-        if kind not in _LEFT_OUT:
-            for key, old, new in _pairs(_rows(before, kind), _rows(after, kind)):
+        if kind not in _IGNORED_KINDS:
+            for key, old, new in _pair_rows_by_key(
+                _iter_rows(before, kind), _iter_rows(after, kind)
+            ):
                 if old != new:
-                    yield from _change(kind, key, (before, old), (after, new))
+                    yield from _compare_rows(kind, key, (before, old), (after, new))
 
 
-def _rows(side: Side, kind: str) -> Iterator[Record]:
+def _iter_rows(side: Side, kind: str) -> Iterator[Record]:
     return iter(side.rows(kind) if kind in side.kinds else ())
 
 
-def _pairs(
+def _pair_rows_by_key(
     before: Iterator[Record], after: Iterator[Record]
 ) -> Iterator[tuple[str, bytes | None, bytes | None]]:
-    """Each key of either stream with its row in both."""
+    """Merge two sorted record streams, yielding each key with its old and new row."""
     old, new = next(before, None), next(after, None)
     while old is not None or new is not None:
         if old is not None and new is not None and old[0] == new[0]:
             yield old[0], old[1], new[1]
             old, new = next(before, None), next(after, None)
-        elif new is None or (old is not None and _place(old) < _place(new)):
+        elif new is None or (old is not None and _sort_key(old) < _sort_key(new)):
             assert old is not None
             yield old[0], old[1], None
             old = next(before, None)
@@ -104,19 +119,19 @@ def _pairs(
             new = next(after, None)
 
 
-def _place(record: Record) -> tuple[int, str]:
+def _sort_key(record: Record) -> tuple[int, str]:
     return shard_of(record[0]), record[0]
 
 
-def _change(
+def _compare_rows(
     kind: str, key: str, old: tuple[Side, bytes | None], new: tuple[Side, bytes | None]
 ) -> Iterator[Change]:
-    """The change, unless both rows mean the same."""
+    """Yield the change between two rows, or nothing if their user-written fields are equal."""
     noun, _, name = label(kind, key).partition(" ")
     (_, old_row), (_, new_row) = old, new
     if old_row is None or new_row is None:
         yield Change("added" if old_row is None else "removed", noun, name)
-    elif kind == _ONLY_COUNTED or is_opaque(kind):
+    elif kind == _COUNT_ONLY_KIND or is_opaque(kind):
         yield Change("changed", noun, name)
     else:
         try:
@@ -126,18 +141,18 @@ def _change(
             yield Change("changed", noun, name, problem=str(error))
             return
         except (AttributeError, KeyError, TypeError, ValueError) as error:
-            what = f"{label(kind, key)}: its row cannot be read: {error!r:.200}"
-            raise Damaged(what) from error
-        if fields := differences(before, after, hidden=() if kind == SETTINGS else _SECRET):
+            message = f"{label(kind, key)}: its row cannot be read: {error!r:.200}"
+            raise Damaged(message) from error
+        if fields := differences(before, after, hidden=() if kind == SETTINGS else _SECRET_FIELDS):
             yield Change("changed", noun, name, fields)
 
 
 def written(keyring: Keyring | None, kind: str, key: str, row: bytes) -> dict[str, Any]:
-    """What people wrote, as values of JSON; `keyring` opens a secret."""
+    """Decode the user-written fields of a row. `keyring` decrypts the value of a secret."""
     fields: dict[str, Any] = unpack(row)
-    del fields["revision"]  # a row without it was not written by a state machine
-    for stamp in _NOT_WRITTEN:
-        fields.pop(stamp, None)
+    del fields["revision"]  # Raises KeyError unless a state machine wrote the row.
+    for metadata_field in _METADATA_FIELDS:
+        fields.pop(metadata_field, None)
     if (name := _ENCODED_FIELDS.get(kind)) is not None:
         try:
             fields[name] = unpack(fields[name])
@@ -145,7 +160,7 @@ def written(keyring: Keyring | None, kind: str, key: str, row: bytes) -> dict[st
             raise UndecodableValue(f"{label(kind, key)}: its {name} cannot be decoded") from error
     elif kind == "secrets":
         if keyring is None:
-            raise Damaged(f"secret {key}: there is no keyring that opens it")
+            raise Damaged(f"secret {key}: there is no keyring to decrypt it")
         fields["value"] = keyring.open(key, fields.pop("sealed")).hex()
     elif "secret_hash" in fields:
         fields["secret_hash"] = fields["secret_hash"].hex()
@@ -153,7 +168,7 @@ def written(keyring: Keyring | None, kind: str, key: str, row: bytes) -> dict[st
 
 
 def build_document(side: Side, kind: str, name: str, row: bytes) -> dict[str, Any]:
-    """Return the document that writes a row of `side` again. `kind` is one of PLACES."""
+    """Return a document that recreates a row of `side`. `kind` is a key of KIND_TABLES."""
     table, prefix = PLACES[kind]
     try:
         fields = written(side.keyring, table, prefix + name, row)

@@ -1,4 +1,4 @@
-"""The key of one archive: keys.json, which wraps it, and what is derived from it."""
+"""The per-archive file key, its derived keys, and the keys.json member that wraps it."""
 
 from __future__ import annotations
 
@@ -26,8 +26,11 @@ _HEX_16: Final = re.compile(r"[0-9a-f]{16}")
 
 @dataclass(frozen=True, slots=True)
 class FileKeys:
-    """A file key, and what HKDF makes of it; opens this one archive, whoever it is wrapped for.
-    `commit` is public: it is the manifest's key_check."""
+    """A file key and the keys that HKDF derives from it.
+
+    They decrypt one archive, regardless of which backup keys wrap the file key. `commit` is public:
+    it is stored as `key_check` in the manifest.
+    """
 
     file_key: bytes
     data: bytes
@@ -36,29 +39,31 @@ class FileKeys:
 
     @classmethod
     def of(cls, file_key: bytes) -> FileKeys:
-        """The keys of a random file key."""
+        """Derive the data, MAC and commitment keys from a random file key."""
         label = "heroctl archive v1 {}".format
         return cls(file_key, *(derive(file_key, label(use)) for use in ("data", "mac", "commit")))
 
     @property
     def encryption(self) -> Encryption:
-        """What the manifest says about them."""
+        """The manifest's encryption entry for these keys."""
         return Encryption(self.commit.hex())
 
     def seal(self, sums: bytes) -> bytes:
-        """The content of SEAL: HMAC-SHA256 of SHA256SUMS in hex, and a line feed."""
+        """Return the content of SEAL: the hex HMAC-SHA256 of SHA256SUMS, and a newline."""
         return hmac.digest(self.mac, sums, "sha256").hex().encode() + b"\n"
 
     def wrapped_for(self, wrappers: Sequence[Wrapper]) -> bytes:
-        """The content of keys.json, so that each of these keys opens the archive."""
+        """Return the content of keys.json, with the file key wrapped for each of `wrappers`."""
         return dump_json({"keys": self.slots_for(wrappers)})
 
     def slots_for(self, wrappers: Sequence[Wrapper]) -> list[dict[str, str]]:
-        """One slot for each key, as JSON has it."""
-        once: dict[str, Wrapper] = {}
+        """Return one JSON key slot for each distinct key in `wrappers`."""
+        unique: dict[str, Wrapper] = {}
         for wrapper in wrappers:
-            once.setdefault(wrapper.key_id, wrapper)  # a node may name its own key as a recipient
-        return [_slot_of(self.file_key, each) for each in once.values()]
+            unique.setdefault(
+                wrapper.key_id, wrapper
+            )  # A node may list its own key as a recipient.
+        return [_build_slot(self.file_key, wrapper) for wrapper in unique.values()]
 
     def __repr__(self) -> str:
         return "FileKeys()"
@@ -73,7 +78,7 @@ class KeySlot:
     wrapped: bytes
 
 
-def _slot_of(file_key: bytes, wrapper: Wrapper) -> dict[str, str]:
+def _build_slot(file_key: bytes, wrapper: Wrapper) -> dict[str, str]:
     return {
         "algorithm": wrapper.algorithm,
         "key_id": wrapper.key_id,
@@ -81,55 +86,61 @@ def _slot_of(file_key: bytes, wrapper: Wrapper) -> dict[str, str]:
     }
 
 
-def parse_slots(data: bytes, place: str) -> tuple[KeySlot, ...]:
-    """The slots in keys.json; UnsupportedVersion for a way of wrapping of a later release."""
+def parse_slots(data: bytes, location: str) -> tuple[KeySlot, ...]:
+    """Parse the key slots in keys.json.
+
+    Raises Damaged, or UnsupportedVersion for a wrapping algorithm from a later release.
+    """
     try:
-        return read_slots(load_json(data), place)
+        return read_slots(load_json(data), location)
     except ValueError as error:
-        raise Damaged(f"{place}: {error}") from error
+        raise Damaged(f"{location}: {error}") from error
 
 
-def read_slots(tree: dict[str, Any], place: str) -> tuple[KeySlot, ...]:
-    """The slots in the field `keys`; ValueError says what is wrong with them."""
-    slots = tuple(_slot(item, place) for item in read_list(tree, "keys", _SLOTS_MAX))
+def read_slots(tree: dict[str, Any], location: str) -> tuple[KeySlot, ...]:
+    """Return the key slots in the JSON field `keys`, or raise ValueError if they are invalid."""
+    slots = tuple(_parse_slot(item, location) for item in read_list(tree, "keys", _SLOTS_MAX))
     if not slots:
-        raise ValueError("no key")
+        raise ValueError("the list of keys is empty")
     if len({slot.key_id for slot in slots}) < len(slots):
-        raise ValueError("a key is there twice")
+        raise ValueError("a key is listed twice")
     return slots
 
 
-def open_file_key(slots: Sequence[KeySlot], keys: Sequence[BackupKey], place: str) -> FileKeys:
-    """The keys of the archive. NoKey without any key, WrongKey when none of them has a slot: the
-    archive itself must have been found whole before, or these two would be guesses."""
-    needed = ", ".join(slot.key_id for slot in slots)
+def open_file_key(slots: Sequence[KeySlot], keys: Sequence[BackupKey], location: str) -> FileKeys:
+    """Unwrap an archive's file key with the first backup key that matches a slot.
+
+    Raises NoKey if `keys` is empty, and WrongKey if none matches. Verify the archive's checksums
+    first, or damage could be misreported as one of these errors.
+    """
+    required_ids = ", ".join(slot.key_id for slot in slots)
     if not keys:
         raise NoKey(
-            f"{place} is encrypted for key {needed}, and no key was given",
-            hint="give the key file of the cluster that made it: --key-file FILE",
+            f"{location} is encrypted for key {required_ids}, and no key was given",
+            hint="pass the key file of the cluster that created it: --key-file FILE",
         )
-    fitting = [(slot, key) for slot in slots for key in keys if slot.key_id == key.key_id]
-    if not fitting:
+    matches = [(slot, key) for slot in slots for key in keys if slot.key_id == key.key_id]
+    if not matches:
         raise WrongKey(
-            f"{place} needs key {needed}, the given key files have {ids_of(keys)}",
-            hint="give the key file of the cluster that made it: --key-file FILE",
+            f"{location} needs key {required_ids}, the given key files have {ids_of(keys)}",
+            hint="pass the key file of the cluster that created it: --key-file FILE",
         )
-    slot, key = fitting[0]
+    slot, key = matches[0]
     try:
         return FileKeys.of(key.unwrap(slot.wrapped, slot.algorithm))
     except Unwrap as error:
-        raise Damaged(f"{place}: keys.json: wrapped key damaged") from error
+        raise Damaged(f"{location}: keys.json: wrapped key damaged") from error
 
 
-def _slot(item: Any, place: str) -> KeySlot:
+def _parse_slot(item: Any, location: str) -> KeySlot:
     if not isinstance(item, dict):
-        raise ValueError("a key is no object")
+        raise ValueError("a key entry is not a JSON object")
     algorithm = read_text(item, "algorithm")
     if algorithm not in _WRAPPED_BYTES:
         raise UnsupportedVersion(
-            f"{place}: the file key is wrapped by {algorithm}, this heroctl knows "
+            f"{location}: the file key is wrapped by {algorithm}, but this heroctl supports only "
             + " and ".join(_WRAPPED_BYTES),
-            hint="install the heroctl that made it, or a newer one",
+            hint="install the heroctl release that created it, or a newer one",
         )
     key_id = read_text(item, "key_id")
     if _HEX_16.fullmatch(key_id) is None:

@@ -1,6 +1,7 @@
-"""manifest.json: what an archive says about itself in clear text.
+"""The manifest.json member, which describes an archive in plain text.
 
-No secret, no name of a row and no hash of plain content is in it: hashes confirm guesses.
+It contains no secrets, no row names and no hashes of plaintext, since a hash would let a reader
+confirm a guess.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from ..version import __version__
 from .strict_json import dump_json, load_json, read_list, read_object, read_text, read_uint
 
 FORMAT: Final = 1
-# Section → the newest schema version that this release reads. The order is that of the archive.
+# The newest schema version that this release reads for each section, in archive order.
 SECTIONS: Final = {
     "keyring": 1,
     "jobs": 1,
@@ -33,10 +34,10 @@ SECTIONS: Final = {
 DIGESTS: Final = "digests"
 CIPHER: Final = "AES-256-GCM"
 COMPRESSION: Final = "zstd"
-LEVEL_MAX: Final = 19  # beyond it zstd's window is larger than what readers accept
+LEVEL_MAX: Final = 19  # Higher levels use a larger zstd window than readers accept.
 
-_TIME_MAX_S: Final = 8**11  # tar can say no later one
-_SECTIONS_MAX: Final = 99  # two digits in the names of the members
+_TIME_MAX_S: Final = 8**11  # A tar header cannot hold a later time.
+_SECTIONS_MAX: Final = 99  # Member names have two-digit section numbers.
 _RFC3339: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ", re.ASCII)
 _VERSION: Final = re.compile(r"[0-9A-Za-z.+-]{1,64}")
 _HEX_64: Final = re.compile(r"[0-9a-f]{64}")
@@ -44,9 +45,14 @@ _HEX_64: Final = re.compile(r"[0-9a-f]{64}")
 
 @dataclass(frozen=True, slots=True)
 class MadeOf:
-    """What an archive was made of that nobody saved as it is: a snapshot, whose state is of
-    `snapshot_ms`, and so many pieces of continuous backup. `behind_hole`: the newest revision that
-    is stored without all that leads to it, else 0."""
+    """The sources of an archive that was assembled from a snapshot and change segments.
+
+    Attributes:
+        snapshot_ms: The time of the state in the base snapshot.
+        pieces: The number of change segments that were replayed.
+        behind_hole: The newest stored revision that is unreachable because of a gap in the
+            segments, or 0 if there is no gap.
+    """
 
     snapshot_ms: int
     pieces: int
@@ -55,11 +61,26 @@ class MadeOf:
 
 @dataclass(frozen=True, slots=True)
 class ManifestHeader:
-    """What the caller of a save knows: whose state this is, of when, and how it was taken.
+    """The origin of a snapshot: which cluster and revision it holds, and how it was taken.
 
-    `created_ms` is the time of the save (kept to the second), `time_ms` the state machine's time,
-    `lineage` the pairs (generation, restore id), the oldest first. `retention` is the policy that
-    was in force, if the writer knew one.
+    Attributes:
+        cluster_name: The name of the cluster.
+        cluster_id: The id of the cluster.
+        lineage: Pairs of generation and restore id, oldest first.
+        epoch: The epoch of the state. Every restore starts a new one.
+        revision: The revision of the state.
+        raft_index: The index of the last Raft entry that the node had applied.
+        raft_term: The node's Raft term.
+        created_ms: When the snapshot was saved. It is stored in whole seconds.
+        time_ms: The state machine's time.
+        node: The name of the node that saved the snapshot.
+        stale: Whether it was saved without a quorum, and so may be missing writes.
+        compression_level: The zstd level of the sections.
+        heroctl_version: The release that wrote the archive.
+        made_of: The sources, if the archive was assembled from a snapshot and change segments.
+        retention: The retention policy that was in force, if the writer knew it.
+        replaces: The ids of the timelines that this one replaces, each with its highest stored
+            revision.
     """
 
     cluster_name: str
@@ -73,21 +94,21 @@ class ManifestHeader:
     time_ms: int
     node: str
     stale: bool = False
-    compression_level: int = 1  # twice as fast as 3 and about 5 % larger, on catalogues
+    compression_level: int = 1  # On catalogs, this is twice as fast as level 3 and about 5% larger.
     heroctl_version: str = __version__
     made_of: MadeOf | None = None
     retention: Policy | None = None
-    replaces: tuple[tuple[str, int], ...] = ()  # timeline ids with their highest stored revision
+    replaces: tuple[tuple[str, int], ...] = ()
 
     @property
     def created_at(self) -> str:
-        """RFC 3339, UTC, whole seconds."""
+        """The time of the save as an RFC 3339 UTC timestamp in whole seconds."""
         return rfc3339(self.created_ms)
 
 
 @dataclass(frozen=True, slots=True)
 class SectionEntry:
-    """One section, in the order of the archive."""
+    """The manifest's entry for one section."""
 
     name: str
     records: int
@@ -95,13 +116,13 @@ class SectionEntry:
 
     @property
     def is_extension(self) -> bool:
-        """Whether it belongs to an embedding service."""
+        """Whether the section belongs to an extension."""
         return is_extension(self.name)
 
 
 @dataclass(frozen=True, slots=True)
 class Encryption:
-    """How the sections are sealed. `key_check` commits to the file key (64 hex digits)."""
+    """The encryption parameters of an archive. `key_check` commits to the file key in hex."""
 
     key_check: str
     algorithm: str = CIPHER
@@ -110,96 +131,128 @@ class Encryption:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The whole of manifest.json; `encryption` is None in an archive without it."""
+    """The parsed manifest.json of an archive.
+
+    Attributes:
+        header: The origin of the snapshot.
+        sections: The name, record count and schema version of each section, in archive order.
+        encryption: The encryption parameters, or None if the archive is not encrypted.
+    """
 
     header: ManifestHeader
     sections: tuple[SectionEntry, ...]
     encryption: Encryption | None
 
     def records(self, section: str) -> int:
-        """How many records a section has, 0 when the archive does not have it."""
+        """Return the number of records in a section.
+
+        Args:
+            section: The name of the section, such as "jobs".
+
+        Returns:
+            The record count, or 0 if the archive has no such section.
+        """
         return next((entry.records for entry in self.sections if entry.name == section), 0)
 
     def member_name(self, number: int) -> str:
-        """The name in the container of the section with that number, from 1."""
+        """Return the name of the tar member that holds a section.
+
+        Args:
+            number: The position of the section, starting at 1.
+
+        Returns:
+            A name such as "sections/02-jobs".
+        """
         return f"sections/{number:02d}-{self.sections[number - 1].name}"
 
     def to_json(self) -> bytes:
-        """The bytes of manifest.json; equal manifests have equal bytes."""
-        head, lock = self.header, self.encryption
+        """Serialize the manifest.
+
+        Returns:
+            The content of manifest.json. Equal manifests produce identical bytes.
+        """
+        header, encryption = self.header, self.encryption
         return dump_json(
             {
                 "format": FORMAT,
-                "heroctl_version": head.heroctl_version,
-                "cluster": {"name": head.cluster_name, "id": head.cluster_id},
-                "lineage": [list(pair) for pair in head.lineage],
-                "epoch": head.epoch,
-                "revision": head.revision,
-                "raft": {"index": head.raft_index, "term": head.raft_term},
-                "created_at": head.created_at,
-                "time_ms": head.time_ms,
-                "node": head.node,
-                "stale": head.stale,
-                "compression": {"algorithm": COMPRESSION, "level": head.compression_level},
-                "encryption": lock
+                "heroctl_version": header.heroctl_version,
+                "cluster": {"name": header.cluster_name, "id": header.cluster_id},
+                "lineage": [list(pair) for pair in header.lineage],
+                "epoch": header.epoch,
+                "revision": header.revision,
+                "raft": {"index": header.raft_index, "term": header.raft_term},
+                "created_at": header.created_at,
+                "time_ms": header.time_ms,
+                "node": header.node,
+                "stale": header.stale,
+                "compression": {"algorithm": COMPRESSION, "level": header.compression_level},
+                "encryption": encryption
                 and {
-                    "algorithm": lock.algorithm,
-                    "chunk_bytes": lock.chunk_bytes,
-                    "key_check": lock.key_check,
+                    "algorithm": encryption.algorithm,
+                    "chunk_bytes": encryption.chunk_bytes,
+                    "key_check": encryption.key_check,
                 },
                 "sections": [
                     {"name": s.name, "records": s.records, "schema_version": s.schema_version}
                     for s in self.sections
                 ],
-                **({"made_of": asdict(head.made_of)} if head.made_of else {}),
-                **({"retention": asdict(head.retention)} if head.retention else {}),
-                **({"replaces": dict(head.replaces)} if head.replaces else {}),
+                **({"made_of": asdict(header.made_of)} if header.made_of else {}),
+                **({"retention": asdict(header.retention)} if header.retention else {}),
+                **({"replaces": dict(header.replaces)} if header.replaces else {}),
             }
         )
 
 
-def parse_manifest(data: bytes, place: str) -> Manifest:
-    """The manifest in these bytes. UnsupportedVersion names the version that wrote it, Damaged
-    the field; `place` begins each message."""
+def parse_manifest(data: bytes, location: str) -> Manifest:
+    """Parse and validate the content of manifest.json.
+
+    Raises UnsupportedVersion, which names the release that wrote it, or Damaged, which names the
+    invalid field. Error messages start with `location`.
+    """
     try:
         tree = load_json(data)
-        writer = read_writer(tree, place, FORMAT)
+        writer = read_writer(tree, location, FORMAT)
         manifest = Manifest(
-            _header(tree, writer),
-            tuple(_section(item) for item in read_list(tree, "sections", _SECTIONS_MAX)),
-            _encryption(tree),
+            _parse_header(tree, writer),
+            tuple(
+                _parse_section_entry(item) for item in read_list(tree, "sections", _SECTIONS_MAX)
+            ),
+            _parse_encryption(tree),
         )
         for entry in manifest.sections:
-            _refuse_newer(entry, place, writer)
+            _reject_newer_section(entry, location, writer)
         if any(entry.schema_version < 1 for entry in manifest.sections):
-            raise ValueError("versions begin at 1")
+            raise ValueError("schema versions must be at least 1")
         check_sections([entry.name for entry in manifest.sections])
     except ValueError as error:
-        raise Damaged(f"{place}: {error}") from error
+        raise Damaged(f"{location}: {error}") from error
     return manifest
 
 
-def read_writer(tree: dict[str, Any], place: str, newest: int) -> str:
-    """The release that wrote a file of ours. UnsupportedVersion names it when the file's format is
-    above `newest`; ValueError for what is no version."""
+def read_writer(tree: dict[str, Any], location: str, newest: int) -> str:
+    """Return the heroctl version that wrote a file, after checking the file's format number.
+
+    Raises UnsupportedVersion if the format is newer than `newest`, and ValueError if the version or
+    the format number is invalid.
+    """
     writer = read_text(tree, "heroctl_version")
-    if _VERSION.fullmatch(writer) is None:  # a hint says to install it
-        raise ValueError("heroctl_version is no version")
+    if _VERSION.fullmatch(writer) is None:  # An error hint tells the user to install this version.
+        raise ValueError("heroctl_version is not a valid version")
     number = read_uint(tree, "format")
     if number > newest:
-        raise too_new(place, f"format {number}, this heroctl reads format {newest}", writer)
+        raise too_new(location, f"format {number}, this heroctl reads format {newest}", writer)
     if number < 1:
-        raise ValueError("versions begin at 1")
+        raise ValueError("format must be at least 1")
     return writer
 
 
 def read_lineage(tree: dict[str, Any]) -> tuple[tuple[int, str], ...]:
-    """The pairs of generation and restore id; ValueError for anything else."""
-    return tuple(_pair(item) for item in read_list(tree, "lineage", 10_000))
+    """Return the (generation, restore id) pairs in `lineage`, or raise ValueError."""
+    return tuple(_parse_lineage_pair(item) for item in read_list(tree, "lineage", 10_000))
 
 
 def check_sections(names: list[str]) -> None:
-    """ValueError unless these are all standard sections in their order, then the extensions."""
+    """Raise ValueError unless `names` has every standard section in order, then extensions."""
     standard, extensions = names[: len(SECTIONS)], names[len(SECTIONS) :]
     if standard != list(SECTIONS):
         raise ValueError(f"sections are {', '.join(names)}, not {', '.join(SECTIONS)}")
@@ -207,38 +260,40 @@ def check_sections(names: list[str]) -> None:
         if not is_extension(name):
             raise ValueError(f"section {name!r} is not of the form ext-NAME")
     if extensions != sorted(set(extensions)):
-        raise ValueError("sections of extensions are not in order, or twice")
+        raise ValueError("extension sections are unsorted or duplicated")
     if len(set(extensions).difference(OWN)) > limits.ARCHIVE_EXTENSIONS:
-        raise ValueError(f"{len(extensions)} extensions, {limits.ARCHIVE_EXTENSIONS} are allowed")
+        raise ValueError(
+            f"{len(extensions)} extensions, but at most {limits.ARCHIVE_EXTENSIONS} are allowed"
+        )
 
 
-def too_new(place: str, what: str, writer: str) -> UnsupportedVersion:
-    """The error for what only a newer release can read."""
+def too_new(location: str, problem: str, writer: str) -> UnsupportedVersion:
+    """Return the error for content that only a newer release can read."""
     return UnsupportedVersion(
-        f"{place}: {what}; written by heroctl {writer}",
+        f"{location}: {problem}; written by heroctl {writer}",
         hint=f"install heroctl {writer} or newer and run this again",
     )
 
 
-def _refuse_newer(entry: SectionEntry, place: str, writer: str) -> None:
+def _reject_newer_section(entry: SectionEntry, location: str, writer: str) -> None:
     if entry.is_extension:
-        return  # its service knows its versions
+        return  # The embedding service checks the versions of its extensions.
     newest = SECTIONS.get(entry.name)
     if newest is None:
-        raise too_new(place, f"section {entry.name!r} is not known to this heroctl", writer)
+        raise too_new(location, f"section {entry.name!r} is not known to this heroctl", writer)
     if entry.schema_version > newest:
-        what = f"section {entry.name} has schema version {entry.schema_version}"
-        raise too_new(place, f"{what}, this heroctl reads up to {newest}", writer)
+        problem = f"section {entry.name} has schema version {entry.schema_version}"
+        raise too_new(location, f"{problem}, this heroctl reads up to {newest}", writer)
 
 
-def _header(tree: dict[str, Any], writer: str) -> ManifestHeader:
+def _parse_header(tree: dict[str, Any], writer: str) -> ManifestHeader:
     cluster, raft = read_object(tree, "cluster"), read_object(tree, "raft")
     compression = read_object(tree, "compression")
     if compression.get("algorithm") != COMPRESSION:
         raise ValueError(f"compression is not {COMPRESSION}")
     level = read_uint(compression, "level")
     if not 1 <= level <= LEVEL_MAX:
-        raise ValueError(f"compression level {level} is not one of 1 to {LEVEL_MAX}")
+        raise ValueError(f"compression level {level} is not between 1 and {LEVEL_MAX}")
     stale = tree.get("stale")
     if type(stale) is not bool:
         raise ValueError("stale is neither true nor false")
@@ -250,13 +305,13 @@ def _header(tree: dict[str, Any], writer: str) -> ManifestHeader:
         revision=read_uint(tree, "revision"),
         raft_index=read_uint(raft, "index"),
         raft_term=read_uint(raft, "term"),
-        created_ms=_time_ms(tree, "created_at"),
+        created_ms=_parse_time_ms(tree, "created_at"),
         time_ms=read_uint(tree, "time_ms"),
         node=read_text(tree, "node"),
         stale=stale,
         compression_level=level,
         heroctl_version=writer,
-        made_of=_made_of(tree) if "made_of" in tree else None,
+        made_of=_parse_made_of(tree) if "made_of" in tree else None,
         retention=Policy.parse(tree["retention"]) if "retention" in tree else None,
         replaces=_read_replaces(tree) if "replaces" in tree else (),
     )
@@ -267,47 +322,49 @@ def _read_replaces(tree: dict[str, Any]) -> tuple[tuple[str, int], ...]:
     return tuple((timeline, read_uint(replaces, timeline)) for timeline in sorted(replaces))
 
 
-def _made_of(tree: dict[str, Any]) -> MadeOf:
-    found = read_object(tree, "made_of")
-    return MadeOf(*(read_uint(found, field.name) for field in fields(MadeOf)))
+def _parse_made_of(tree: dict[str, Any]) -> MadeOf:
+    entry = read_object(tree, "made_of")
+    return MadeOf(*(read_uint(entry, field.name) for field in fields(MadeOf)))
 
 
-def _encryption(tree: dict[str, Any]) -> Encryption | None:
+def _parse_encryption(tree: dict[str, Any]) -> Encryption | None:
     if "encryption" not in tree:
         raise ValueError("encryption is missing")
     if tree["encryption"] is None:
         return None
-    lock = read_object(tree, "encryption")
-    found = Encryption(
-        read_text(lock, "key_check"), read_text(lock, "algorithm"), read_uint(lock, "chunk_bytes")
+    entry = read_object(tree, "encryption")
+    encryption = Encryption(
+        read_text(entry, "key_check"),
+        read_text(entry, "algorithm"),
+        read_uint(entry, "chunk_bytes"),
     )
-    if _HEX_64.fullmatch(found.key_check) is None:
+    if _HEX_64.fullmatch(encryption.key_check) is None:
         raise ValueError("key_check is not 64 hex digits")
-    if found != Encryption(found.key_check):
+    if encryption != Encryption(encryption.key_check):
         raise ValueError(f"encryption is not {CIPHER} in chunks of {limits.ARCHIVE_CHUNK_BYTES}")
-    return found
+    return encryption
 
 
-def _section(item: object) -> SectionEntry:
+def _parse_section_entry(item: object) -> SectionEntry:
     if not isinstance(item, dict):
-        raise ValueError("a section is no object")
+        raise ValueError("a section entry is not a JSON object")
     return SectionEntry(
         read_text(item, "name"), read_uint(item, "records"), read_uint(item, "schema_version")
     )
 
 
-def _pair(item: object) -> tuple[int, str]:
+def _parse_lineage_pair(item: object) -> tuple[int, str]:
     if isinstance(item, list) and len(item) == 2:
         generation, restore_id = item
         if type(generation) is int and generation >= 1 and isinstance(restore_id, str):
             return generation, restore_id
-    raise ValueError("lineage is no list of pairs of generation and restore id")
+    raise ValueError("lineage is not a list of pairs of generation and restore id")
 
 
-def _time_ms(tree: dict[str, Any], key: str) -> int:
+def _parse_time_ms(tree: dict[str, Any], key: str) -> int:
     text = read_text(tree, key)
     if _RFC3339.fullmatch(text) is None:
-        raise ValueError(f"{key} is no time of the form 2026-04-26T03:00:00Z")
+        raise ValueError(f"{key} is not a timestamp of the form 2026-04-26T03:00:00Z")
     moment = datetime.strptime(text, "%Y-%m-%dT%H:%M:%SZ").replace(tzinfo=UTC)
     if not 0 <= moment.timestamp() < _TIME_MAX_S:
         raise ValueError(f"{key} is not between 1970 and 2242")

@@ -1,8 +1,9 @@
-"""Reading an archive, from one open descriptor.
+"""Read and verify an archive through one open file descriptor.
 
-Opening checks all that can be checked without decoding: both outer layers, every sum, the seal,
-that the key fits. `verify` decodes every section. Not one record is given out before both, but to
-who reads everything once and asks `prove` before it is used.
+Opening an archive checks everything that needs no decoding: the gzip and tar layers, the checksums,
+the seal and the key. `verify` then decodes every section. No record is returned before both steps
+succeed, except by `unverified_records`, whose caller must call `verify_fingerprints` before using
+the records.
 """
 
 from __future__ import annotations
@@ -43,8 +44,8 @@ RecordCheck = Callable[[str, bytes], None]
 
 
 @dataclass(frozen=True, slots=True)
-class _Outside:
-    """What is known of an archive without a key, all of it found whole."""
+class _ArchiveEnvelope:
+    """The verified parts of an archive that can be read without a key."""
 
     gzip: GzipReader
     members: dict[str, Member]
@@ -54,15 +55,21 @@ class _Outside:
 
     @property
     def outline(self) -> Outline:
-        """The part for users."""
+        """The public summary of the archive."""
         ids = tuple(slot.key_id for slot in self.slots)
         return Outline(self.manifest, ids, self.gzip.sha256, self.gzip.file_size)
 
 
 @dataclass(frozen=True, slots=True)
 class Outline:
-    """What an archive shows without a key. `sha256` is that of the whole file, in hex; `key_ids`
-    are the backup keys of which one opens it, none when it is not encrypted."""
+    """The information about an archive that is available without a key.
+
+    Attributes:
+        manifest: The archive's manifest.
+        key_ids: The ids of the backup keys that can each decrypt it. Empty if it is not encrypted.
+        sha256: The hex SHA-256 digest of the whole file.
+        size_bytes: The size of the whole file.
+    """
 
     manifest: Manifest
     key_ids: tuple[str, ...]
@@ -71,26 +78,35 @@ class Outline:
 
 
 def outline(path: Path | str | int) -> Outline:
-    """What can be said of an archive without a key; it is whole as far as its sums show. Reads all
-    of it. Raises ArchiveError for a file that is damaged or no archive, FileFault for one that
-    cannot be read.
+    """Verify an archive's checksums and summarize it, without a key.
 
-    Without the key nobody can tell an archive from a careful forgery.
+    Blocks while it reads the whole file. The checksums detect damage, but only a key can
+    distinguish a real archive from a forgery.
+
+    Args:
+        path: The path of the archive, or an open file descriptor, which is left open.
+
+    Returns:
+        The manifest, key ids, digest and size of the archive.
+
+    Raises:
+        ArchiveError: The file is damaged or is not an archive.
+        FileFault: The file cannot be read.
     """
     file = _OpenFile(path)
     try:
-        return _look_at(file.fd, file.place).outline
+        return _read_envelope(file.fd, file.place).outline
     finally:
         file.close()
 
 
-def peek_manifest(read_start: Callable[[int], bytes], place: str) -> Manifest:
+def peek_manifest(read_start: Callable[[int], bytes], location: str) -> Manifest:
     """Parse the manifest from the leading bytes of an archive, which `read_start` returns.
 
     Nothing is verified or authenticated. Raises ArchiveError.
     """
-    data = peek_first_member(read_start, place, limits.ARCHIVE_JSON_BYTES)
-    return parse_manifest(data, f"{place}: manifest.json")
+    data = peek_first_member(read_start, location, limits.ARCHIVE_JSON_BYTES)
+    return parse_manifest(data, f"{location}: manifest.json")
 
 
 def open_archive(
@@ -100,68 +116,78 @@ def open_archive(
     allow_unencrypted: bool = False,
     file_keys: FileKeys | None = None,
 ) -> Archive:
-    """An archive of which every sum and the seal are right and that one of the keys opens.
+    """Open an archive after verifying its checksums, its key and its seal.
 
-    A descriptor stays the caller's; it must be of a regular file. Raises NotAnArchive, Truncated,
-    Damaged, UnsupportedVersion; NoKey and WrongKey only for an archive that is whole. `file_keys`
-    open it in the place of `keys`, for somebody who made or opened this archive before.
+    Args:
+        path: The path, or the descriptor of a regular file. The caller closes a descriptor.
+        keys: The backup keys to try.
+        allow_unencrypted: Whether to accept an archive that is not encrypted.
+        file_keys: Used instead of `keys` by a caller that wrote or opened this archive before.
+
+    Raises:
+        ArchiveError: NotAnArchive, Truncated, Damaged or UnsupportedVersion. NoKey and WrongKey are
+            raised only for an intact archive.
     """
     file = _OpenFile(path)
     try:
-        outside = _look_at(file.fd, file.place)
-        found = _unlock(outside, keys, file_keys, file.place)
-        if found is None and not allow_unencrypted:
+        envelope = _read_envelope(file.fd, file.place)
+        unlocked_keys = _unlock_file_keys(envelope, keys, file_keys, file.place)
+        if unlocked_keys is None and not allow_unencrypted:
             raise NoKey(
-                f"{file.place} is not encrypted: nothing proves who wrote it",
-                hint="if you trust where it comes from, say --unencrypted",
+                f"{file.place} is not encrypted: its origin cannot be verified",
+                hint="if you trust its source, pass --unencrypted",
             )
     except BaseException:
         file.close()
         raise
-    return Archive(file, outside, found)
+    return Archive(file, envelope, unlocked_keys)
 
 
 @contextmanager
 def called(name: str, path: Path) -> Iterator[None]:
-    """Lets errors of an archive say its name, not that of a temporary file."""
+    """Replace the temporary `path` with `name` in archive errors raised inside the block."""
     try:
         yield
     except (ArchiveError, UsageError) as error:
-        told = error.message.replace(str(path), name)
-        raise type(error)(told, hint=error.hint) from error
+        message = error.message.replace(str(path), name)
+        raise type(error)(message, hint=error.hint) from error
 
 
 class Archive:
-    """An open archive. Use it in a `with` block; one thread at a time."""
+    """An open archive. Use it as a context manager. Not thread-safe."""
 
-    def __init__(self, file: _OpenFile, outside: _Outside, keys: FileKeys | None) -> None:
+    def __init__(self, file: _OpenFile, envelope: _ArchiveEnvelope, keys: FileKeys | None) -> None:
         self._file = file
-        self._outside = outside
+        self._envelope = envelope
         self._keys = keys
-        self._binding = outside.members["manifest.json"].sha256
-        self._place = file.place
+        self._manifest_digest = envelope.members["manifest.json"].sha256
+        self._location = file.place
         self._is_verified = False
 
     @property
     def manifest(self) -> Manifest:
-        """What it says about itself."""
-        return self._outside.manifest
+        """The archive's manifest."""
+        return self._envelope.manifest
 
     @property
     def outline(self) -> Outline:
-        """Manifest, key ids, digest and size."""
-        return self._outside.outline
+        """The manifest, key ids, digest and size of the archive."""
+        return self._envelope.outline
 
     @property
     def file_keys(self) -> FileKeys | None:
-        """What opens this archive alone; None when it is not encrypted."""
+        """The keys that decrypt only this archive, or None if it is not encrypted."""
         return self._keys
 
     def members(self) -> Iterator[tuple[str, int, Iterator[bytes]]]:
-        """Name, size and bytes of each member as it is in the file."""
-        for member in self._outside.members.values():
-            place = f"{self._place}: {member.name}"
-            yield member.name, member.size, _plain_pieces(member, self._reads(member), place)
+        """Yield the name, size and raw content of each tar member."""
+        for member in self._envelope.members.values():
+            location = f"{self._location}: {member.name}"
+            yield (
+                member.name,
+                member.size,
+                _read_raw_chunks(member, self._make_member_reader(member), location),
+            )
 
     def verify(
         self,
@@ -170,17 +196,20 @@ class Archive:
         checks: dict[str, RecordCheck] | None = None,
         pause: Pause = no_pause,
     ) -> None:
-        """Nothing when every chunk, record and count is right; Damaged names the place.
+        """Decode every section and raise Damaged if a chunk, record or count is wrong.
 
-        `deep` compares the fingerprint of every section with that in `digests`; records are only
-        given out after a deep one. `checks` are called for each record of the section they name,
-        and raise an ArchiveError for one that is bad; `pause` between short steps.
+        Args:
+            deep: Also compare each section's fingerprint with the `digests` section. Records are
+                returned only after a deep verification.
+            checks: By section name, a function that is called for each record and raises
+                ArchiveError for a bad one.
+            pause: Called between short steps to let other threads run.
         """
         digests = self._read_digests()
         for name in (entry.name for entry in self.manifest.sections):
             total = 0
             check = checks.get(name) if checks else None
-            for step in _steps(self._batches(name)):
+            for step in _split_batches(self._decode_batches(name)):
                 if deep:
                     total += digest_sum(name, step)
                 if check is not None:
@@ -188,36 +217,40 @@ class Archive:
                         check(key, row)
                 pause()
             if deep and name != DIGESTS and total & FINGERPRINT_MASK != digests[name]:
-                raise self._damaged(name, "fingerprint is not that in digests")
+                raise self._damaged_error(name, "fingerprint does not match the digests section")
         self._is_verified = self._is_verified or deep
 
     def records(self, section: str) -> Iterator[Record]:
-        """Key and row, in the order of shard and key; the whole archive is verified before the
-        first one, unless that was done."""
+        """Yield the keys and rows of a section, ordered by shard and key.
+
+        The whole archive is verified first, unless that has already been done.
+        """
         if not self._is_verified:
             self.verify()
-        for batch in self._batches(section):
+        for batch in self._decode_batches(section):
             yield from batch
 
     def unproven(self, section: str) -> Iterator[Record]:
-        """As `records`, in a single pass: nothing of them may be used before `prove` has taken the
-        fingerprints of all sections."""
-        for batch in self._batches(section):
+        """Yield the records of a section without verifying the archive first.
+
+        This saves a pass. Do not use the records until `verify_fingerprints` has succeeded.
+        """
+        for batch in self._decode_batches(section):
             yield from batch
 
     def prove(self, fingerprints: Mapping[str, int]) -> None:
-        """Damaged when a section's rows have another fingerprint than the archive says."""
+        """Raise Damaged unless the caller's fingerprint of every section matches the archive's."""
         for name, expected in self._read_digests().items():
             if fingerprints[name] != expected:
-                raise self._damaged(name, "fingerprint is not that in digests")
+                raise self._damaged_error(name, "fingerprint does not match the digests section")
         self._is_verified = True
 
     def audit_head(self) -> bytes:
-        """The head of the audit chain at the time of the save, empty when there was none."""
+        """Return the head of the audit log's hash chain, or empty bytes if none was saved."""
         return dict(self.records(DIGESTS)).get(AUDIT_HEAD, b"")
 
     def close(self) -> None:
-        """Closes the file, if open_archive opened it."""
+        """Close the file, unless the caller supplied the descriptor."""
         self._file.close()
 
     def __enter__(self) -> Self:
@@ -227,133 +260,148 @@ class Archive:
         self.close()
 
     def _read_digests(self) -> dict[str, int]:
-        """Section → fingerprint, one for each section but digests itself."""
-        rows = dict(record for batch in self._batches(DIGESTS) for record in batch)
+        """Return the stored fingerprint of each section other than `digests`."""
+        rows = dict(record for batch in self._decode_batches(DIGESTS) for record in batch)
         rows.pop(AUDIT_HEAD, None)
         expected = {entry.name for entry in self.manifest.sections} - {DIGESTS}
         if rows.keys() != expected or any(len(row) != FINGERPRINT_BYTES for row in rows.values()):
-            raise self._damaged(DIGESTS, "not one fingerprint for each section")
+            raise self._damaged_error(DIGESTS, "expected one fingerprint for each section")
         return {name: int.from_bytes(row, "big") for name, row in rows.items()}
 
-    def _batches(self, section: str) -> Iterator[list[Record]]:
+    def _decode_batches(self, section: str) -> Iterator[list[Record]]:
         names = [entry.name for entry in self.manifest.sections]
         if section not in names:
-            raise UsageError(f"{self._place} has no section {section}")
+            raise UsageError(f"{self._location} has no section {section}")
         number = names.index(section) + 1
-        member = self._outside.members[self.manifest.member_name(number)]
-        place = f"{self._place}: {member.name}"
-        with faults(self._place):
+        member = self._envelope.members[self.manifest.member_name(number)]
+        location = f"{self._location}: {member.name}"
+        with faults(self._location):
             yield from decode_records(
-                self._pieces(number, member, place), self.manifest.records(section), place
+                self._read_compressed_chunks(number, member, location),
+                self.manifest.records(section),
+                location,
             )
 
-    def _pieces(self, number: int, member: Member, place: str) -> Iterator[bytes]:
-        """The compressed bytes, each piece proven to be what the writer wrote."""
-        read = self._reads(member)
+    def _read_compressed_chunks(
+        self, number: int, member: Member, location: str
+    ) -> Iterator[bytes]:
+        """Yield the compressed content of a section, verifying each chunk as it is read."""
+        read = self._make_member_reader(member)
         if self._keys is not None:
-            return open_chunks(self._keys.data, number, self._binding, read, member.size, place)
-        return _plain_pieces(member, read, place)
+            return open_chunks(
+                self._keys.data, number, self._manifest_digest, read, member.size, location
+            )
+        return _read_raw_chunks(member, read, location)
 
-    def _reads(self, member: Member) -> Callable[[int, int], bytes]:
-        """Gives the bytes of a member by offset and length."""
-        return lambda offset, length: self._outside.gzip.read(member.offset + offset, length)
+    def _make_member_reader(self, member: Member) -> Callable[[int, int], bytes]:
+        """Return a function that reads from a tar member by offset and length."""
+        return lambda offset, length: self._envelope.gzip.read(member.offset + offset, length)
 
-    def _damaged(self, section: str, what: str) -> Damaged:
-        return Damaged(f"{self._place}: section {section}: {what}")
+    def _damaged_error(self, section: str, problem: str) -> Damaged:
+        return Damaged(f"{self._location}: section {section}: {problem}")
 
 
-def _steps(batches: Iterable[list[Record]]) -> Iterator[list[Record]]:
+def _split_batches(batches: Iterable[list[Record]]) -> Iterator[list[Record]]:
     for batch in batches:
         for start in range(0, len(batch), STEP_RECORDS):
             yield batch[start : start + STEP_RECORDS]
 
 
-def _plain_pieces(member: Member, read: Callable[[int, int], bytes], place: str) -> Iterator[bytes]:
+def _read_raw_chunks(
+    member: Member, read: Callable[[int, int], bytes], location: str
+) -> Iterator[bytes]:
     for number, expected in enumerate(member.pieces):
         offset = number * PIECE_BYTES
-        piece = read(offset, min(PIECE_BYTES, member.size - offset))
-        if hashlib.sha256(piece).digest() != expected:
-            raise Damaged(f"{place}: changed while it was read")
-        yield piece
+        chunk = read(offset, min(PIECE_BYTES, member.size - offset))
+        if hashlib.sha256(chunk).digest() != expected:
+            raise Damaged(f"{location}: changed while it was read")
+        yield chunk
 
 
-def _unlock(
-    outside: _Outside, keys: Sequence[BackupKey], known: FileKeys | None, place: str
+def _unlock_file_keys(
+    envelope: _ArchiveEnvelope,
+    keys: Sequence[BackupKey],
+    given_file_keys: FileKeys | None,
+    location: str,
 ) -> FileKeys | None:
-    """The keys of the archive, after its seal was checked; None when it is not encrypted."""
-    lock = outside.manifest.encryption
-    if lock is None:
+    """Unwrap the file key and verify the seal. Return None for an unencrypted archive."""
+    encryption = envelope.manifest.encryption
+    if encryption is None:
         return None
-    found = known or open_file_key(outside.slots, keys, place)
-    if not hmac.compare_digest(found.commit.hex(), lock.key_check):
-        if known:
-            raise WrongKey(f"{place}: the given file key is that of another archive")
-        raise Damaged(f"{place}: keys.json does not belong to this manifest.json")
-    seal = _small(outside.gzip, outside.members["SEAL"], place)
-    if not hmac.compare_digest(seal, found.seal(outside.sums)):
-        raise Damaged(f"{place}: SEAL does not fit SHA256SUMS")
-    return found
+    file_keys = given_file_keys or open_file_key(envelope.slots, keys, location)
+    if not hmac.compare_digest(file_keys.commit.hex(), encryption.key_check):
+        if given_file_keys:
+            raise WrongKey(f"{location}: the given file key belongs to another archive")
+        raise Damaged(f"{location}: keys.json does not belong to this manifest.json")
+    seal = _read_small_member(envelope.gzip, envelope.members["SEAL"], location)
+    if not hmac.compare_digest(seal, file_keys.seal(envelope.sums)):
+        raise Damaged(f"{location}: SEAL does not match SHA256SUMS")
+    return file_keys
 
 
-def _look_at(fd: int, place: str) -> _Outside:
-    """Checks the layers, the members and the sums."""
-    with faults(place):
-        return _checked(GzipReader(fd, place), place)
+def _read_envelope(fd: int, location: str) -> _ArchiveEnvelope:
+    """Verify the gzip and tar layers, the member list and the checksums of an archive."""
+    with faults(location):
+        return _parse_envelope(GzipReader(fd, location), location)
 
 
-def _checked(gzip: GzipReader, place: str) -> _Outside:
-    found = read_members(gzip, place)
-    first = next(found)
-    manifest = parse_manifest(_small(gzip, first, place), f"{place}: manifest.json")
+def _parse_envelope(gzip: GzipReader, location: str) -> _ArchiveEnvelope:
+    member_stream = read_members(gzip, location)
+    first = next(member_stream)
+    manifest = parse_manifest(
+        _read_small_member(gzip, first, location), f"{location}: manifest.json"
+    )
     if first.time_s * 1000 != manifest.header.created_ms:
-        raise Damaged(f"{place}: manifest.json: not the time of the tar")
-    in_order = [first, *found]
-    names = [member.name for member in in_order]
-    _check_names(names, manifest, place)
-    members = dict(zip(names, in_order, strict=True))
-    sums = _check_sums(gzip, members, names[: names.index(SUMS)], place)
+        raise Damaged(f"{location}: manifest.json: creation time differs from the tar headers")
+    member_list = [first, *member_stream]
+    names = [member.name for member in member_list]
+    _check_member_names(names, manifest, location)
+    members = dict(zip(names, member_list, strict=True))
+    sums = _check_sums(gzip, members, names[: names.index(SUMS)], location)
     slots: tuple[KeySlot, ...] = ()
     if manifest.encryption is not None:
-        slots = parse_slots(_small(gzip, members["keys.json"], place), f"{place}: keys.json")
-    return _Outside(gzip, members, manifest, slots, sums)
+        slots = parse_slots(
+            _read_small_member(gzip, members["keys.json"], location), f"{location}: keys.json"
+        )
+    return _ArchiveEnvelope(gzip, members, manifest, slots, sums)
 
 
-def _check_names(names: list[str], manifest: Manifest, place: str) -> None:
+def _check_member_names(names: list[str], manifest: Manifest, location: str) -> None:
     sections = [manifest.member_name(i + 1) for i in range(len(manifest.sections))]
     expected = ["manifest.json", *sections, SUMS]
     if manifest.encryption is not None:
         expected = ["manifest.json", "keys.json", *sections, SUMS, "SEAL"]
     if names != expected:
-        raise Damaged(f"{place}: members are {', '.join(names)}")
+        raise Damaged(f"{location}: unexpected list of members: {', '.join(names)}")
 
 
 def _check_sums(
-    gzip: GzipReader, members: dict[str, Member], names: list[str], place: str
+    gzip: GzipReader, members: dict[str, Member], names: list[str], location: str
 ) -> bytes:
-    """The content of SHA256SUMS, which is exactly what the members give."""
-    found = _small(gzip, members[SUMS], place)
-    if found == sums_text((name, members[name].sha256) for name in names):
-        return found
-    lines = found.splitlines(keepends=True)
+    """Verify SHA256SUMS against the members' digests, and return its content."""
+    stored_sums = _read_small_member(gzip, members[SUMS], location)
+    if stored_sums == sums_text((name, members[name].sha256) for name in names):
+        return stored_sums
+    lines = stored_sums.splitlines(keepends=True)
     for name, line in zip(names, lines, strict=False):
         if line != sums_text([(name, members[name].sha256)]):
-            raise Damaged(f"{place}: {name}: sha256 mismatch")
-    raise Damaged(f"{place}: {SUMS}: does not list every member once")
+            raise Damaged(f"{location}: {name}: sha256 mismatch")
+    raise Damaged(f"{location}: {SUMS}: does not list every member once")
 
 
-def _small(gzip: GzipReader, member: Member, place: str) -> bytes:
+def _read_small_member(gzip: GzipReader, member: Member, location: str) -> bytes:
     if member.size > limits.ARCHIVE_JSON_BYTES:
-        most = limits.ARCHIVE_JSON_BYTES
-        raise Damaged(f"{place}: {member.name}: {member.size} bytes, more than {most}")
+        max_bytes = limits.ARCHIVE_JSON_BYTES
+        raise Damaged(f"{location}: {member.name}: {member.size} bytes, more than {max_bytes}")
     return gzip.read(member.offset, member.size)
 
 
 class _OpenFile:
-    """A descriptor of a regular file, with its name for messages; closes what it opened."""
+    """The descriptor of a regular file, with a name for error messages."""
 
     def __init__(self, path: Path | str | int) -> None:
         self.place = f"descriptor {path}" if isinstance(path, int) else str(path)
-        self._is_ours = not isinstance(path, int)
+        self._owns_fd = not isinstance(path, int)
         with faults(self.place):
             if isinstance(path, int):
                 self.fd = path
@@ -364,7 +412,7 @@ class _OpenFile:
                 raise NotAnArchive(f"{self.place} is not a regular file")
 
     def close(self) -> None:
-        """Closes it, once, if it is ours."""
-        if self._is_ours:
+        """Close the descriptor if this object opened it. Safe to call more than once."""
+        if self._owns_fd:
             os.close(self.fd)
-            self._is_ours = False
+            self._owns_fd = False

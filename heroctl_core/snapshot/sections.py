@@ -1,7 +1,8 @@
-"""A section's inside: records as msgpack, compressed into one zstd frame. The door of zstandard.
+"""Encode and decode a section: msgpack records compressed into one zstd frame.
 
-The frame's blocks are walked by us and inflated one by one: each gives at most 128 KiB, so a
-small file cannot ask for much memory, and the end of the frame is known to the byte.
+This is the only module that imports zstandard. It parses the frame's blocks itself and decompresses
+them one at a time. Each yields at most 128 KiB, so a small file cannot demand much memory, and the
+exact end of the frame is known.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ from ..errors import Damaged
 Record = tuple[str, bytes]
 Pause = Callable[[], None]
 
-_BATCH_RECORDS: Final = 32  # 6 MiB of the longest rows, little of the usual ones
-STEP_RECORDS: Final = 2 * _BATCH_RECORDS  # they take a tenth of a millisecond, or two
+_BATCH_RECORDS: Final = 32  # This is 6 MiB with the longest rows, and usually far less.
+STEP_RECORDS: Final = 2 * _BATCH_RECORDS  # A step takes 0.1 to 0.2 ms.
 _FEED_BYTES: Final = limits.MIB
 _FRAME_HEAD_MAX: Final = 18
 _BLOCK_HEAD_BYTES: Final = 3
@@ -29,11 +30,11 @@ _RAW, _RLE, _COMPRESSED = range(3)
 
 
 def no_pause() -> None:
-    """Nothing: nobody waits for this thread."""
+    """Do nothing. This is the `Pause` callback for when no other thread needs to run."""
 
 
 class RecordEncoder:
-    """Packs and compresses the records of one section; counts them."""
+    """An encoder that packs, compresses and counts the records of one section."""
 
     def __init__(self, level: int) -> None:
         self._frame = _new_frame(level, threads=1)
@@ -41,27 +42,29 @@ class RecordEncoder:
         self.count = 0
 
     def encode(self, records: Iterable[Record], pause: Pause = no_pause) -> Iterator[bytes]:
-        """The frame piece by piece; holds about 12 MiB, most of it zstd's own. `pause` is called
-        between short steps."""
-        waiting: list[bytes] = []
+        """Yield the zstd frame of `records` in chunks, calling `pause` between short steps.
+
+        It uses about 12 MiB of memory, most of it inside zstd.
+        """
+        buffered: list[bytes] = []
         size = 0
         source = iter(records)
         while batch := list(islice(source, _BATCH_RECORDS)):
             packed = self._packer.pack(batch)
             self.count += len(batch)
-            waiting.append(packed)
+            buffered.append(packed)
             size += len(packed)
             if self.count % STEP_RECORDS == 0:
                 pause()
             if size >= _FEED_BYTES:
-                yield self._frame.compress(b"".join(waiting))
-                waiting, size = [], 0
-        yield self._frame.compress(b"".join(waiting))
+                yield self._frame.compress(b"".join(buffered))
+                buffered, size = [], 0
+        yield self._frame.compress(b"".join(buffered))
         yield self._frame.flush()
 
 
 def compress(plain: Iterable[bytes], level: int = 1) -> Iterator[bytes]:
-    """One frame of plain bytes, piece by piece, on the caller's thread: for what is small."""
+    """Compress a small input into one zstd frame on the calling thread, yielding chunks."""
     frame = _new_frame(level, threads=0)
     yield from map(frame.compress, plain)
     yield frame.flush()
@@ -77,96 +80,101 @@ def _new_frame(level: int, threads: int) -> zstandard.ZstdCompressionObj:
     ).compressobj()
 
 
-def decode_records(pieces: Iterable[bytes], count: int, place: str) -> Iterator[list[Record]]:
-    """The records in batches, exactly `count` of them, in the order of shard and key.
+def decode_records(chunks: Iterable[bytes], count: int, location: str) -> Iterator[list[Record]]:
+    """Yield exactly `count` records in batches, ordered by shard and key.
 
-    Damaged for everything that RecordEncoder does not write.
+    Raises Damaged for any input that `RecordEncoder` would not have written.
     """
     unpacker = RecordUnpacker(
         max_key_bytes=limits.ARCHIVE_KEY_BYTES, max_row_bytes=limits.ARCHIVE_ROW_BYTES
     )
-    found = 0
-    before = (-1, "")
-    for plain in inflate(pieces, place):
+    decoded_count = 0
+    previous = (-1, "")
+    for plain in inflate(chunks, location):
         try:
             batch = unpacker.feed(plain)
         except ValueError as error:
-            raise _damaged(place, f"record {found + 1}: {error}") from error
+            raise _damaged_error(location, f"record {decoded_count + 1}: {error}") from error
         for key, _ in batch:
-            now = (shard_of(key), key)
-            if now <= before:
-                raise _damaged(place, f"record {found + 1}: not in the order of shard and key")
-            before = now
-        found += len(batch)
-        if found > count:
-            raise _damaged(place, f"more than the {count} records of the manifest")
+            position = (shard_of(key), key)
+            if position <= previous:
+                raise _damaged_error(
+                    location, f"record {decoded_count + 1}: not ordered by shard and key"
+                )
+            previous = position
+        decoded_count += len(batch)
+        if decoded_count > count:
+            raise _damaged_error(location, f"more than the {count} records that the manifest lists")
         if batch:
             yield batch
-    if unpacker.rest or found != count:
-        raise _damaged(place, f"{found} records, the manifest says {count}")
+    if unpacker.rest or decoded_count != count:
+        raise _damaged_error(location, f"{decoded_count} records, the manifest says {count}")
 
 
-def inflate(pieces: Iterable[bytes], place: str) -> Iterator[bytes]:
-    """The plain bytes, block by block. One frame, no dictionary, a window of at most 8 MiB."""
-    source = _Source(pieces)
+def inflate(chunks: Iterable[bytes], location: str) -> Iterator[bytes]:
+    """Decompress one zstd frame block by block.
+
+    The frame must have no dictionary and a window of at most 8 MiB.
+    """
+    source = _ChunkStream(chunks)
     head = source.peek(_FRAME_HEAD_MAX)
     frame = zstandard.ZstdDecompressor(max_window_size=limits.ARCHIVE_WINDOW_BYTES).decompressobj()
     try:
-        _check_head(head)
+        _check_frame_header(head)
         frame.decompress(source.take(zstandard.frame_header_size(head)))
         is_last = False
         while not is_last:
-            block, is_last = _next_block(source)
+            block, is_last = _read_next_block(source)
             yield frame.decompress(block)
     except (zstandard.ZstdError, ValueError) as error:
-        raise _damaged(place, f"zstd: {error}") from error
+        raise _damaged_error(location, f"zstd: {error}") from error
     if not frame.eof or source.peek(1):
-        raise _damaged(place, "zstd: bytes behind the frame")
+        raise _damaged_error(location, "zstd: extra bytes after the frame")
 
 
-def _check_head(head: bytes) -> None:
+def _check_frame_header(head: bytes) -> None:
     parameters = zstandard.get_frame_parameters(head)
     if head[4:5] != b"\x00" or parameters.window_size > limits.ARCHIVE_WINDOW_BYTES:
-        # The byte says: no content size, no single segment, no checksum, no dictionary.
-        raise ValueError("not the kind of frame that heroctl writes")
+        # A zero descriptor byte means no content size, single-segment flag, checksum or dictionary.
+        raise ValueError("unsupported frame parameters")
 
 
-def _next_block(source: _Source) -> tuple[bytes, bool]:
-    """A block with its head, and whether it is the last one (RFC 8878, 3.1.1.2)."""
-    head = source.take(_BLOCK_HEAD_BYTES)
+def _read_next_block(source: _ChunkStream) -> tuple[bytes, bool]:
+    """Return the next zstd block with its header, and whether it is the last (RFC 8878)."""
+    head = source.take(_BLOCK_HEAD_BYTES)  # See section 3.1.1.2 of the RFC.
     number = int.from_bytes(head, "little")
     is_last, kind, size = number & 1, number >> 1 & 3, number >> 3
     if kind not in (_RAW, _RLE, _COMPRESSED) or size > _BLOCK_BYTES:
-        raise ValueError("no valid block")
+        raise ValueError("invalid block")
     return head + source.take(1 if kind == _RLE else size), bool(is_last)
 
 
-class _Source:
-    """Pieces as one stream of which any number of bytes can be taken."""
+class _ChunkStream:
+    """A byte stream over an iterable of chunks."""
 
-    def __init__(self, pieces: Iterable[bytes]) -> None:
-        self._pieces = iter(pieces)
+    def __init__(self, chunks: Iterable[bytes]) -> None:
+        self._chunks = iter(chunks)
         self._bytes = b""
-        self._at = 0
+        self._offset = 0
 
     def peek(self, length: int) -> bytes:
-        """The next bytes, fewer at the end; they stay."""
-        while len(self._bytes) - self._at < length:
-            piece = next(self._pieces, None)
-            if piece is None:
+        """Return up to `length` bytes without consuming them."""
+        while len(self._bytes) - self._offset < length:
+            chunk = next(self._chunks, None)
+            if chunk is None:
                 break
-            self._bytes = self._bytes[self._at :] + piece
-            self._at = 0
-        return self._bytes[self._at : self._at + length]
+            self._bytes = self._bytes[self._offset :] + chunk
+            self._offset = 0
+        return self._bytes[self._offset : self._offset + length]
 
     def take(self, length: int) -> bytes:
-        """The next bytes; ValueError when there are fewer."""
+        """Consume and return exactly `length` bytes, or raise ValueError if the stream ends."""
         data = self.peek(length)
         if len(data) < length:
             raise ValueError("ends too early")
-        self._at += length
+        self._offset += length
         return data
 
 
-def _damaged(place: str, what: str) -> Damaged:
-    return Damaged(f"{place}: {what}")
+def _damaged_error(location: str, problem: str) -> Damaged:
+    return Damaged(f"{location}: {problem}")

@@ -1,6 +1,7 @@
-"""JSON for the clear members of an archive, read strictly: ValueError for all that is not plain.
+"""Strict JSON for the unencrypted members of an archive.
 
-At most 1 MiB, UTF-8, no key twice, no NaN or infinity, no half characters.
+Input must be valid UTF-8 of at most 1 MiB, without duplicate keys, NaN, infinity or lone
+surrogates. Anything else raises ValueError.
 """
 
 from __future__ import annotations
@@ -17,74 +18,74 @@ _UINT_MAX: Final = 2**63 - 1
 
 
 def dump_json(tree: Mapping[str, object]) -> bytes:
-    """JSON as all our members have it: indented, UTF-8, one line feed at the end."""
+    """Serialize `tree` as indented UTF-8 JSON with one trailing newline."""
     return (json.dumps(tree, indent=2, ensure_ascii=False, allow_nan=False) + "\n").encode()
 
 
 def load_json(data: bytes) -> dict[str, Any]:
-    """The object in these bytes."""
+    """Parse a JSON object strictly, or raise ValueError."""
     if len(data) > limits.ARCHIVE_JSON_BYTES:
         raise ValueError(f"{len(data)} bytes, more than {limits.ARCHIVE_JSON_BYTES}")
     try:
         tree = json.loads(
             data.decode("utf-8", errors="strict"),
-            object_pairs_hook=_no_duplicates,
-            parse_constant=_no_constant,
-            parse_float=_finite,
+            object_pairs_hook=_reject_duplicate_keys,
+            parse_constant=_reject_constant,
+            parse_float=_parse_finite_float,
         )
     except (ValueError, RecursionError) as error:
         raise ValueError(f"not strict JSON: {error}") from error
     if not isinstance(tree, dict):
-        raise ValueError("is no JSON object")
+        raise ValueError("not a JSON object")
     return tree
 
 
 def read_text(tree: dict[str, Any], key: str) -> str:
-    """A text of at most 4 KiB without control characters: it goes into messages."""
+    """Return a string field that is safe to print: at most 4 KiB, no control characters."""
     value = tree.get(key)
     if not isinstance(value, str) or len(value.encode()) > limits.ARCHIVE_KEY_BYTES:
-        raise ValueError(f"{key} is no text, or too long")
+        raise ValueError(f"{key} is not a string, or is too long")
     if has_hidden(value):
         raise ValueError(f"{key} has control characters")
     return value
 
 
 def read_uint(tree: dict[str, Any], key: str) -> int:
-    """A number from 0 to 2^63-1."""
+    """Return an integer field between 0 and 2^63-1, or raise ValueError."""
     value = tree.get(key)
     if type(value) is not int or not 0 <= value <= _UINT_MAX:
-        raise ValueError(f"{key} is no number from 0 to 2^63-1")
+        raise ValueError(f"{key} is not an integer from 0 to 2^63-1")
     return value
 
 
 def read_object(tree: dict[str, Any], key: str) -> dict[str, Any]:
-    """An object in the object."""
+    """Return a field that is a JSON object, or raise ValueError."""
     value = tree.get(key)
     if not isinstance(value, dict):
-        raise ValueError(f"{key} is no object")
+        raise ValueError(f"{key} is not a JSON object")
     return value
 
 
-def read_list(tree: dict[str, Any], key: str, most: int) -> list[Any]:
-    """A list of at most `most` items."""
+def read_list(tree: dict[str, Any], key: str, max_items: int) -> list[Any]:
+    """Return a list field with at most `max_items` items, or raise ValueError."""
     value = tree.get(key)
-    if not isinstance(value, list) or len(value) > most:
-        raise ValueError(f"{key} is no list of at most {most}")
+    if not isinstance(value, list) or len(value) > max_items:
+        raise ValueError(f"{key} is not a list of at most {max_items} items")
     return value
 
 
-def _no_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     tree = dict(pairs)
     if len(tree) != len(pairs):
-        raise ValueError("a key is there twice")
+        raise ValueError("duplicate key")
     return tree
 
 
-def _no_constant(name: str) -> Never:
-    raise ValueError(f"{name} is no JSON")
+def _reject_constant(name: str) -> Never:
+    raise ValueError(f"{name} is not valid JSON")
 
 
-def _finite(digits: str) -> float:
+def _parse_finite_float(digits: str) -> float:
     value = float(digits)
     if not math.isfinite(value):
         raise ValueError(f"{digits[:20]} is too large")

@@ -1,11 +1,12 @@
-"""Writing an archive: one pass over the rows, then everything is read back before it counts.
+"""Write an archive in one pass over the rows, then verify it by reading it back.
 
-Sections are sealed on their way into an unnamed spool file, because tar needs their size first;
-so no plain row ever reaches the disk, and memory stays at a few MiB.
+Tar needs each member's size in advance, so sections are first encrypted into an anonymous spool
+file. Plaintext rows therefore never reach the disk, and memory use stays at a few MiB.
 
-With other keys for an archive that exists keys.json, SHA256SUMS and SEAL are written anew; what is
-sealed stays byte for byte, so no row is ever in the clear and the manifest is the same. The same
-archive for the same keys gives the same bytes, wherever that is done."""
+Rewrapping an archive for other keys rewrites only keys.json, SHA256SUMS and SEAL. The manifest and
+the encrypted sections are copied unchanged, so no row is exposed. Rewrapping the same archive for
+the same keys produces the same bytes on any machine.
+"""
 
 from __future__ import annotations
 
@@ -45,11 +46,11 @@ _COPY_BYTES: Final = 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """What goes into one section: records in the order of shard and key, each once.
+    """The input for one archive section: unique records, ordered by shard and key.
 
-    `count` must be given when `records` has no length: the manifest, which binds every chunk, is
-    made before the first record is read. `fingerprint` is the sum modulo 2^256 of the rows'
-    digests; without it the writer makes it, which takes as long again as everything else.
+    `count` is required if `records` has no length, because the manifest is bound to every encrypted
+    chunk and must be complete before the first record is read. `fingerprint` is the sum of the row
+    digests modulo 2^256. If it is omitted, the writer computes it, which doubles the time.
     """
 
     name: str
@@ -61,7 +62,7 @@ class Section:
 
 @dataclass(frozen=True, slots=True)
 class Saved:
-    """A written and verified archive; `sha256` is that of the whole file, in hex."""
+    """A written and verified archive. `sha256` is the hex digest of the whole file."""
 
     size_bytes: int
     sha256: str
@@ -69,8 +70,8 @@ class Saved:
 
 
 @dataclass(frozen=True, slots=True)
-class _Spooled:
-    """Where the bytes of one section are in the spool."""
+class _SpoolSpan:
+    """The position of one section in the spool file."""
 
     offset: int
     size: int
@@ -90,23 +91,31 @@ def write_archive(
     file_key: bytes | None = None,
     pause: Pause = no_pause,
 ) -> Saved:
-    """The archive, complete, durable and read back.
+    """Write an archive durably, read it back, and return its summary.
 
-    `sections` are all standard ones but digests in the order of manifest.SECTIONS, then those of
-    extensions. Each of `wrappers` opens the archive; without any, say `unencrypted`. A path appears
-    whole or not at all, and an existing file stays unless `overwrite`; a stream gets its bytes only
-    after they were verified in `spool_dir`. `checks` are called for the records that were read back
-    (reader.Archive.verify). `pause` is called between short steps, to let other threads run.
-    `file_key` is for tests only: sealing two archives with one gives their secrets away.
+    Args:
+        target: A path, which is created atomically, or a stream, which receives the bytes only
+            after they have been verified in `spool_dir`.
+        sections: All standard sections except `digests`, in the order of `manifest.SECTIONS`,
+            followed by the extension sections.
+        header: The origin of the snapshot.
+        wrappers: The keys that must each be able to decrypt the archive.
+        spool_dir: The directory for temporary files.
+        overwrite: Whether to replace an existing file.
+        unencrypted: Must be true if and only if `wrappers` is empty.
+        audit_head: The head of the audit log's hash chain.
+        checks: Record checks to run during verification. See `ArchiveReader.verify`.
+        file_key: For tests only. Encrypting two archives with one file key exposes their content.
+        pause: Called between short steps to let other threads run.
     """
     if bool(wrappers) == unencrypted:
-        raise _key_fault(wrappers)
-    work = _Work(list(sections), header, wrappers, audit_head, file_key, pause)
-    read_back = partial(read_archive_back, wrappers, work.file_keys, checks=checks, pause=pause)
+        raise _key_argument_error(wrappers)
+    builder = _ArchiveBuilder(list(sections), header, wrappers, audit_head, file_key, pause)
+    read_back = partial(read_archive_back, wrappers, builder.file_keys, checks=checks, pause=pause)
     if not isinstance(target, str | Path):
-        return _to_stream(target, work, read_back, spool_dir)
+        return _write_to_stream(target, builder, read_back, spool_dir)
     with AtomicFile(target, overwrite=overwrite) as file:
-        work.write(file.write, spool_dir)
+        builder.write(file.write, spool_dir)
         file.sync()
         return read_back(file.partial)
 
@@ -119,21 +128,26 @@ def read_archive_back(
     checks: dict[str, RecordCheck] | None = None,
     pause: Pause = no_pause,
 ) -> Saved:
-    """What was written, once all of it was read back. A recipient's key is not here: then the file
-    key opens it that is still known from writing."""
+    """Verify a newly written archive by reading all of it, and return its summary.
+
+    If all `wrappers` are recipients, whose private keys are elsewhere, `file_keys` is used instead.
+    """
     keys = [wrapper for wrapper in wrappers if isinstance(wrapper, BackupKey)]
-    known = None if keys else file_keys  # a backup key proves more: that it opens the archive
-    with open_archive(source, keys, allow_unencrypted=not wrappers, file_keys=known) as archive:
+    # Using a backup key also proves that it decrypts the archive.
+    fallback_keys = None if keys else file_keys
+    with open_archive(
+        source, keys, allow_unencrypted=not wrappers, file_keys=fallback_keys
+    ) as archive:
         archive.verify(checks=checks, pause=pause)
         outline = archive.outline
         return Saved(outline.size_bytes, outline.sha256, outline.manifest)
 
 
-def _to_stream(
-    target: BinaryIO, work: _Work, read_back: Callable[[int], Saved], spool_dir: Path
+def _write_to_stream(
+    target: BinaryIO, builder: _ArchiveBuilder, read_back: Callable[[int], Saved], spool_dir: Path
 ) -> Saved:
     with faults(spool_dir), tempfile.TemporaryFile(dir=spool_dir) as copy:
-        work.write(copy.write, spool_dir)
+        builder.write(copy.write, spool_dir)
         copy.flush()
         saved = read_back(copy.fileno())
         copy.seek(0)
@@ -143,8 +157,8 @@ def _to_stream(
     return saved
 
 
-class _Work:
-    """One archive on its way."""
+class _ArchiveBuilder:
+    """The state of one archive while it is being written."""
 
     def __init__(
         self,
@@ -165,20 +179,20 @@ class _Work:
             self._keys_json = self.file_keys.wrapped_for(wrappers)
         self._manifest = self._make_manifest(header)
         self._manifest_json = self._manifest.to_json()
-        self._binding = hashlib.sha256(self._manifest_json).digest()
+        self._manifest_digest = hashlib.sha256(self._manifest_json).digest()
         self._fingerprints: dict[str, int] = {}
 
     def write(self, write: Callable[[bytes], object], spool_dir: Path) -> None:
-        """Spools every section, then hands the whole archive to `write`."""
+        """Spool every section, then pass the complete archive to `write`."""
         with faults(spool_dir), tempfile.TemporaryFile(dir=spool_dir) as spool:
-            spooled = self._spool(spool)
+            spooled = self._spool_sections(spool)
             container = ContainerWriter(write, self._manifest.header.created_ms // 1000)
             container.member("manifest.json", len(self._manifest_json), [self._manifest_json])
             if self.file_keys is not None:
                 container.member("keys.json", len(self._keys_json), [self._keys_json])
-            for number, place in sorted(spooled.items()):
+            for number, span in sorted(spooled.items()):
                 name = self._manifest.member_name(number)
-                container.member(name, place.size, _pieces(spool, place))
+                container.member(name, span.size, _read_spool_chunks(spool, span))
             sums = container.sums()
             if self.file_keys is not None:
                 seal = self.file_keys.seal(sums)
@@ -186,64 +200,71 @@ class _Work:
             container.finish()
 
     def _make_manifest(self, header: ManifestHeader) -> Manifest:
-        entries = [SectionEntry(s.name, _count(s), s.schema_version) for s in self._sections]
+        entries = [
+            SectionEntry(s.name, _count_records(s), s.schema_version) for s in self._sections
+        ]
         digests = len(entries) + bool(self._audit_head)
-        place = len(SECTIONS) - 1
-        entries.insert(place, SectionEntry(DIGESTS, digests, SECTIONS[DIGESTS]))
+        digests_index = len(SECTIONS) - 1
+        entries.insert(digests_index, SectionEntry(DIGESTS, digests, SECTIONS[DIGESTS]))
         try:
             check_sections([entry.name for entry in entries])
             encryption = None if self.file_keys is None else self.file_keys.encryption
             manifest = Manifest(header, tuple(entries), encryption)
             return parse_manifest(manifest.to_json(), "manifest.json")
         except (ValueError, Damaged) as error:
-            raise UsageError(f"this cannot be saved: {error}") from error
+            raise UsageError(f"cannot save the snapshot: {error}") from error
 
-    def _spool(self, spool: BinaryIO) -> dict[int, _Spooled]:
-        """Section number → its place. The digests come last: they need all fingerprints."""
+    def _spool_sections(self, spool: BinaryIO) -> dict[int, _SpoolSpan]:
+        """Spool all sections and return their positions by section number.
+
+        The `digests` section is spooled last, because it needs the fingerprints of the others.
+        """
         numbers = {entry.name: i + 1 for i, entry in enumerate(self._manifest.sections)}
         spooled = {}
         for section in self._sections:
-            spooled[numbers[section.name]] = self._spool_one(spool, numbers[section.name], section)
-        digests = Section(DIGESTS, SECTIONS[DIGESTS], self._digest_records())
-        spooled[numbers[DIGESTS]] = self._spool_one(spool, numbers[DIGESTS], digests)
+            spooled[numbers[section.name]] = self._spool_section(
+                spool, numbers[section.name], section
+            )
+        digests = Section(DIGESTS, SECTIONS[DIGESTS], self._build_digest_records())
+        spooled[numbers[DIGESTS]] = self._spool_section(spool, numbers[DIGESTS], digests)
         spool.flush()
         return spooled
 
-    def _spool_one(self, spool: BinaryIO, number: int, section: Section) -> _Spooled:
+    def _spool_section(self, spool: BinaryIO, number: int, section: Section) -> _SpoolSpan:
         start = spool.tell()
         encoder = RecordEncoder(self._manifest.header.compression_level)
-        sealer = self.file_keys and ChunkSealer(self.file_keys.data, number, self._binding)
-        for piece in encoder.encode(self._fingerprinted(section), self._pause):
-            spool.write(sealer.feed(piece) if sealer else piece)
+        sealer = self.file_keys and ChunkSealer(self.file_keys.data, number, self._manifest_digest)
+        for chunk in encoder.encode(self._records_with_fingerprint(section), self._pause):
+            spool.write(sealer.feed(chunk) if sealer else chunk)
         if sealer:
             spool.write(sealer.finish())
         expected = self._manifest.records(section.name)
         if encoder.count != expected:
             raise UsageError(
-                f"section {section.name} has {encoder.count} records, announced were {expected}"
+                f"section {section.name} has {encoder.count} records, expected {expected}"
             )
         size = spool.tell() - start
         if size > SIZE_MAX:
             raise UsageError(
-                f"section {section.name} has {size} bytes, an archive holds {SIZE_MAX}"
+                f"section {section.name} has {size} bytes, but the limit is {SIZE_MAX}"
             )
-        return _Spooled(start, size)
+        return _SpoolSpan(start, size)
 
-    def _fingerprinted(self, section: Section) -> Iterable[Record]:
-        """The records; the fingerprint is known when the last one was taken."""
+    def _records_with_fingerprint(self, section: Section) -> Iterable[Record]:
+        """Return the section's records, saving its fingerprint by the time they are consumed."""
         if section.fingerprint is None:
-            return self._hashed(section)
+            return self._hash_records(section)
         self._fingerprints[section.name] = section.fingerprint
         return section.records
 
-    def _hashed(self, section: Section) -> Iterator[Record]:
+    def _hash_records(self, section: Section) -> Iterator[Record]:
         total = 0
         for key, row in section.records:
             total += row_digest(section.name, key, row)
             yield key, row
         self._fingerprints[section.name] = total & FINGERPRINT_MASK
 
-    def _digest_records(self) -> list[Record]:
+    def _build_digest_records(self) -> list[Record]:
         records = [
             (name, self._fingerprints[name].to_bytes(FINGERPRINT_BYTES, "big"))
             for name in (section.name for section in self._sections)
@@ -253,71 +274,74 @@ class _Work:
         return sorted(records, key=lambda record: (shard_of(record[0]), record[0]))
 
 
-def _key_fault(wrappers: Sequence[Wrapper]) -> Exception:
+def _key_argument_error(wrappers: Sequence[Wrapper]) -> Exception:
     if not wrappers:
         return NoKey(
-            "no backup key, and an archive without encryption was not asked for",
-            hint="make a key with: heroctl key generate FILE",
+            "no backup key was given, and an unencrypted archive was not requested",
+            hint="create a key: heroctl key generate FILE",
         )
-    return UsageError("give a key, or ask for no encryption, not both")
+    return UsageError("a key cannot be combined with a request for an unencrypted archive")
 
 
-def _count(section: Section) -> int:
+def _count_records(section: Section) -> int:
     if section.count is not None:
         return section.count
     if isinstance(section.records, Sized):
         return len(section.records)
-    raise UsageError(f"section {section.name}: say how many records there are")
+    raise UsageError(f"section {section.name}: the record count is required")
 
 
-def _pieces(spool: BinaryIO, place: _Spooled) -> Iterator[bytes]:
-    done = 0
-    while done < place.size:
-        piece = os.pread(spool.fileno(), min(_COPY_BYTES, place.size - done), place.offset + done)
-        if not piece:
+def _read_spool_chunks(spool: BinaryIO, span: _SpoolSpan) -> Iterator[bytes]:
+    copied_bytes = 0
+    while copied_bytes < span.size:
+        chunk = os.pread(
+            spool.fileno(), min(_COPY_BYTES, span.size - copied_bytes), span.offset + copied_bytes
+        )
+        if not chunk:
             raise OSError("the spool file became shorter")
-        yield piece
-        done += len(piece)
+        yield chunk
+        copied_bytes += len(chunk)
 
 
 def rewrap(
     path: Path | str, keys: Sequence[BackupKey], wrappers: Sequence[Wrapper]
 ) -> Saved | None:
-    """The archive that is at `path` now, which exactly `wrappers` open; None when that was so.
+    """Re-encrypt the file key of the archive at `path` for exactly the keys in `wrappers`.
 
-    One of `keys` opens it as it is. The new one takes its place when all of it was read back; until
-    then, and after any error, the old one is there. WrongKey, NoKey, Damaged, FileFault.
+    One of `keys` must decrypt the existing archive. The new file replaces it only after being read
+    back, so any error leaves the old file in place. Returns None if the archive already has exactly
+    those keys. Raises WrongKey, NoKey, Damaged or FileFault.
     """
     if not wrappers:
-        raise NoKey("no backup key was given", hint="give the new one first: --key-file FILE")
+        raise NoKey("no backup key was given", hint="pass the new key first: --key-file FILE")
     with open_archive(path, keys, allow_unencrypted=True) as archive:
         file_keys = archive.file_keys
         if file_keys is None:
-            raise UsageError(f"{path} is not encrypted", hint="save a new one with a key")
+            raise UsageError(f"{path} is not encrypted", hint="save a new snapshot with a key")
         if set(archive.outline.key_ids) == {wrapper.key_id for wrapper in wrappers}:
             return None
         with AtomicFile(path) as file:
-            give_to_owner(file.partial, path)  # the node must still be able to read its copies
-            _write(archive, file_keys, wrappers, file.write)
+            give_to_owner(file.partial, path)  # The node must still be able to read its copies.
+            _write_rewrapped(archive, file_keys, wrappers, file.write)
             file.sync()
             return read_archive_back(wrappers, file_keys, file.partial)
 
 
-def _write(
+def _write_rewrapped(
     archive: Archive,
     file_keys: FileKeys,
     wrappers: Sequence[Wrapper],
     write: Callable[[bytes], object],
 ) -> None:
     container = ContainerWriter(write, archive.manifest.header.created_ms // 1000)
-    for name, size, pieces in archive.members():
+    for name, size, chunks in archive.members():
         if name == "keys.json":
             text = file_keys.wrapped_for(wrappers)
             container.member(name, len(text), [text])
         elif name == SUMS:
             seal = file_keys.seal(container.sums())
             container.member("SEAL", len(seal), [seal])
-            break  # the old seal is behind it
+            break  # Only the old seal follows.
         else:
-            container.member(name, size, pieces)
+            container.member(name, size, chunks)
     container.finish()

@@ -121,5 +121,5 @@ def test_what_ustar_cannot_say(size: int, time_s: int) -> None:
 
 def test_a_member_is_as_long_as_announced() -> None:
     """The header is written first, so a wrong size is an error of ours."""
-    with pytest.raises(ValueError, match="2 bytes, announced were 3"):
+    with pytest.raises(ValueError, match="wrote 2 bytes, expected 3"):
         ContainerWriter(lambda _: None, 0).member("SEAL", 3, [b"ab"])

@@ -130,7 +130,7 @@ def test_a_wrong_count_is_not_written(workshop: Workshop, wrong: int) -> None:
     """The manifest would lie."""
     sections = workshop.sections()
     sections[1] = Section("jobs", 1, workshop.rows("jobs"), wrong)
-    with pytest.raises(UsageError, match=f"200 records, announced were {wrong}"):
+    with pytest.raises(UsageError, match=f"200 records, expected {wrong}"):
         workshop.save(sections=sections)
     assert workshop.left_behind() == []
 

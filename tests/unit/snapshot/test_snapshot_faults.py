@@ -78,9 +78,9 @@ def test_rows_that_fail_leave_nothing(workshop: Workshop) -> None:
 
 def test_no_key_means_no_archive(workshop: Workshop) -> None:
     """Without a key nothing is written in the clear by accident."""
-    with pytest.raises(NoKey, match="not asked for"):
+    with pytest.raises(NoKey, match="not requested"):
         workshop.save(wrappers=[])
-    with pytest.raises(UsageError, match="not both"):
+    with pytest.raises(UsageError, match="cannot be combined"):
         workshop.save(unencrypted=True)
     assert workshop.left_behind() == []
 
@@ -174,7 +174,7 @@ def test_a_header_that_no_reader_takes_is_not_written(
     workshop: Workshop, make_header: Callable[..., ManifestHeader], change: dict[str, Any]
 ) -> None:
     """The refusal names the field."""
-    with pytest.raises(UsageError, match="cannot be saved"):
+    with pytest.raises(UsageError, match="cannot save the snapshot"):
         workshop.save(header=make_header(**change))
     assert workshop.left_behind() == []
 

