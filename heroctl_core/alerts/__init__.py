@@ -1,1 +1,1 @@
-"""What an operator has to hear of: rules, what was told already, and the channels that tell it."""
+"""Alert rules, their evaluation, and the channels that notify operators."""

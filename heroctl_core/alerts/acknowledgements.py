@@ -1,4 +1,4 @@
-"""Who said that they are on an alert: every node knows it, and it ends with the alert."""
+"""Alert acknowledgements, which are replicated to every node and end with their alert."""
 
 from __future__ import annotations
 
@@ -13,44 +13,56 @@ from .alert import Alert
 
 
 class Acknowledgements:
-    """Those of one cluster, seen from one node. Any thread."""
+    """One node's access to the cluster's alert acknowledgements. Thread-safe."""
 
     def __init__(self, records: Backups, node: str) -> None:
         self._records = records
         self._node = node
 
     def with_them(self, alerts: Iterable[Alert]) -> tuple[Alert, ...]:
-        """The alerts, each with who is on it; at once, also without a quorum."""
-        known = {self._key(a): a for a in self._records.acknowledgements() if not a.is_over}
+        """Return the alerts with their acknowledgements. Does not block or need a quorum."""
+        active_by_key = {
+            self._record_key(a): a for a in self._records.acknowledgements() if not a.is_over
+        }
         return tuple(
-            replace(alert, acknowledged=known.get((*alert.key, self._knows(alert))))
+            replace(alert, acknowledged=active_by_key.get((*alert.key, self._owning_node(alert))))
             for alert in alerts
         )
 
     def put(self, alert: Alert, actor: Actor, now_ms: int) -> Acknowledgement:
-        """Notes that the actor is on it, in place of who was before. NotApplied, OutcomeUnknown."""
-        own = Acknowledgement(*alert.key, actor.name, now_ms, self._knows(alert))
-        self._write(own)
-        return own
+        """Record that `actor` acknowledged the alert, replacing any earlier acknowledgement.
 
-    def end(self, holding: Collection[tuple[str, str]], before_ms: int, *, leads: bool) -> None:
-        """Ends those from before `before_ms` whose alerts hold no more: the leader those that every
-        node sees, each node its own."""
-        for each in self._records.acknowledgements():
-            is_mine = each.node == self._node or (leads and not each.node)
-            is_gone = (each.alert, each.subject) not in holding and each.at_ms < before_ms
-            if is_mine and is_gone and not each.is_over:
-                self._write(replace(each, is_over=True))
+        Raises NotApplied or OutcomeUnknown.
+        """
+        acknowledgement = Acknowledgement(*alert.key, actor.name, now_ms, self._owning_node(alert))
+        self._write_record(acknowledgement)
+        return acknowledgement
 
-    def _write(self, own: Acknowledgement) -> None:
-        # A subject may be a path, which is no name of a record.
-        name = ALERTS + sha256(repr(self._key(own)).encode()).hexdigest()[:32]
-        self._records.change(name, lambda _: own)
+    def end(
+        self, active_keys: Collection[tuple[str, str]], before_ms: int, *, is_leader: bool
+    ) -> None:
+        """End the acknowledgements made before `before_ms` whose alerts are no longer active.
 
-    def _knows(self, alert: Alert) -> str:
-        """Which node alone can know it; "": any does."""
+        The leader ends those of cluster-wide alerts, and each node ends those of its local alerts.
+        """
+        for record in self._records.acknowledgements():
+            is_responsible = record.node == self._node or (is_leader and not record.node)
+            is_resolved = (
+                record.alert,
+                record.subject,
+            ) not in active_keys and record.at_ms < before_ms
+            if is_responsible and is_resolved and not record.is_over:
+                self._write_record(replace(record, is_over=True))
+
+    def _write_record(self, acknowledgement: Acknowledgement) -> None:
+        # The subject may be a path, which is not a valid record name, so it is hashed.
+        name = ALERTS + sha256(repr(self._record_key(acknowledgement)).encode()).hexdigest()[:32]
+        self._records.change(name, lambda _: acknowledgement)
+
+    def _owning_node(self, alert: Alert) -> str:
+        """Return this node's name for a local alert, or "" for a cluster-wide alert."""
         return self._node if alert.is_local else ""
 
     @staticmethod
-    def _key(own: Acknowledgement) -> tuple[str, str, str]:
-        return own.alert, own.subject, own.node
+    def _record_key(acknowledgement: Acknowledgement) -> tuple[str, str, str]:
+        return acknowledgement.alert, acknowledgement.subject, acknowledgement.node

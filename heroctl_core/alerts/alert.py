@@ -1,4 +1,4 @@
-"""One alert as a value, and what a rule finds. Pure."""
+"""Value types for alerts and for the problems that alert rules find."""
 
 from __future__ import annotations
 
@@ -9,12 +9,17 @@ from typing import Final
 
 from ..catalogue.backup_records import Acknowledgement
 
-_BETWEEN: Final = ": "  # what is wrong, and why; what to do, and what to type
-_BETWEEN_COMMANDS: Final = "; "
+_SEPARATOR: Final = ": "  # Separates a problem from its cause, and advice from commands.
+_COMMAND_SEPARATOR: Final = "; "
 
 
 class Severity(StrEnum):
-    """Critical: data or the cluster may be lost before anybody looks by themselves."""
+    """The urgency of an alert.
+
+    Attributes:
+        CRITICAL: Data or the cluster may be lost before anyone notices without the alert.
+        WARNING: Something needs attention, but is less urgent.
+    """
 
     CRITICAL = "critical"
     WARNING = "warning"
@@ -22,44 +27,60 @@ class Severity(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Alert:
-    """Something that holds now. `name` and `subject` say which it is; the rest is for people."""
+    """An active alert, identified by its `name` and `subject`.
+
+    Attributes:
+        name: The name of the rule, such as "backup_overdue".
+        subject: The affected node, destination, task or file, or "" for the whole cluster.
+        severity: The urgency of the alert.
+        text: The problem, followed by its cause.
+        action: Advice for the operator, followed by the commands to run.
+        is_local: Whether only this node can detect the problem.
+        cause: The cause with which `text` ends, or "" if it is unknown.
+        commands: The commands with which `action` ends.
+        since_ms: When the problem started, or None if this node does not know yet.
+        acknowledged: Who acknowledged the alert and when, or None.
+    """
 
     name: str
-    subject: str  # what it is about: a node, a destination, a file; "" for the whole cluster
+    subject: str
     severity: Severity
-    text: str  # what is wrong, and why
-    action: str  # what to do, and what to type
-    is_local: bool = False  # no other node can know it
-    cause: str = ""  # the end of `text`; "": nobody here knows it
-    commands: tuple[str, ...] = ()  # the end of `action`
-    since_ms: int | None = None  # when it began; None: this node does not know it yet
+    text: str
+    action: str
+    is_local: bool = False
+    cause: str = ""
+    commands: tuple[str, ...] = ()
+    since_ms: int | None = None
     acknowledged: Acknowledgement | None = None
 
     @property
     def key(self) -> tuple[str, str]:
-        """The same for as long as it holds."""
+        """The name and subject, which identify the alert for as long as it is active."""
         return self.name, self.subject
 
     @property
     def what(self) -> str:
-        """What is wrong, without the cause."""
+        """The description of the problem, without its cause."""
         return (
-            self.text.removesuffix(self.cause).removesuffix(_BETWEEN) if self.cause else self.text
+            self.text.removesuffix(self.cause).removesuffix(_SEPARATOR) if self.cause else self.text
         )
 
     @property
     def advice(self) -> str:
-        """What to do, without the commands."""
-        return _without(_BETWEEN_COMMANDS.join(self.commands), self.action)
+        """The advice for the operator, without the commands."""
+        return _strip_suffix(_COMMAND_SEPARATOR.join(self.commands), self.action)
 
 
-def _without(end: str, text: str) -> str:
-    return text.removesuffix(end).removesuffix(_BETWEEN) if end else text
+def _strip_suffix(suffix: str, text: str) -> str:
+    return text.removesuffix(suffix).removesuffix(_SEPARATOR) if suffix else text
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """What is wrong with one subject. `since_ms`: None where only looking tells when it began."""
+    """A problem that an alert rule found with one subject.
+
+    `since_ms` is None if the start of the problem is known only from when it was first observed.
+    """
 
     what: str
     cause: str = ""
@@ -67,13 +88,13 @@ class Fault:
 
     @property
     def text(self) -> str:
-        """All of it."""
-        return _BETWEEN.join(filter(None, (self.what, self.cause)))
+        """The description of the problem, followed by its cause."""
+        return _SEPARATOR.join(filter(None, (self.what, self.cause)))
 
 
-Found = Mapping[str, Fault]  # by subject
+Found = Mapping[str, Fault]  # The keys are alert subjects.
 
 
 def action_of(advice: str, commands: tuple[str, ...]) -> str:
-    """Both in one text."""
-    return _BETWEEN.join(filter(None, (advice, _BETWEEN_COMMANDS.join(commands))))
+    """Join the advice and the commands into an alert's `action` text."""
+    return _SEPARATOR.join(filter(None, (advice, _COMMAND_SEPARATOR.join(commands))))

@@ -1,10 +1,11 @@
-"""Evaluates every few seconds which alerts hold, and lets every channel tell them.
+"""Evaluate the alert rules every few seconds and send notifications to every channel.
 
-Every node has the same alerts from the same records, and one of them speaks. So nobody hears a
-thing twice in normal times, and everybody hears it when one node is left.
+Every node derives the same alerts from the replicated records, and one node sends the
+notifications. Operators are therefore normally notified once, and are still notified when only one
+node is left.
 
-The nodes do not ask each other who told what: that would need the network that may be what is
-broken. The price is a message that comes twice when the leader changes within two minutes of it.
+Nodes do not coordinate deliveries, because the network may be what has failed. As a result, a
+notification may be sent twice if the leader changes within two minutes of it.
 """
 
 from __future__ import annotations
@@ -32,43 +33,46 @@ from .notifier import Delivery, Evaluation, Teller
 from .rules import holding
 from .visibility import redact_alert
 
-SETTLED_S: Final = 60.0  # what a node that starts does not know by then, it will not learn soon
-LEADERLESS_S: Final = 60.0  # no election takes so long
-FAILING_MS: Final = 300_000  # other channels hear of it then
-TEST_TIMEOUT_S: Final = 25.0  # clients wait longer
+SETTLED_S: Final = 60.0  # A starting node that has no contact by then will not catch up soon.
+LEADERLESS_S: Final = 60.0  # This is longer than any election.
+FAILING_MS: Final = 300_000  # After this time, a failing channel is reported through the others.
+TEST_TIMEOUT_S: Final = 25.0  # This is shorter than the client's timeout.
 log = logging.getLogger("heroctl.alerts")
 
 
 class Log:
-    """The channel that is always there: one line in the node's own log for each notice."""
+    """The built-in channel, which writes one line per notice to the node's log."""
 
     name: Final = "log"
 
     def send(self, message: Message) -> None:
-        """See Channel."""
+        """Log each notice at the level that matches its severity."""
         for notice in message.notices:
             alert, is_over = notice.alert, notice.event is Event.ENDED
             is_critical = alert.severity is Severity.CRITICAL
             level = logging.INFO if is_over else logging.ERROR if is_critical else logging.WARNING
-            told = f"over: {alert.name}" if is_over else f"{alert.name}: {one_line(alert.text)}"
-            log.log(level, "%s", told)
+            line = f"resolved: {alert.name}" if is_over else f"{alert.name}: {one_line(alert.text)}"
+            log.log(level, "%s", line)
 
 
 def speaker(status: RaftStatus, leaderless_s: float) -> str | None:
-    """The id of the member that tells what every member knows: the leader, or when there is none
-    for a while the first of those that this node still hears, and itself."""
+    """Return the id of the member that sends notifications for cluster-wide alerts.
+
+    This is the leader. After a while without a leader, it is the lowest id among this node and the
+    members that it is still in contact with.
+    """
     if status.leader_id is not None or leaderless_s < LEADERLESS_S:
         return status.leader_id
-    heard = (
+    reachable = (
         member.member_id
         for member in status.members
         if member.connected and member.heard_s is not None and member.heard_s < LEADERLESS_S
     )
-    return min(status.member_id, *heard)
+    return min(status.member_id, *reachable)
 
 
 class Alerts:
-    """The alerts of one node and who hears of them. Any thread."""
+    """The alerts of one node and their delivery to notification channels. Thread-safe."""
 
     def __init__(
         self,
@@ -83,65 +87,97 @@ class Alerts:
         node: str,
         every_s: float = INTERVAL_S,
     ) -> None:
-        """`facts` gets the channels that fail, with the reason; it gives None while the node
-        belongs to no cluster. In `folder` is what each channel was told."""
+        """Set up alert evaluation and one notifier per channel.
+
+        Args:
+            replicator: The node's Raft engine.
+            facts: Takes the failing channels with their errors and returns the input for the rules,
+                or None while the node belongs to no cluster.
+            acknowledged: The store of acknowledgements.
+            channels: The configured notification channels.
+            folder: The directory in which each channel's delivery state is saved.
+            clock: The source of monotonic time.
+            cluster: The cluster name to show in notifications.
+            node: The node name to show in notifications.
+            every_s: The interval between evaluations.
+        """
         self._replicator = replicator
-        self._facts = facts
-        self._acknowledged = acknowledged
+        self._gather_facts = facts
+        self._acknowledgements = acknowledged
         self._clock = clock
-        self._started_s = self._led_s = clock.monotonic_s()
-        self._log = Teller(Log(), cluster, node)
-        self._tellers = [Teller(c, cluster, node, folder / f"{c.name}.json") for c in channels]
-        self._newest = Evaluation(0, (), "", None)
-        telling = [Duties(self._telling(teller), every_s=every_s) for teller in self._tellers]
-        looking = Duties(self.evaluate, self._end_acknowledged, every_s=every_s)
-        self._threads = [looking, *telling]
+        self._started_s = self._leader_seen_s = clock.monotonic_s()
+        self._log_notifier = Teller(Log(), cluster, node)
+        self._notifiers = [Teller(c, cluster, node, folder / f"{c.name}.json") for c in channels]
+        self._last_evaluation = Evaluation(0, (), "", None)
+        delivery_threads = [
+            Duties(self._make_delivery_task(notifier), every_s=every_s)
+            for notifier in self._notifiers
+        ]
+        evaluation_thread = Duties(
+            self.evaluate, self._end_resolved_acknowledgements, every_s=every_s
+        )
+        self._threads = [evaluation_thread, *delivery_threads]
 
     def start(self) -> None:
-        """Begins to evaluate and to tell. Each channel has a thread: a slow one holds no other."""
+        """Start evaluating rules and sending notifications in the background.
+
+        Each channel has its own thread, so a slow channel does not delay the others.
+        """
         for thread in self._threads:
             thread.start()
 
     def close(self) -> None:
-        """Nothing is written after it returns. It does not wait for a message under way."""
-        for teller in self._tellers:
-            teller.close()
+        """Stop the background threads without waiting for a delivery in progress.
+
+        No file is written after this returns.
+        """
+        for notifier in self._notifiers:
+            notifier.close()
         for thread in self._threads:
             thread.close(wait_s=0.5)
 
     @property
     def current(self) -> tuple[Alert, ...]:
-        """What held at the last evaluation, a few seconds ago, and who was on it; at once, also
-        when the engine hangs."""
-        return self._newest.alerts
+        """The alerts that were active at the last evaluation, with their acknowledgements.
+
+        They are at most a few seconds old. This never blocks, even if the Raft engine hangs.
+        """
+        return self._last_evaluation.alerts
 
     @property
     def deliveries(self) -> Mapping[str, Delivery]:
-        """How each channel does."""
-        return {teller.channel.name: teller.delivery for teller in self._tellers}
+        """The delivery status of each channel, by channel name."""
+        return {notifier.channel.name: notifier.delivery for notifier in self._notifiers}
 
     def list_warnings(self) -> list[str]:
-        """Return a warning for each alerting thread that fails: alerts may be missing then."""
+        """List the alerting threads that are failing, which means that alerts may be missing.
+
+        Returns:
+            One warning for each failing thread.
+        """
         return [warning for thread in self._threads for warning in thread.list_warnings()]
 
     def evaluate(self) -> None:
-        """Finds what holds now, and writes what is new to the log."""
+        """Evaluate the alert rules now, update `current`, and log new alerts."""
         status, now_s = self._replicator.status(), self._clock.monotonic_s()
         if status.leader_id is not None:
-            self._led_s = now_s
+            self._leader_seen_s = now_s
         if not math.isfinite(status.last_contact_s) and now_s - self._started_s < SETTLED_S:
-            return  # its records are from before its start
-        facts = self._facts(self._failing())
+            return  # The node has not caught up yet, so its records predate its start.
+        facts = self._gather_facts(self._find_failing_channels())
         if facts is None:
             return
-        found = holding(facts, self._newest.alerts)
-        if self._replicator.machine.is_paused:  # after a restore, which nobody may have meant
-            found = tuple(alert for alert in found if alert.is_local)
-        own, others = status.member_id, (m.member_id for m in status.members if m.connected)
-        speaks = speaker(status, now_s - self._led_s)
-        self._log.tell(Evaluation(facts.now_ms, found, own, own))
-        found = self._acknowledged.with_them(map(self._log.dated, found))
-        self._newest = Evaluation(facts.now_ms, found, own, speaks, frozenset(others) - {own})
+        active = holding(facts, self._last_evaluation.alerts)
+        # The cluster is paused after a restore that may be unintended.
+        if self._replicator.machine.is_paused:
+            active = tuple(alert for alert in active if alert.is_local)
+        own_id, others = status.member_id, (m.member_id for m in status.members if m.connected)
+        sender_id = speaker(status, now_s - self._leader_seen_s)
+        self._log_notifier.tell(Evaluation(facts.now_ms, active, own_id, own_id))
+        active = self._acknowledgements.with_them(map(self._log_notifier.dated, active))
+        self._last_evaluation = Evaluation(
+            facts.now_ms, active, own_id, sender_id, frozenset(others) - {own_id}
+        )
 
     def look(self) -> None:
         """Call `evaluate`. This name is deprecated."""
@@ -149,72 +185,116 @@ class Alerts:
         self.evaluate()
 
     def acknowledge(self, name: str, subject: str = "", *, actor: Actor = OPERATOR) -> Alert:
-        """Notes for every node that the actor is on an alert, in place of who was before; the alert
-        with it. It ends with the alert, and keeps no message back. CommandRejected denied, or
-        not_found when this node does not see such an alert; NotApplied, OutcomeUnknown."""
+        """Acknowledge an active alert on every node, replacing any earlier acknowledgement.
+
+        The acknowledgement ends with the alert and does not suppress notifications. Blocks until it
+        is committed.
+
+        Args:
+            name: The name of the alert.
+            subject: The subject of the alert, or "" if it concerns the whole cluster.
+            actor: The caller, who needs `write` permission on `operator`.
+
+        Returns:
+            The alert with the new acknowledgement.
+
+        Raises:
+            CommandRejected: Permission is denied, or the alert is not active on this node.
+            NotApplied: The acknowledgement was not committed.
+            OutcomeUnknown: The acknowledgement may or may not have been committed.
+        """
         check_right(actor, "write", "operator", "alerts")
         alert = next((alert for alert in self.current if alert.key == (name, subject)), None)
         if alert is None:
-            of = f" of {subject}" if subject else ""
+            subject_text = f" for {subject}" if subject else ""
             raise CommandRejected(
-                "not_found", f"no alert {name}{of} holds here", hint="see heroctl alert list"
+                "not_found",
+                f"no alert {name}{subject_text} is active on this node",
+                hint="see heroctl alert list",
             )
-        by = self._acknowledged.put(alert, actor, self._replicator.clock_ms())
-        seen, newest = replace(alert, acknowledged=by), self._newest
-        alerts = tuple(seen if each.key == alert.key else each for each in newest.alerts)
-        self._newest = replace(newest, alerts=alerts)
-        return replace(redact_alert(seen, actor), subject=subject, acknowledged=by)
+        acknowledgement = self._acknowledgements.put(alert, actor, self._replicator.clock_ms())
+        acknowledged_alert, newest = (
+            replace(alert, acknowledged=acknowledgement),
+            self._last_evaluation,
+        )
+        alerts = tuple(
+            acknowledged_alert if other.key == alert.key else other for other in newest.alerts
+        )
+        self._last_evaluation = replace(newest, alerts=alerts)
+        return replace(
+            redact_alert(acknowledged_alert, actor), subject=subject, acknowledged=acknowledgement
+        )
 
-    def _end_acknowledged(self) -> None:
-        """An alert that comes and goes is one, so who is on it stays on it for a while."""
-        newest = self._newest
+    def _end_resolved_acknowledgements(self) -> None:
+        """End the acknowledgements of resolved alerts, after a delay that covers flapping."""
+        newest = self._last_evaluation
         if newest.now_ms:
-            leads, before_ms = self._replicator.status().role == "leader", newest.now_ms - QUIET_MS
-            self._acknowledged.end(self._log.known, before_ms, leads=leads)
+            is_leader, before_ms = (
+                self._replicator.status().role == "leader",
+                newest.now_ms - QUIET_MS,
+            )
+            self._acknowledgements.end(self._log_notifier.known, before_ms, is_leader=is_leader)
 
     def test(self, *, actor: Actor = OPERATOR) -> Mapping[str, str | None]:
-        """Sends a message over every channel of this node at once; what went wrong with each, None
-        for nothing. Waits at most 25 s for the channels. CommandRejected denied."""
+        """Send a test notification through all of this node's channels in parallel.
+
+        Blocks for at most 25 seconds.
+
+        Args:
+            actor: The caller, who needs `write` permission on `operator`.
+
+        Returns:
+            The error of each channel by name, or None for a channel that worked.
+
+        Raises:
+            CommandRejected: Permission is denied.
+            RecoveryError: The cluster is a rehearsal.
+        """
         check_right(actor, "write", "operator", "alerts")
         refuse_in_rehearsal(self._replicator)
         now_ms = self._replicator.clock_ms()
-        until_s = self._clock.monotonic_s() + TEST_TIMEOUT_S
+        deadline_s = self._clock.monotonic_s() + TEST_TIMEOUT_S
         threads = {
-            teller: threading.Thread(target=teller.test, args=(now_ms,), daemon=True)
-            for teller in self._tellers
+            notifier: threading.Thread(target=notifier.test, args=(now_ms,), daemon=True)
+            for notifier in self._notifiers
         }
         for thread in threads.values():
             thread.start()
         for thread in threads.values():
-            thread.join(max(0.0, until_s - self._clock.monotonic_s()))
+            thread.join(max(0.0, deadline_s - self._clock.monotonic_s()))
         return {
-            teller.channel.name: f"no answer within {TEST_TIMEOUT_S:g} s"
+            notifier.channel.name: f"no response within {TEST_TIMEOUT_S:g} s"
             if thread.is_alive()
-            else teller.delivery.problem
-            for teller, thread in threads.items()
+            else notifier.delivery.problem
+            for notifier, thread in threads.items()
         }
 
-    def _telling(self, teller: Teller) -> Duty:
-        def tell() -> None:
-            if self._newest.now_ms and not self._replicator.machine.is_rehearsal:
-                teller.tell(self._newest)
+    def _make_delivery_task(self, notifier: Teller) -> Duty:
+        def deliver_due() -> None:
+            if self._last_evaluation.now_ms and not self._replicator.machine.is_rehearsal:
+                notifier.tell(self._last_evaluation)
 
-        return tell
+        return deliver_due
 
-    def _failing(self) -> Mapping[str, str]:
-        """An answer that comes byte by byte never ends, and is no problem that was noted."""
+    def _find_failing_channels(self) -> Mapping[str, str]:
+        """Return the error of each channel that has been failing for at least FAILING_MS.
+
+        This includes a channel whose response trickles in forever, which never records an error.
+        """
         now_ms = self._replicator.clock_ms()
 
-        def lasts(since_ms: float) -> bool:  # a time to come is of before the clock went back
+        def has_persisted(
+            since_ms: float,
+        ) -> bool:  # A future time means that the clock was set back.
             return not now_ms - FAILING_MS < since_ms <= now_ms
 
-        endless = {
-            teller.channel.name: "its answer does not end"
-            for teller in self._tellers
-            if teller.sending_ms < math.inf and lasts(teller.sending_ms)
+        stalled = {
+            notifier.channel.name: "its response never completes"
+            for notifier in self._notifiers
+            if notifier.sending_ms < math.inf and has_persisted(notifier.sending_ms)
         }
-        return endless | {
+        return stalled | {
             name: delivery.problem
             for name, delivery in self.deliveries.items()
-            if delivery.problem is not None and lasts(delivery.at_ms)
+            if delivery.problem is not None and has_persisted(delivery.at_ms)
         }

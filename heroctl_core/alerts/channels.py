@@ -1,8 +1,9 @@
-"""The ways to reach people: webhooks, chats, e-mail, and through Apprise a hundred services more.
+"""Notification channels: webhooks, chat services, email, and other services through Apprise.
 
-Webhooks are signed as https://www.standardwebhooks.com says, so receivers find a library that
-checks it. Apprise is an extra, `pip install 'heroctl[alerts]'`: the standard library is enough for
-the others, and it brings six packages; the APIs of the many services change, and it follows them.
+Webhooks are signed as specified by https://www.standardwebhooks.com, so receivers can verify them
+with an existing library. Apprise tracks the changing APIs of about a hundred services. It is
+optional (`pip install 'heroctl[alerts]'`), because it adds six packages and the other channels need
+only the standard library.
 """
 
 from __future__ import annotations
@@ -31,17 +32,20 @@ from ..config.model import split_address
 from ..errors import ChannelError
 from .message import SILENCE_MAX_S, Message
 
-RETRY_AFTER_MAX_S: Final = 3_600  # a wrong answer does not silence a channel for days
-_ESCAPED: Final = (("&", "&amp;"), ("<", "&lt;"), (">", "&gt;"))  # Slack takes these for markup
-_SEVEN_BIT: Final = default.clone(cte_type="7bit")  # a server may lack 8BITMIME (RFC 6152)
-TLS_PORT: Final = 465  # TLS from the first byte (RFC 8314); on other ports STARTTLS
+RETRY_AFTER_MAX_S: Final = 3_600  # A bad Retry-After must not silence a channel for days.
+# Slack treats these characters as markup.
+_SLACK_ESCAPES: Final = (("&", "&amp;"), ("<", "&lt;"), (">", "&gt;"))
+_SEVEN_BIT: Final = default.clone(cte_type="7bit")  # A server may not support 8BITMIME (RFC 6152).
+TLS_PORT: Final = 465  # This port uses implicit TLS (RFC 8314). Other ports use STARTTLS.
 
 
 @dataclass(frozen=True, slots=True)
 class Webhook:
-    """JSON for programs, or the one field that Slack and its likes read: POSTs what `body` makes of
-    a message to the address that `url` gives. Both are asked for each message, so files may be
-    replaced. A proxy is taken from the environment, as by curl."""
+    """A channel that POSTs each message as JSON, in the format that `body` produces.
+
+    `url` and `key` are called for every message, so the files behind them can be replaced at any
+    time. Proxy settings come from the environment, as with curl.
+    """
 
     name: str
     url: Callable[[], str] = field(repr=False)
@@ -49,7 +53,10 @@ class Webhook:
     key: Callable[[], bytes] | None = field(default=None, repr=False)
 
     def send(self, message: Message) -> None:
-        """See Channel. Only an answer of 2xx counts: after a redirect the body would be lost."""
+        """POST the message, and raise ChannelError unless the response status is 2xx.
+
+        Redirects are not followed, because the body would be lost.
+        """
         content = json.dumps(self.body(message)).encode()
         headers = {"Content-Type": "application/json", "User-Agent": "heroctl"}
         if self.key is not None:
@@ -60,21 +67,21 @@ class Webhook:
         status, retry_after = _post(url, content, headers)
         if not 200 <= status < 300:
             phrase = http.client.responses.get(status, "")
-            error = ChannelError(f"the answer was {status} {phrase}")
+            error = ChannelError(f"the response was {status} {phrase}")
             error.retry_after_s = min(int(retry_after), RETRY_AFTER_MAX_S)
             raise error
 
 
 def slack(message: Message) -> Mapping[str, str]:
-    """As Slack, Mattermost, Rocket.Chat and others take it."""
+    """Return the webhook body for Slack, Mattermost, Rocket.Chat and compatible services."""
     text = f"*{message.title}*\n{message.text}"
-    for character, escaped in _ESCAPED:
+    for character, escaped in _SLACK_ESCAPES:
         text = text.replace(character, escaped)
     return {"text": text}
 
 
 def signature(key: bytes, message_id: str, time_s: int, content: bytes) -> dict[str, str]:
-    """The headers that prove who sent it, and when."""
+    """Return the Standard Webhooks headers that authenticate the sender and the send time."""
     signed = f"{message_id}.{time_s}.".encode() + content
     digest = base64.b64encode(hmac.digest(key, signed, "sha256")).decode()
     return {
@@ -85,9 +92,11 @@ def signature(key: bytes, message_id: str, time_s: int, content: bytes) -> dict[
 
 
 def _post(url: str, content: bytes, headers: Mapping[str, str]) -> tuple[int, str]:
-    """The status of the answer, and the seconds of its Retry-After. No error has the address, not
-    even as its cause."""
-    opener = urllib.request.OpenerDirector()  # without files, redirects and passwords
+    """Send a POST request and return the response status and its Retry-After seconds.
+
+    The URL may be secret, so it appears neither in errors nor in their causes.
+    """
+    opener = urllib.request.OpenerDirector()  # This has no file, redirect or auth handlers.
     for handler in (
         urllib.request.ProxyHandler(),
         urllib.request.HTTPHandler(),
@@ -96,25 +105,29 @@ def _post(url: str, content: bytes, headers: Mapping[str, str]) -> tuple[int, st
         opener.add_handler(handler)
     try:
         request = urllib.request.Request(url, content, dict(headers), method="POST")  # noqa: S310
-        with opener.open(request, timeout=SILENCE_MAX_S) as answer:
-            told = answer.headers.get("Retry-After", "")
-            return int(answer.status), told if re.fullmatch("[0-9]{1,9}", told) else "0"
+        with opener.open(request, timeout=SILENCE_MAX_S) as response:
+            retry_after = response.headers.get("Retry-After", "")
+            return int(response.status), retry_after if re.fullmatch(
+                "[0-9]{1,9}", retry_after
+            ) else "0"
     except (OSError, http.client.HTTPException, ValueError) as error:
-        raise ChannelError(_why(error)) from None
+        raise ChannelError(_describe_http_error(error)) from None
 
 
-def _why(error: Exception) -> str:
-    reason = getattr(error, "reason", error)  # urllib wraps what went wrong
+def _describe_http_error(error: Exception) -> str:
+    reason = getattr(error, "reason", error)  # urllib wraps the underlying error.
     if isinstance(reason, OSError):
         return getattr(reason, "verify_message", "") or words(reason)
     unusable = isinstance(error, ValueError | http.client.InvalidURL | OSError)
-    return "its url cannot be used" if unusable else "the answer was no HTTP"
+    return "its url cannot be used" if unusable else "the response was not valid HTTP"
 
 
 @dataclass(frozen=True, slots=True)
 class Mail:
-    """Sends through the server at `server`, with TLS where it offers it. A password never goes
-    without."""
+    """A channel that sends email through the SMTP server at `server`.
+
+    It uses TLS if the server offers it, and never sends a password without TLS.
+    """
 
     name: str
     server: str
@@ -124,50 +137,53 @@ class Mail:
     password: Callable[[], str] = field(default=str, repr=False)
 
     def send(self, message: Message) -> str | None:
-        """See Channel."""
+        """Send the message as an email, and describe any recipients that were rejected."""
         try:
-            with self._connected() as server:
+            with self._connect() as server:
                 if self.user is not None:
                     server.login(self.user, self.password())
-                refused = server.send_message(self._mail(message))
+                refused = server.send_message(self._build_email(message))
         except smtplib.SMTPAuthenticationError as error:
             raise ChannelError(f"user or password refused ({error.smtp_code})") from None
         except smtplib.SMTPRecipientsRefused as error:
-            raise ChannelError(_refusals(error.recipients)) from None
+            raise ChannelError(_describe_rejections(error.recipients)) from None
         except smtplib.SMTPResponseException as error:
-            raise ChannelError(f"{error.smtp_code} {_text(error.smtp_error)}") from None
+            raise ChannelError(f"{error.smtp_code} {_decode_reply(error.smtp_error)}") from None
         except (smtplib.SMTPException, OSError, ValueError) as error:
             raise ChannelError(getattr(error, "verify_message", "") or words(error)) from None
-        return _refusals(refused) if refused else None
+        return _describe_rejections(refused) if refused else None
 
-    def _connected(self) -> smtplib.SMTP:
+    def _connect(self) -> smtplib.SMTP:
         host, port = split_address(self.server)
-        trusted = ssl.create_default_context()
+        tls_context = ssl.create_default_context()
         if port == TLS_PORT:
-            return smtplib.SMTP_SSL(host, port, timeout=SILENCE_MAX_S, context=trusted)
+            return smtplib.SMTP_SSL(host, port, timeout=SILENCE_MAX_S, context=tls_context)
         server = smtplib.SMTP(host, port, timeout=SILENCE_MAX_S)
         try:
-            self._secure(server, trusted)
+            self._start_tls(server, tls_context)
         except BaseException:
             server.close()
             raise
         return server
 
-    def _secure(self, server: smtplib.SMTP, trusted: ssl.SSLContext) -> None:
+    def _start_tls(self, server: smtplib.SMTP, tls_context: ssl.SSLContext) -> None:
         server.ehlo_or_helo_if_needed()
         if server.has_extn("starttls"):
-            server.starttls(context=trusted)
+            server.starttls(context=tls_context)
         elif self.user is not None:
-            raise ChannelError("the server offers no STARTTLS, and a password needs it")
+            raise ChannelError(
+                "the server does not offer STARTTLS, which is required to send a password"
+            )
 
-    def _mail(self, message: Message) -> EmailMessage:
+    def _build_email(self, message: Message) -> EmailMessage:
         mail = EmailMessage(_SEVEN_BIT)
         mail["Subject"] = message.title
         mail["From"] = self.sender
         mail["To"] = ", ".join(self.to)
         mail["Date"] = format_datetime(datetime.fromtimestamp(message.time_ms / 1000, tz=UTC))
         mail["Message-ID"] = f"<{message.message_id}@{self.sender.rpartition('@')[2]}>"
-        mail["Auto-Submitted"] = "auto-generated"  # so that no absent person answers (RFC 3834)
+        # This suppresses out-of-office replies (RFC 3834).
+        mail["Auto-Submitted"] = "auto-generated"
         mail.set_content(message.text + "\n")
         return mail
 
@@ -175,24 +191,27 @@ class Mail:
 Refused = dict[str, tuple[int, bytes]]
 
 
-def _refusals(refused: Refused) -> str:
-    """Who gets no mail, in the server's words."""
-    return ", ".join(f"{who}: {code} {_text(said)}" for who, (code, said) in refused.items())
+def _describe_rejections(refused: Refused) -> str:
+    """List the rejected recipients with the SMTP server's reason for each."""
+    return ", ".join(
+        f"{recipient}: {code} {_decode_reply(reply)}"
+        for recipient, (code, reply) in refused.items()
+    )
 
 
-def _text(said: bytes | str) -> str:
-    return said.decode(errors="replace") if isinstance(said, bytes) else said
+def _decode_reply(reply: bytes | str) -> str:
+    return reply.decode(errors="replace") if isinstance(reply, bytes) else reply
 
 
 @dataclass(frozen=True, slots=True)
 class Apprise:
-    """Sends to the service that the address of `url` names, as in ntfy://TOPIC."""
+    """A channel that sends to the Apprise service named by `url`, such as ntfy://TOPIC."""
 
     name: str
     url: Callable[[], str] = field(repr=False)
 
     def send(self, message: Message) -> None:
-        """See Channel."""
+        """Send the message through Apprise, or raise ChannelError."""
         try:
             import apprise
         except ImportError as error:
@@ -200,27 +219,29 @@ class Apprise:
                 "Apprise is not installed", hint="pip install 'heroctl[alerts]'"
             ) from error
         url, service = self.url(), apprise.Apprise()
-        with _silent(apprise.LOGGER_NAME):
+        with _disable_logger(apprise.LOGGER_NAME):
             try:
                 is_known = service.add(url)
                 for plugin in service:
-                    if plugin.overflow_mode == apprise.OverflowMode.UPSTREAM:  # nobody chose
+                    # This is the default.
+                    if plugin.overflow_mode == apprise.OverflowMode.UPSTREAM:
                         plugin.overflow_mode = apprise.OverflowMode.SPLIT
-                is_taken = is_known and service.notify(title=message.title, body=message.text)
-            except Exception as error:  # noqa: BLE001 – of many hands, and may have the address
+                is_accepted = is_known and service.notify(title=message.title, body=message.text)
+            except Exception as error:  # noqa: BLE001
+                # Plugins may raise anything, and the error text may contain the secret URL.
                 raise ChannelError(f"Apprise failed: {type(error).__name__}") from None
         if not is_known:
-            raise ChannelError("Apprise knows no service with such a url")
-        if not is_taken:
-            raise ChannelError("the service did not take it")
+            raise ChannelError("Apprise does not recognize the service in this url")
+        if not is_accepted:
+            raise ChannelError("the service did not accept the notification")
 
 
 @contextmanager
-def _silent(logger: str) -> Iterator[None]:
-    """Apprise writes the address of what it does not understand to its log."""
+def _disable_logger(logger: str) -> Iterator[None]:
+    """Disable a logger inside the block, because Apprise logs URLs that it cannot parse."""
     log = logging.getLogger(logger)
-    before, log.disabled = log.disabled, True
+    was_disabled, log.disabled = log.disabled, True
     try:
         yield
     finally:
-        log.disabled = before
+        log.disabled = was_disabled

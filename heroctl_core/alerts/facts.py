@@ -1,4 +1,4 @@
-"""What a node knows of itself and its cluster, as values for the rules. Pure."""
+"""The inputs of the alert rules: a node's view of itself and its cluster, as plain values."""
 
 from __future__ import annotations
 
@@ -15,53 +15,76 @@ DAY_MS: Final = 24 * HOUR_MS
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreTests:
-    """Restore tests, when they are scheduled or one has failed; the newest first."""
+    """The restore test history, newest first. Present if tests are scheduled or one failed."""
 
-    max_age_ms: int | None  # None: there is no schedule
-    failed: tuple[RestoreTest, ...] = ()  # failures that no later test has cleared
+    max_age_ms: int | None  # None if no tests are scheduled.
+    failed: tuple[RestoreTest, ...] = ()  # Failures that no later test has cleared.
     ended: tuple[RestoreTest, ...] = ()
-    again_ms: int | None = None  # next try of a test that came to no verdict
+    again_ms: int | None = None  # When an inconclusive test will be retried.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Backups:
-    """Scheduled backups, when they are enabled or were; runs and archives with the newest first."""
+    """The state of scheduled backups, if they are or once were enabled. Lists are newest first.
+
+    Attributes:
+        max_age_ms: The age at which the newest verified snapshot becomes overdue.
+        are_off: Whether backups are disabled. If so, `archives` is the only other field that is
+            set.
+        destinations: The destinations that must receive every snapshot.
+        has_key: Whether a backup key or a recipient is configured.
+        unconfirmed_ms: When the generation started waiting for confirmation.
+        uncopied_key: The id of a key that may exist only on the nodes.
+        runs: The recorded backup runs.
+        archives: The recorded snapshots.
+        lag_s: The continuous backup lag of each destination.
+        segment_problems: The problem with the change segments at each destination.
+        conflict: The reason why `restore --latest` would not select this cluster.
+        retention_warnings: The reason why each destination keeps old snapshots.
+    """
 
     max_age_ms: int
-    are_off: bool = False  # `archives` is the only other field with a value then
-    destinations: tuple[str, ...] = ()  # every snapshot has to reach them
+    are_off: bool = False
+    destinations: tuple[str, ...] = ()
     has_key: bool = True
-    unconfirmed_ms: int | None = None  # since when the generation has waited for confirmation
-    uncopied_key: str | None = None  # id of a key that may exist on the nodes only
+    unconfirmed_ms: int | None = None
+    uncopied_key: str | None = None
     runs: tuple[Run, ...] = ()
     archives: tuple[Archive, ...] = ()
-    exposed: Mapping[str, float] = field(default_factory=dict)  # destination: for how many seconds
-    troubles: Mapping[str, str] = field(default_factory=dict)  # the same: what is wrong there
-    conflict: str | None = None  # why `restore --latest` would not select this cluster
-    kept: Mapping[str, str] = field(default_factory=dict)  # destination: why it keeps what is old
+    exposed: Mapping[str, float] = field(default_factory=dict)
+    troubles: Mapping[str, str] = field(default_factory=dict)
+    conflict: str | None = None
+    kept: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """What one node knows. `since_ms`: when it began to look; before that nothing is overdue."""
+    """One node's view of itself and its cluster at `now_ms`.
+
+    `since_ms` is when monitoring started. Nothing counts as overdue from before then.
+    """
 
     now_ms: int
     since_ms: int
     node: str
-    read_only_ms: int | None = None  # since when this node takes no writes
+    read_only_ms: int | None = None  # When this node stopped accepting writes.
     contested: bool = False
     diverged: str | None = None
-    state_ahead_s: float = 0.0  # the state's time minus the real one
-    clocks: Mapping[str, float] = field(default_factory=dict)  # members': seconds ahead of it
-    silent: Mapping[str, float] = field(default_factory=dict)  # voter: seconds without an answer
-    certificates: Mapping[str, int] = field(default_factory=dict)  # file: until when it is valid
-    disk: tuple[int, int] = (1, 1)  # free bytes, all bytes
+    state_ahead_s: float = 0.0  # The state machine's time minus the wall-clock time.
+    # The number of seconds by which each member's clock is ahead.
+    clocks: Mapping[str, float] = field(default_factory=dict)
+    # The number of seconds since each voter last responded.
+    silent: Mapping[str, float] = field(default_factory=dict)
+    certificates: Mapping[str, int] = field(default_factory=dict)  # The expiry time of each file.
+    disk: tuple[int, int] = (1, 1)  # The free and total bytes.
     data_dir: str = ""
-    has_unit: bool = True  # systemd runs this node, and so the others
-    failing: Mapping[str, str] = field(default_factory=dict)  # channel: why it takes nothing
+    has_unit: bool = True  # Whether systemd runs this node, and so presumably the others.
+    failing: Mapping[str, str] = field(default_factory=dict)  # The error of each failing channel.
     backups: Backups | None = None
     tests: RestoreTests | None = None
     tasks: tuple[Task, ...] = ()
-    unheld: Mapping[str, float] = field(default_factory=dict)  # task: seconds without a process
-    unreadable_records: tuple[str, ...] = ()  # names of backup records
-    failures: Mapping[str, str] = field(default_factory=dict)  # fact or rule: why it failed
+    # The number of seconds for which no process has held each task.
+    unheld: Mapping[str, float] = field(default_factory=dict)
+    unreadable_records: tuple[str, ...] = ()  # The names of undecodable backup records.
+    # The error of each fact or rule that could not be evaluated.
+    failures: Mapping[str, str] = field(default_factory=dict)

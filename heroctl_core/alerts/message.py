@@ -1,8 +1,10 @@
-"""What a channel sends: notices as text for people and as JSON for programs. Pure.
+"""Decide which alert notifications are due, and format them as text and as JSON.
 
-People are told once when an alert begins, reminded, and told once when it ended. An episode lasts
-until its alert was away for QUIET_MS, so one that comes and goes is one episode. Times are
-milliseconds since 1970; a clock that went back only delays a reminder or an end."""
+Operators are notified once when an alert starts, reminded while it is active, and notified once
+when it is resolved. An episode lasts until its alert has been inactive for QUIET_MS, so a flapping
+alert is a single episode. Times are milliseconds since the Unix epoch. Setting the clock back only
+delays a reminder or a resolution. This module performs no I/O.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,7 @@ from ..base.clock import rfc3339
 from .alert import Alert, Severity
 from .facts import HOUR_MS
 
-_TEXT_MAX: Final = 500  # a destination may have answered with a page
+_TEXT_MAX: Final = 500  # A destination's error may contain a whole web page.
 _TITLE_MAX: Final = 150
 _BREAKS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]+")
 
@@ -28,28 +30,28 @@ REMIND_MS: Final = {Severity.CRITICAL: 4 * HOUR_MS, Severity.WARNING: 24 * HOUR_
 
 
 class Event(StrEnum):
-    """Why people are told."""
+    """The reason for a notification."""
 
     BEGINS = "begins"
-    HOLDS = "holds"  # still
+    HOLDS = "holds"  # A reminder that the alert is still active.
     ENDED = "ended"
     TEST = "test"
 
 
 @dataclass(frozen=True, slots=True)
 class Episode:
-    """One alert as it was last seen, and what was told of it."""
+    """One occurrence of an alert: its latest value and its notification state."""
 
     alert: Alert
     since_ms: int
-    gone_ms: int | None = None  # when it ceased to hold; None: it holds
-    told_ms: int | None = None  # when people last heard that it holds
-    teller: str = ""  # the member that told them; "" when this node cannot know
+    gone_ms: int | None = None  # When the alert became inactive, or None while it is active.
+    told_ms: int | None = None  # When the last notification was sent.
+    teller: str = ""  # The id of the member that sent it, or "" if unknown.
 
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """One thing to tell. `until_ms` has a value when it ended."""
+    """A notification about one alert. `until_ms` is set if the alert is resolved."""
 
     event: Event
     alert: Alert
@@ -60,34 +62,36 @@ class Notice:
 Episodes = Mapping[tuple[str, str], Episode]
 
 
-def observed(episodes: Episodes, holding: Iterable[Alert], now_ms: int) -> Episodes:
-    """The episodes after what holds now was evaluated."""
-    after = {key: _until(episode, now_ms) for key, episode in episodes.items()}
-    for alert in holding:
-        known = after.get(alert.key) or Episode(alert, now_ms)
-        after[alert.key] = replace(known, alert=alert, gone_ms=None)
-    return {key: e for key, e in after.items() if e.told_ms is not None or e.gone_ms is None}
+def observed(episodes: Episodes, active: Iterable[Alert], now_ms: int) -> Episodes:
+    """Return the episodes updated with the alerts that are active now."""
+    updated = {key: _mark_inactive(episode, now_ms) for key, episode in episodes.items()}
+    for alert in active:
+        existing = updated.get(alert.key) or Episode(alert, now_ms)
+        updated[alert.key] = replace(existing, alert=alert, gone_ms=None)
+    return {key: e for key, e in updated.items() if e.told_ms is not None or e.gone_ms is None}
 
 
 def due(episodes: Episodes, now_ms: int) -> tuple[Notice, ...]:
-    """What is to be told now, what is critical first."""
-    found = (_notice(episode, now_ms) for episode in episodes.values())
-    notices = [notice for notice in found if notice is not None]
+    """Return the notices that are due now, critical ones first."""
+    candidates = (_find_due_notice(episode, now_ms) for episode in episodes.values())
+    notices = [notice for notice in candidates if notice is not None]
     return tuple(sorted(notices, key=lambda n: n.alert.severity is not Severity.CRITICAL))
 
 
-def told(episodes: Episodes, notices: Iterable[Notice], now_ms: int, teller: str = "") -> Episodes:
-    """The episodes after people were told by a member; what ended is forgotten."""
-    after = dict(episodes)
+def told(
+    episodes: Episodes, notices: Iterable[Notice], now_ms: int, notified_by: str = ""
+) -> Episodes:
+    """Return the episodes after `notices` were delivered, dropping the resolved ones."""
+    updated = dict(episodes)
     for notice in notices:
-        episode = after.pop(notice.alert.key)
+        episode = updated.pop(notice.alert.key)
         if notice.event is not Event.ENDED:
-            after[notice.alert.key] = replace(episode, told_ms=now_ms, teller=teller)
-    return after
+            updated[notice.alert.key] = replace(episode, told_ms=now_ms, teller=notified_by)
+    return updated
 
 
-def _until(episode: Episode, now_ms: int) -> Episode:
-    """The episode when its alert holds no more; times of a clock that was ahead become now."""
+def _mark_inactive(episode: Episode, now_ms: int) -> Episode:
+    """Return the episode marked as inactive, with any future times clamped to `now_ms`."""
     gone_ms = now_ms if episode.gone_ms is None else min(episode.gone_ms, now_ms)
     told_ms = None if episode.told_ms is None else min(episode.told_ms, now_ms)
     return replace(
@@ -95,7 +99,7 @@ def _until(episode: Episode, now_ms: int) -> Episode:
     )
 
 
-def _notice(episode: Episode, now_ms: int) -> Notice | None:
+def _find_due_notice(episode: Episode, now_ms: int) -> Notice | None:
     alert, since_ms, gone_ms = episode.alert, episode.since_ms, episode.gone_ms
     if episode.told_ms is None:
         return Notice(Event.BEGINS, alert, since_ms)
@@ -108,70 +112,72 @@ def _notice(episode: Episode, now_ms: int) -> Notice | None:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """Notices that are told together, at least one."""
+    """One or more notices that are delivered together."""
 
     cluster: str
-    node: str  # the sender
+    node: str  # The node that sends the message.
     time_ms: int
     notices: tuple[Notice, ...]
 
     @property
     def message_id(self) -> str:
-        """The same when the same is told again because an answer was lost. Reminders are hours
-        apart, so each has its own."""
-        told = [(n.event, *n.alert.key, n.since_ms) for n in self.notices]
-        reminds = any(n.event is Event.HOLDS for n in self.notices)
-        hour = self.time_ms // HOUR_MS if reminds else 0
-        return sha256(repr((self.cluster, self.node, told, hour)).encode()).hexdigest()[:32]
+        """An id that stays the same when the message is resent after a lost response.
+
+        Reminders are hours apart, so each gets its own id.
+        """
+        identities = [(n.event, *n.alert.key, n.since_ms) for n in self.notices]
+        is_reminder = any(n.event is Event.HOLDS for n in self.notices)
+        hour = self.time_ms // HOUR_MS if is_reminder else 0
+        return sha256(repr((self.cluster, self.node, identities, hour)).encode()).hexdigest()[:32]
 
     @property
     def title(self) -> str:
-        """One line."""
+        """A one-line summary of the message."""
         first, *others = self.notices
         more = f" (and {len(others)} more)" if others else ""
-        return f"[heroctl {self.cluster}] {one_line(_headline(first), _TITLE_MAX)}{more}"
+        return f"[heroctl {self.cluster}] {one_line(_format_headline(first), _TITLE_MAX)}{more}"
 
     @property
     def text(self) -> str:
-        """A few lines for each notice."""
-        parts = [_paragraph(notice) for notice in self.notices]
-        return "\n\n".join([*parts, f"Told by {self.node} of cluster {self.cluster}."])
+        """The plain-text body, with one paragraph per notice."""
+        parts = [_format_paragraph(notice) for notice in self.notices]
+        return "\n\n".join([*parts, f"Sent by {self.node} of cluster {self.cluster}."])
 
     def to_json(self) -> dict[str, Any]:
-        """As a webhook gets it."""
+        """Serialize the message as a webhook payload."""
         return {
             "cluster": self.cluster,
             "node": self.node,
             "time": rfc3339(self.time_ms),
             "title": self.title,
-            "alerts": [_fields(notice) for notice in self.notices],
+            "alerts": [_serialize_notice(notice) for notice in self.notices],
         }
 
 
-def one_line(text: str, most: int = _TEXT_MAX) -> str:
-    """`text` without line breaks and control characters, with at most so many characters."""
+def one_line(text: str, max_length: int = _TEXT_MAX) -> str:
+    """Replace line breaks and control characters with spaces, and truncate to `max_length`."""
     plain = _BREAKS.sub(" ", text)
-    return plain if len(plain) <= most else plain[: most - 3] + "..."
+    return plain if len(plain) <= max_length else plain[: max_length - 3] + "..."
 
 
-def _headline(notice: Notice) -> str:
+def _format_headline(notice: Notice) -> str:
     text = one_line(notice.alert.text)
     if notice.event is Event.ENDED:
-        return f"over: {text}"
+        return f"resolved: {text}"
     if notice.event is Event.TEST:
         return text
     still = "still " if notice.event is Event.HOLDS else ""
     return f"{still}{notice.alert.severity}: {text}"
 
 
-def _paragraph(notice: Notice) -> str:
+def _format_paragraph(notice: Notice) -> str:
     since = f"{notice.alert.name}, since {rfc3339(notice.since_ms)}"
     if notice.until_ms is not None:
-        return f"{_headline(notice)}\n{since} until {rfc3339(notice.until_ms)}"
-    return f"{_headline(notice)}\nWhat to do: {notice.alert.action}\n{since}"
+        return f"{_format_headline(notice)}\n{since} until {rfc3339(notice.until_ms)}"
+    return f"{_format_headline(notice)}\nWhat to do: {notice.alert.action}\n{since}"
 
 
-def _fields(notice: Notice) -> dict[str, Any]:
+def _serialize_notice(notice: Notice) -> dict[str, Any]:
     until_ms = notice.until_ms
     return {
         "event": str(notice.event),
@@ -182,7 +188,7 @@ def _fields(notice: Notice) -> dict[str, Any]:
 
 
 def shown(alert: Alert) -> dict[str, str]:
-    """An alert as a webhook shows it."""
+    """Serialize an alert for a webhook payload."""
     return {
         "name": alert.name,
         "subject": alert.subject,
@@ -193,9 +199,11 @@ def shown(alert: Alert) -> dict[str, str]:
 
 
 def told_of(alert: Alert) -> dict[str, Any]:
-    """An alert that holds, as the API shows it: what it is in parts, since when, and who is on it.
-    `text` is `what` and `cause`, `action` is `advice` and `commands`."""
-    seen = alert.acknowledged
+    """Serialize an active alert for the API, with its start time and acknowledgement.
+
+    `text` combines `what` and `cause`, and `action` combines `advice` and `commands`.
+    """
+    acknowledgement = alert.acknowledged
     return {
         **shown(alert),
         "what": one_line(alert.what),
@@ -203,18 +211,23 @@ def told_of(alert: Alert) -> dict[str, Any]:
         "advice": alert.advice,
         "commands": list(alert.commands),
         "since": None if alert.since_ms is None else rfc3339(alert.since_ms),
-        "acknowledged": None if seen is None else {"by": seen.by, "at": rfc3339(seen.at_ms)},
+        "acknowledged": None
+        if acknowledgement is None
+        else {"by": acknowledgement.by, "at": rfc3339(acknowledgement.at_ms)},
     }
 
 
 class Channel(Protocol):
-    """One way to reach people. Any thread."""
+    """A destination for alert notifications. Implementations are thread-safe."""
 
     @property
     def name(self) -> str:
-        """As in the configuration."""
+        """The name of the channel in the configuration."""
 
     def send(self, message: Message) -> str | None:
-        """Returns when the other side has taken the message: None, or who does not get it although
-        others do. ChannelError when nobody has it; the same may be sent again. What it says never
-        has an address of ours, for that may be a secret."""
+        """Deliver a message, blocking until the receiver has accepted it.
+
+        Returns None, or a description of the rejected recipients if only some were reached. Raises
+        ChannelError if none was reached, in which case the message may be sent again. Neither
+        contains the channel's URL, which may be secret.
+        """

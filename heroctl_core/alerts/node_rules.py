@@ -1,5 +1,4 @@
-"""What can be wrong with nodes, their disks, clocks and certificates: the functions of
-alerts/rules.py. Pure."""
+"""Pure alert rules for nodes, disks, clocks and certificates, registered in `rules.RULES`."""
 
 from __future__ import annotations
 
@@ -13,40 +12,40 @@ from ..base.formatting import age, size
 from .alert import Fault, Found
 from .facts import DAY_MS, Facts
 
-READ_ONLY_MS: Final = 60_000  # an election takes a second
-SILENT_S: Final = 300.0  # a machine that is started again takes less
+READ_ONLY_MS: Final = 60_000  # An election takes about a second.
+SILENT_S: Final = 300.0  # This is longer than a reboot.
 CERTIFICATE_MS: Final = 14 * DAY_MS
 CLOCK_S: Final = limits.LEADER_TIME_SLACK_MS / 1000
-STATE_AHEAD_S: Final = 180.0  # a clock that jumped for a moment does less
+STATE_AHEAD_S: Final = 180.0  # A brief clock jump causes a smaller offset.
 
 
 def read_only(facts: Facts) -> Found:
-    """This node takes no writes."""
+    """Report that this node has not accepted writes for at least READ_ONLY_MS."""
     since_ms = facts.read_only_ms
     if since_ms is None or facts.now_ms - since_ms < READ_ONLY_MS:
         return {}
-    told = f"{facts.node} takes no writes since {rfc3339(since_ms)}"
-    return {facts.node: Fault(told, since_ms=since_ms)}
+    message = f"{facts.node} has not accepted writes since {rfc3339(since_ms)}"
+    return {facts.node: Fault(message, since_ms=since_ms)}
 
 
 def member_missing(facts: Facts) -> Found:
-    """Voters that do not answer."""
+    """Report voters that have not responded for at least SILENT_S."""
     return {
-        name: _silent(name, facts.now_ms, seconds)
+        name: _describe_unresponsive_member(name, facts.now_ms, seconds)
         for name, seconds in facts.silent.items()
         if seconds >= SILENT_S
     }
 
 
-def _silent(name: str, now_ms: int, seconds: float) -> Fault:
+def _describe_unresponsive_member(name: str, now_ms: int, seconds: float) -> Fault:
     if math.isinf(seconds):
-        return Fault(f"{name} has not answered")
-    told = f"{name} has not answered for {age(int(seconds))}"
-    return Fault(told, since_ms=now_ms - int(seconds * 1000))
+        return Fault(f"{name} has not responded")
+    message = f"{name} has not responded for {age(int(seconds))}"
+    return Fault(message, since_ms=now_ms - int(seconds * 1000))
 
 
 def clock_wrong(facts: Facts) -> Found:
-    """Members whose clocks are not as most are."""
+    """Report members whose clocks differ from the majority's."""
     return {
         name: Fault(
             f"the clock of {name} is {age(int(abs(ahead_s)))} "
@@ -58,11 +57,11 @@ def clock_wrong(facts: Facts) -> Found:
 
 
 def time_ahead(facts: Facts) -> Found:
-    """The state's time came from a clock that was wrong."""
+    """Report a state time that a wrong clock has pushed into the future."""
     if facts.state_ahead_s <= STATE_AHEAD_S:
         return {}
     ahead = f"the state's time is {age(int(facts.state_ahead_s))} ahead of the clocks"
-    return {"": Fault(ahead, "tokens expire early, and what is written is dated so")}
+    return {"": Fault(ahead, "tokens expire early, and writes get future timestamps")}
 
 
 def time_behind(facts: Facts) -> Found:
@@ -74,18 +73,18 @@ def time_behind(facts: Facts) -> Found:
 
 
 def state_differs(facts: Facts) -> Found:
-    """Nodes with the same log have different states."""
+    """Report that nodes with the same log have different states."""
     return {} if facts.diverged is None else {"": Fault(facts.diverged)}
 
 
 def contested(facts: Facts) -> Found:
-    """Two generations serve."""
-    told = f"the generation that was restored on {facts.node} is contested by other nodes"
-    return {facts.node: Fault(told)} if facts.contested else {}
+    """Report a split-brain conflict between the restored generation and other nodes."""
+    message = f"the generation that was restored on {facts.node} is contested by other nodes"
+    return {facts.node: Fault(message)} if facts.contested else {}
 
 
 def certificate_expires(facts: Facts) -> Found:
-    """Files that are valid for some days more."""
+    """Report certificates that expire within CERTIFICATE_MS."""
     return {
         path: Fault(
             f"{path} of {facts.node} expires in {age((end_ms - facts.now_ms) // 1000)}",
@@ -97,7 +96,7 @@ def certificate_expires(facts: Facts) -> Found:
 
 
 def certificate_expired(facts: Facts) -> Found:
-    """Files that let nobody in any more."""
+    """Report certificates that have expired."""
     return {
         path: Fault(
             f"{path} of {facts.node} has expired", "new connections are refused", since_ms=end_ms
@@ -108,12 +107,12 @@ def certificate_expired(facts: Facts) -> Found:
 
 
 def disk_nearly_full(facts: Facts) -> Found:
-    """That of the data folder."""
-    free, whole = facts.disk
-    if not is_nearly_full(free, whole):
+    """Report that the disk of the data directory is nearly full."""
+    free, total = facts.disk
+    if not is_nearly_full(free, total):
         return {}
     where = f"the disk of {facts.data_dir} on {facts.node}"
-    return {facts.node: Fault(f"{where} has {size(free)} left of {size(whole)}")}
+    return {facts.node: Fault(f"{where} has {size(free)} left of {size(total)}")}
 
 
 def find_evaluation_failures(facts: Facts) -> Found:
@@ -125,6 +124,8 @@ def find_evaluation_failures(facts: Facts) -> Found:
 
 
 def channel_failing(facts: Facts) -> Found:
-    """Who would not hear of any of this."""
-    told = f"takes no alerts of {facts.node}"
-    return {name: Fault(f"channel {name} {told}", why) for name, why in facts.failing.items()}
+    """Report notification channels that keep failing."""
+    return {
+        name: Fault(f"channel {name} cannot deliver alerts from {facts.node}", cause)
+        for name, cause in facts.failing.items()
+    }

@@ -1,9 +1,10 @@
-"""Tells one channel what there is to tell, until it was taken.
+"""Deliver due alert notifications to one channel, retrying until it accepts them.
 
-What it was told is in a file, so that a restart tells nothing twice. There is no queue: a channel
-that was down hears what is true when it comes back, not what was, and nothing grows meanwhile. It
-is a file of the node, because the replicated state cannot be written without a quorum, which is
-when people must hear of it."""
+Delivery state is saved to a file, so a restart does not repeat notifications. It is a local file
+because the replicated state cannot be written without a quorum, which is when alerts matter most.
+There is no queue that could grow: a channel that was down receives the current alerts when it
+recovers, not the ones it missed.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +34,8 @@ from .message import (
     told,
 )
 
-HAND_OVER_MS: Final = 120_000  # what began before was told by the leader, if it lived so long
+# Other nodes assume that an alert of this age has been sent by the leader.
+HAND_OVER_MS: Final = 120_000
 SKIPPED_MAX: Final = 60
 
 _BYTES_MAX: Final = 16 << 20
@@ -43,100 +45,130 @@ log = logging.getLogger("heroctl.alerts")
 
 @dataclass(frozen=True, slots=True)
 class Evaluation:
-    """What holds at a moment, and which member tells what every member knows: the others take it
-    that people were told. Members are named by id."""
+    """The result of one evaluation of the alert rules on one node.
+
+    Attributes:
+        now_ms: The time of the evaluation.
+        alerts: The active alerts.
+        own_id: The member id of this node.
+        sender_id: The member that sends cluster-wide alerts, or None if there is none at the
+            moment. The other members assume that it has sent them.
+        peer_ids: The other connected members.
+    """
 
     now_ms: int
     alerts: tuple[Alert, ...]
     own: str
-    speaker: str | None  # None: nobody speaks at this moment
-    others: frozenset[str] = frozenset()  # connected members
+    speaker: str | None
+    others: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """How a channel does. `problem`: what went wrong with the last message, None: nothing did."""
+    """The delivery status of a notification channel.
 
-    failures: int = 0  # since the start
+    Attributes:
+        failures: The number of failed deliveries since the node started.
+        problem: The error of the last delivery, or None if it succeeded.
+        at_ms: When the last message was sent, or when the current series of failures started.
+    """
+
+    failures: int = 0
     problem: str | None = None
-    at_ms: int = 0  # when the last message was sent, or when the first of these problems came
+    at_ms: int = 0
 
 
 class Teller:
-    """One channel. `path` is the file with what it was told; None: forgotten with this process. One
-    thread calls `tell`, any the rest."""
+    """A sender of alert notifications to one channel.
+
+    Delivery state is saved to `path`, or kept only in memory if `path` is None. Only one thread may
+    call `notify`. The other methods are thread-safe.
+    """
 
     def __init__(self, channel: Channel, cluster: str, node: str, path: Path | None = None) -> None:
         self.channel = channel
         self.delivery = Delivery()
-        self.sending_ms = math.inf  # when the message under way was begun
-        self._sender = cluster, node
+        self.sending_ms = math.inf  # When the delivery in progress started.
+        self._origin = cluster, node
         self._path = path
         self._episodes: Episodes = {} if path is None else read_told(path)
         self._lock = threading.Lock()
         self._is_closed = False
         self._to_skip = self._skipped = 0
-        self._pause_ms = range(0)  # the channel asked for it
+        self._pause_ms = range(0)  # The period that the channel's Retry-After covers.
 
     def close(self) -> None:
-        """No file is written after it returns, even when a message is under way."""
+        """Stop saving delivery state, even if a delivery is still in progress."""
         with self._lock:
             self._is_closed = True
 
-    def tell(self, found: Evaluation) -> None:
-        """Sends what is due. What nobody took is due again at a later evaluation, as it is then."""
-        episodes = observed(self._episodes, found.alerts, found.now_ms)
-        notices = due(episodes, found.now_ms)
-        mine = tuple(n for n in notices if _is_mine(n, episodes[n.alert.key].teller, found))
-        own_keys = {n.alert.key for n in mine}
-        others = [n for n in notices if n.alert.key not in own_keys and _was_told(n, found.now_ms)]
-        episodes = told(episodes, others, found.now_ms, found.speaker or "")
-        is_sent = bool(mine) and self._is_time(found.now_ms) and self.send(mine, found.now_ms)
-        self._episodes = told(episodes, mine if is_sent else (), found.now_ms, found.own)
-        if others or is_sent:
-            self._save()
+    def tell(self, evaluation: Evaluation) -> None:
+        """Send the notices that are due. After a failure, a later evaluation derives them again."""
+        episodes = observed(self._episodes, evaluation.alerts, evaluation.now_ms)
+        notices = due(episodes, evaluation.now_ms)
+        own_notices = tuple(
+            n for n in notices if _is_own_notice(n, episodes[n.alert.key].teller, evaluation)
+        )
+        own_keys = {n.alert.key for n in own_notices}
+        delivered_by_peers = [
+            n
+            for n in notices
+            if n.alert.key not in own_keys and _is_presumed_delivered(n, evaluation.now_ms)
+        ]
+        episodes = told(episodes, delivered_by_peers, evaluation.now_ms, evaluation.speaker or "")
+        is_sent = (
+            bool(own_notices)
+            and self._should_attempt_delivery(evaluation.now_ms)
+            and self.send(own_notices, evaluation.now_ms)
+        )
+        self._episodes = told(
+            episodes, own_notices if is_sent else (), evaluation.now_ms, evaluation.own
+        )
+        if delivered_by_peers or is_sent:
+            self._save_state()
 
     @property
     def known(self) -> Collection[tuple[str, str]]:
-        """The keys of the alerts that hold, or did until a moment ago."""
+        """The keys of the alerts that are active or were active until recently."""
         return self._episodes.keys()
 
     def dated(self, alert: Alert) -> Alert:
-        """The alert with when it was seen first, where nothing else tells when it began."""
+        """Return the alert with its start time defaulted to when it was first observed."""
         episode = self._episodes.get(alert.key)
         if alert.since_ms is not None or episode is None:
             return alert
         return replace(alert, since_ms=episode.since_ms)
 
     def test(self, now_ms: int) -> bool:
-        """Sends a message that says it is a test; whether somebody took it."""
+        """Send a test notification, and return whether the channel accepted it."""
         return self.send((Notice(Event.TEST, TEST, now_ms),), now_ms)
 
     def send(self, notices: tuple[Notice, ...], now_ms: int) -> bool:
-        """Whether somebody took them; `delivery` says what went wrong."""
+        """Send `notices` and return whether they were accepted. `delivery` records any error."""
         self.sending_ms = now_ms
         try:
-            problem = self.channel.send(Message(*self._sender, now_ms, notices))
-            is_taken = True
+            problem = self.channel.send(Message(*self._origin, now_ms, notices))
+            is_accepted = True
         except HeroctlError as error:
-            problem, is_taken = _told_with_hint(error), False
+            problem, is_accepted = _format_error_with_hint(error), False
             if wait_s := getattr(error, "retry_after_s", 0):
                 self._pause_ms = range(now_ms, now_ms + 1_000 * wait_s)
         finally:
             self.sending_ms = math.inf
-        self._to_skip = 0 if is_taken else min(2 * self._to_skip + 1, SKIPPED_MAX)
-        self._note(None if problem is None else one_line(problem), now_ms)
-        return is_taken
+        self._to_skip = 0 if is_accepted else min(2 * self._to_skip + 1, SKIPPED_MAX)
+        self._record_delivery(None if problem is None else one_line(problem), now_ms)
+        return is_accepted
 
-    def _is_time(self, now_ms: int) -> bool:
-        """Whether enough was skipped since the last failure, and the channel takes more."""
-        if now_ms in self._pause_ms:  # not before it either: a clock may have been put back
+    def _should_attempt_delivery(self, now_ms: int) -> bool:
+        """Advance the backoff counter and return whether a delivery may be attempted now."""
+        # The pause also ends if the clock is set back before its start.
+        if now_ms in self._pause_ms:
             return False
         self._skipped = self._skipped + 1 if self._skipped < self._to_skip else 0
         return self._skipped == 0
 
-    def _note(self, problem: str | None, now_ms: int) -> None:
-        """Keeps how it went; logs a problem when it is a new one."""
+    def _record_delivery(self, problem: str | None, now_ms: int) -> None:
+        """Update `delivery` with the result of an attempt, and log when the result changes."""
         with self._lock:
             old = self.delivery
             at_ms = old.at_ms if problem and old.problem else now_ms
@@ -146,54 +178,62 @@ class Teller:
         elif problem is None and old.problem is not None:
             log.info("alert channel %s works again", self.channel.name)
 
-    def _save(self) -> None:
+    def _save_state(self) -> None:
         with self._lock:
             if self._path is not None and not self._is_closed:
                 write_told(self._path, self._episodes)
 
 
-def _told_with_hint(error: HeroctlError) -> str:
+def _format_error_with_hint(error: HeroctlError) -> str:
     return error.message if error.hint is None else f"{error.message}; {error.hint}"
 
 
-def _is_mine(notice: Notice, teller: str, found: Evaluation) -> bool:
-    """Whether this node has to tell it. The end is told by who told the rest, if it still lives:
-    who speaks now may never have seen the alert."""
-    speaks = found.speaker == found.own
+def _is_own_notice(notice: Notice, notified_by: str, evaluation: Evaluation) -> bool:
+    """Check whether this node is responsible for sending a notice.
+
+    A resolution is sent by the member that sent the earlier notices, if it is still connected,
+    because the current sender may never have seen the alert.
+    """
+    is_sender = evaluation.speaker == evaluation.own
     if notice.alert.is_local or notice.event is not Event.ENDED:
-        return notice.alert.is_local or speaks
-    return teller == found.own or (speaks and teller not in found.others)
+        return notice.alert.is_local or is_sender
+    return notified_by == evaluation.own or (is_sender and notified_by not in evaluation.others)
 
 
-def _was_told(notice: Notice, now_ms: int) -> bool:
-    """Whether the node that speaks has told it, as far as this one can know."""
+def _is_presumed_delivered(notice: Notice, now_ms: int) -> bool:
+    """Check whether the responsible member can be assumed to have sent a notice."""
     return notice.event is not Event.BEGINS or now_ms - notice.since_ms >= HAND_OVER_MS
 
 
 def read_told(path: Path) -> Episodes:
-    """What write_told() wrote. Without a file that can be read everything is told once more:
-    nothing is lost by that."""
+    """Load the episodes that `save_episodes` wrote.
+
+    If the file is missing or unreadable, this returns no episodes, so that active alerts are sent
+    again and none is lost.
+    """
     if not path.exists():
         return {}
     try:
         text = read_private(path, max_bytes=_BYTES_MAX, any_mode=True)
-        episodes = [_episode(value) for value in json.loads(text)]
+        episodes = [_parse_episode(value) for value in json.loads(text)]
     except (FileFault, ValueError, KeyError, TypeError) as error:
-        log.warning("%s cannot be used, current alerts are told again: %s", path, error)
+        log.warning("cannot read %s, so active alerts will be sent again: %s", path, error)
         return {}
     return {episode.alert.key: episode for episode in episodes}
 
 
 def write_told(path: Path, episodes: Episodes) -> None:
-    """Keeps what was told, durably; FileFault."""
-    told = [_kept(episode) for episode in episodes.values() if episode.told_ms is not None]
+    """Durably save the episodes for which notifications were sent. Raises FileFault."""
+    records = [
+        _serialize_episode(episode) for episode in episodes.values() if episode.told_ms is not None
+    ]
     with faults(path.parent):
         path.parent.mkdir(mode=0o700, exist_ok=True)
-    write_atomic(path, json.dumps(told, indent=1).encode())
+    write_atomic(path, json.dumps(records, indent=1).encode())
 
 
-def _kept(episode: Episode) -> dict[str, Any]:
-    """As an older release reads it, too."""
+def _serialize_episode(episode: Episode) -> dict[str, Any]:
+    """Serialize an episode in a form that older releases can also read."""
     fields = ["name", "subject", "severity", "text", "action", "is_local"]
     alert = {field: getattr(episode.alert, field) for field in fields}
     return {
@@ -205,8 +245,8 @@ def _kept(episode: Episode) -> dict[str, Any]:
     }
 
 
-def _episode(value: dict[str, Any]) -> Episode:
-    """As far as it was told; whether it still holds has to be seen anew."""
+def _parse_episode(value: dict[str, Any]) -> Episode:
+    """Parse a saved episode. The next evaluation determines whether it is still active."""
     fields = value["alert"]
     alert = Alert(**{**fields, "severity": Severity(fields["severity"])})
     since_ms, told_ms = int(value["since_ms"]), int(value["told_ms"])

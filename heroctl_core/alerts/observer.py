@@ -1,4 +1,4 @@
-"""Gathers what one node knows of itself and its cluster."""
+"""Gather the facts about a node and its cluster that the alert rules evaluate."""
 
 from __future__ import annotations
 
@@ -28,29 +28,36 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-INTERVALS_MAX: Final = 2  # without a success, where no age is configured
+# The schedule intervals allowed without a success, unless a maximum age is configured.
+INTERVALS_MAX: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
 class Observer:
-    """Gives the facts of the moment. Any thread."""
+    """A collector of the current inputs for the alert rules. Thread-safe."""
 
     node: str
     data_dir: Path
     replicator: Replicator
-    since_ms: Callable[[], int | None]  # when the cluster's generation began; None: no cluster yet
-    certificates: Callable[[], Mapping[str, int]]  # file: until when it is valid
+    since_ms: Callable[[], int | None]  # When the generation started, or None without a cluster.
+    certificates: Callable[[], Mapping[str, int]]  # The expiry time of each certificate file.
     plan: Callable[[], Backup]
     records: Records
-    uncopied_key: Callable[[], str | None]  # see Backups of facts.py
-    uptime_s: Callable[[], float]  # nobody can set this clock
-    exposed: Callable[[], Mapping[str, float]]  # destination: age of the oldest change it lacks
+    uncopied_key: Callable[[], str | None]  # See `facts.BackupFacts`.
+    uptime_s: Callable[[], float]  # This clock is monotonic.
+    exposed: Callable[[], Mapping[str, float]]  # The backup lag of each destination in seconds.
     scheduled: Tasks
-    _free_s: dict[str, float] = field(default_factory=dict, init=False)  # task: since when
-    _last: dict[str, Any] = field(default_factory=dict, init=False)  # fact: its last known value
+    # The uptime at which each task was first seen without a holder.
+    _unheld_since_s: dict[str, float] = field(default_factory=dict, init=False)
+    _last_values: dict[str, Any] = field(
+        default_factory=dict, init=False
+    )  # The last value of each fact.
 
     def facts(self, failing: Mapping[str, str]) -> Facts | None:
-        """None while this node belongs to no cluster. `failing`: channels that take nothing."""
+        """Return the current facts, or None while this node belongs to no cluster.
+
+        `failing` maps each failing notification channel to its error.
+        """
         since_ms = self.since_ms()
         if since_ms is None:
             return None
@@ -61,16 +68,16 @@ class Observer:
 
         def gather(name: str, read: Callable[[], T], default: T) -> T:
             """Keep the last value of a fact that fails, so that its alerts do not seem to end."""
-            value: T = isolation.run(f"fact {name}", read, self._last.get(name, default))
-            self._last[name] = value
+            value: T = isolation.run(f"fact {name}", read, self._last_values.get(name, default))
+            self._last_values[name] = value
             return value
 
-        serves = status.mode in (Mode.NORMAL, Mode.DEGRADED)
+        accepts_writes = status.mode in (Mode.NORMAL, Mode.DEGRADED)
         return Facts(
             now_ms=now_ms,
             since_ms=since_ms,
             node=self.node,
-            read_only_ms=None if serves else status.mode_since_ms,
+            read_only_ms=None if accepts_writes else status.mode_since_ms,
             contested=status.fencing == "contested",
             diverged=status.diverged,
             state_ahead_s=status.state_ahead_s,
@@ -81,10 +88,10 @@ class Observer:
             data_dir=str(self.data_dir),
             has_unit=is_unit(),
             failing=failing,
-            backups=gather("backups", self._backups, None),
-            tests=gather("restore tests", self._tests, None),
+            backups=gather("backups", self._gather_backup_facts, None),
+            tests=gather("restore tests", self._gather_restore_test_facts, None),
             tasks=gather("tasks", self.scheduled.here, ()),
-            unheld=gather("task holders", self._unheld, {}),
+            unheld=gather("task holders", self._measure_unheld_tasks, {}),
             unreadable_records=self.records.unreadable(),
             failures=isolation.failures,
         )
@@ -94,44 +101,46 @@ class Observer:
             disk = os.statvfs(self.data_dir)
         return disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
 
-    def _unheld(self) -> Mapping[str, float]:
-        """The tasks that no process has, and for how many seconds as far as this node saw it."""
+    def _measure_unheld_tasks(self) -> Mapping[str, float]:
+        """Return the seconds for which this node has seen each task without a holder."""
         now_s, machine = self.uptime_s(), self.replicator.machine
         names = [task.name for task in self.scheduled.here()]
-        free = [name for name in names if machine.get(LOCKS, LOCK + name) is None]
-        since = {name: self._free_s.get(name, now_s) for name in free}
-        self._free_s.clear()
-        self._free_s.update(since)
+        unheld_names = [name for name in names if machine.get(LOCKS, LOCK + name) is None]
+        since = {name: self._unheld_since_s.get(name, now_s) for name in unheld_names}
+        self._unheld_since_s.clear()
+        self._unheld_since_s.update(since)
         return {name: now_s - at_s for name, at_s in since.items()}
 
-    def _backups(self) -> Backups | None:
-        if self.replicator.machine.is_rehearsal:  # It is not meant to make any.
+    def _gather_backup_facts(self) -> Backups | None:
+        if self.replicator.machine.is_rehearsal:  # A rehearsal cluster makes no backups.
             return None
-        plan, records = self.plan(), self.records
-        hours, archives = plan.max_age_hours, tuple(records.archives())
-        if not plan.enabled and not archives:  # who had backups once misses them
+        config, records = self.plan(), self.records
+        hours, archives = config.max_age_hours, tuple(records.archives())
+        if (
+            not config.enabled and not archives
+        ):  # A cluster that once had backups is still monitored.
             return None
-        max_age_ms = hours * HOUR_MS if hours else self._patience_ms(plan.schedule)
-        if not plan.enabled:
+        max_age_ms = hours * HOUR_MS if hours else self._default_max_age_ms(config.schedule)
+        if not config.enabled:
             return Backups(max_age_ms=max_age_ms, are_off=True, archives=archives)
-        destinations = tuple(storage.name for storage in plan.storage)
+        destinations = tuple(storage.name for storage in config.storage)
         members = self.replicator.status().members
-        places = places_in_use(destinations, (member.name for member in members))
-        pruned = {name: last for name, last in records.pruned().items() if name in places}
+        locations = places_in_use(destinations, (member.name for member in members))
+        pruned = {name: last for name, last in records.pruned().items() if name in locations}
         return Backups(
             max_age_ms=max_age_ms,
             destinations=destinations,
-            has_key=bool(plan.encryption_key_file or plan.encryption_recipients),
+            has_key=bool(config.encryption_key_file or config.encryption_recipients),
             unconfirmed_ms=self._unconfirmed_since_ms(),
             uncopied_key=self.uncopied_key(),
             runs=tuple(records.runs()),
-            archives=tuple(within_reach(archives, places)),
+            archives=tuple(within_reach(archives, locations)),
             exposed=self.exposed(),
             troubles={
-                name: str(found["text"])
+                name: str(record["text"])
                 for name in destinations
-                # Without continuous backup nobody looks whether it is over.
-                if plan.continuous and (found := records.record(TROUBLE + name)) is not None
+                # Without continuous backup, nothing would ever clear this record.
+                if config.continuous and (record := records.record(TROUBLE + name)) is not None
             },
             conflict=(records.record(CONFLICT) or {}).get("text"),
             kept={n: last.warning for n, last in pruned.items() if last.warning is not None},
@@ -145,7 +154,7 @@ class Observer:
         started_ms, began_ms = now_ms - int(self.uptime_s() * 1000), self.since_ms() or 0
         return max(started_ms, began_ms) if began_ms <= now_ms else started_ms
 
-    def _tests(self) -> RestoreTests | None:
+    def _gather_restore_test_facts(self) -> RestoreTests | None:
         if self.replicator.machine.is_rehearsal:
             return None
         plan, ended = self.plan().test_restore, tuple(self.records.restore_tests())
@@ -154,23 +163,26 @@ class Observer:
         failed = tuple(failure.test for failure in find_failures(ended, readable))
         if not plan.enabled:
             return RestoreTests(max_age_ms=None, failed=failed) if failed else None
-        from ..backup.scheduling import retest_ms  # croniter, only where something is scheduled
+        from ..backup.scheduling import retest_ms  # Load croniter only if it is needed.
 
         days = plan.max_age_days
         return RestoreTests(
-            max_age_ms=days * DAY_MS if days else self._patience_ms(plan.schedule),
+            max_age_ms=days * DAY_MS if days else self._default_max_age_ms(plan.schedule),
             failed=failed,
             ended=ended,
             again_ms=retest_ms(ended),
         )
 
-    def _patience_ms(self, line: str) -> int:
-        """How long a schedule may go without a success; an hour that clocks repeat has no run."""
-        from ..base.schedule import Schedule  # croniter, only where something is scheduled
+    def _default_max_age_ms(self, cron: str) -> int:
+        """Return how long a cron schedule may go without a success before it is overdue.
 
-        schedule, now_ms = Schedule(line, self.plan().timezone), self.replicator.clock_ms()
-        patience_ms = INTERVALS_MAX * _longest_gap_ms(schedule)
-        return patience_ms + schedule.repeated_ms(now_ms - patience_ms - HOUR_MS, now_ms)
+        An hour that is repeated by a daylight saving change has no run, so it is added.
+        """
+        from ..base.schedule import Schedule  # Load croniter only if it is needed.
+
+        schedule, now_ms = Schedule(cron, self.plan().timezone), self.replicator.clock_ms()
+        max_age_ms = INTERVALS_MAX * _longest_gap_ms(schedule)
+        return max_age_ms + schedule.repeated_ms(now_ms - max_age_ms - HOUR_MS, now_ms)
 
 
 @cache

@@ -1,11 +1,12 @@
-"""Which alerts hold now: a table of rules over what a node knows. Pure.
+"""The table of alert rules, and their evaluation as a pure function of the facts.
 
-Every node computes them, from replicated records where it can, so that they also hold when the node
-that should have made the backup is gone: no success for too long is an alert, whatever the reason.
+Every node evaluates the rules, from replicated records where possible. An alert therefore fires
+even if the node that should have made the backup is gone: too long without a success is an alert,
+whatever the reason. Before the first success, the age counts from the start of the generation,
+which is the same on every node.
 
-Before the first success the start of the generation counts, which is the same on every node. Two
-ages are all that can be configured: whoever wants other thresholds has /metrics and an alerting
-system.
+Only the maximum ages of backups and restore tests are configurable. For other thresholds, use
+/metrics with an external alerting system.
 """
 
 from __future__ import annotations
@@ -26,8 +27,10 @@ from .facts import Facts
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """One line of the table; `find` gives every subject for which the alert holds. In `commands`
-    {} stands for the subject."""
+    """An alert rule. `find` returns the problem of every subject for which the alert is active.
+
+    In `commands`, `{}` is replaced by the subject.
+    """
 
     name: str
     severity: Severity
@@ -36,54 +39,59 @@ class Rule:
     commands: tuple[str, ...] = ()
     is_local: bool = False
 
-    def alert(self, subject: str, fault: Fault, *, has_unit: bool) -> Alert:
-        """The one about a subject."""
-        commands = [_BY_HAND if each == _START and not has_unit else each for each in self.commands]
-        typed = tuple(command.format(as_last_argument(subject)) for command in commands)
+    def alert(self, subject: str, problem: Fault, *, has_unit: bool) -> Alert:
+        """Build this rule's alert for one subject."""
+        commands = [
+            _START_MANUALLY if template == _START_WITH_SYSTEMD and not has_unit else template
+            for template in self.commands
+        ]
+        rendered = tuple(command.format(as_last_argument(subject)) for command in commands)
         return Alert(
             self.name,
             subject,
             self.severity,
-            fault.text,
-            action_of(self.advice, typed),
+            problem.text,
+            action_of(self.advice, rendered),
             self.is_local,
-            fault.cause,
-            typed,
-            fault.since_ms,
+            problem.cause,
+            rendered,
+            problem.since_ms,
         )
 
 
 def holding(facts: Facts, previous: Collection[Alert] = ()) -> tuple[Alert, ...]:
-    """Return all alerts that hold now, in the order of RULES.
+    """Return all active alerts, in the order of RULES.
 
     A rule that fails is reported by `evaluation_failed`. It keeps its `previous` alerts, because
     nothing shows that they have ended.
     """
     isolation, alerts = Isolation(), list[Alert]()
     for rule in RULES:
-        kept = [alert for alert in previous if alert.name == rule.name]
-        known = replace(facts, failures={**facts.failures, **isolation.failures})
-        alerts += isolation.run(f"rule {rule.name}", partial(_evaluate, rule, known), kept)
+        previous_alerts = [alert for alert in previous if alert.name == rule.name]
+        current_facts = replace(facts, failures={**facts.failures, **isolation.failures})
+        alerts += isolation.run(
+            f"rule {rule.name}", partial(_evaluate_rule, rule, current_facts), previous_alerts
+        )
     return tuple(alerts)
 
 
-def _evaluate(rule: Rule, facts: Facts) -> list[Alert]:
-    found = rule.find(facts).items()
-    return [rule.alert(subject, fault, has_unit=facts.has_unit) for subject, fault in found]
+def _evaluate_rule(rule: Rule, facts: Facts) -> list[Alert]:
+    problems = rule.find(facts).items()
+    return [rule.alert(subject, problem, has_unit=facts.has_unit) for subject, problem in problems]
 
 
 _CRITICAL, _WARNING = Severity.CRITICAL, Severity.WARNING
-_START: Final = "systemctl start heroctl-server"
-_BY_HAND: Final = "heroctl server --config FILE"
+_START_WITH_SYSTEMD: Final = "systemctl start heroctl-server"
+_START_MANUALLY: Final = "heroctl server --config FILE"
 _DOCTOR: Final = "heroctl backup doctor"
 
-# docs/monitoring.md has a line for each; a test compares them.
+# docs/monitoring.md has a row for each rule, and a test compares the two.
 RULES: Final = (
     Rule(
         "backup_overdue",
         _CRITICAL,
         backups.backup_overdue,
-        "mend what keeps it, then make a backup",
+        "find and fix the cause, then run a backup",
         (_DOCTOR, "heroctl backup run"),
     ),
     Rule(
@@ -91,13 +99,13 @@ RULES: Final = (
         _CRITICAL,
         backups.backup_blocked,
         "start the other nodes; if most of their disks are lost, confirm the generation yourself",
-        (_START, "heroctl cluster resume --others-destroyed"),
+        (_START_WITH_SYSTEMD, "heroctl cluster resume --others-destroyed"),
     ),
     Rule(
         "backup_failed",
         _WARNING,
         backups.backup_failed,
-        "mend what is named, then make one",
+        "fix the reported error, then run a backup",
         (_DOCTOR, "heroctl backup run"),
     ),
     Rule(
@@ -111,21 +119,22 @@ RULES: Final = (
         "copy_failed",
         _WARNING,
         backups.copy_failed,
-        "mend what the destination says; the copy is tried again by itself, or with a new backup",
+        "fix the destination's error; the upload is retried automatically or with the next backup",
         (_DOCTOR, "heroctl backup run"),
     ),
     Rule(
         "changes_late",
         _WARNING,
         backups.changes_late,
-        "find out what the destination refuses",
+        "find out why uploads to the destination fail",
         (_DOCTOR,),
     ),
     Rule(
         "changes_wrong",
         _CRITICAL,
         backups.changes_wrong,
-        "find out who deletes there, or runs a copy of this cluster; to keep the state of this one",
+        "find what deletes the segments or runs a clone of this cluster; to keep this "
+        "cluster's state",
         ("heroctl backup run --accept-older",),
     ),
     Rule(
@@ -139,14 +148,14 @@ RULES: Final = (
         "copy_missing",
         _WARNING,
         backups.copy_missing,
-        "find out who deletes there; when its disk is new, forget what was there",
+        "find out what deleted the snapshots; if the disk was replaced, remove their records",
         ("heroctl snapshot delete NAME --dest {}",),
     ),
     Rule(
         "retention_blocked",
         _WARNING,
         backups.retention_blocked,
-        "nothing is lost, but the place fills; find out what keeps them",
+        "no data is lost, but the destination will fill up; find out what blocks retention",
         (_DOCTOR,),
     ),
     Rule(
@@ -160,49 +169,49 @@ RULES: Final = (
         "key_missing",
         _CRITICAL,
         backups.key_missing,
-        "make one and name it in server.yaml on every node",
+        "generate a key and configure it in server.yaml on every node",
         ("heroctl key generate FILE",),
     ),
     Rule(
         "key_not_copied",
         _WARNING,
         backups.key_not_copied,
-        "take a copy out of the cluster, then show it",
+        "store a copy of the key outside the cluster, then confirm that copy",
         ("heroctl key confirm COPY",),
     ),
     Rule(
         "restore_test_overdue",
         _CRITICAL,
         backups.test_overdue,
-        "test one now",
+        "run a restore test now",
         ("heroctl backup test --run",),
     ),
     Rule(
         "restore_test_failed",
         _CRITICAL,
         backups.test_failed,
-        "delete no older backup until a new one has passed",
+        "keep the older backups until a new one has passed a restore test",
         ("heroctl backup run", "heroctl backup test --run"),
     ),
     Rule(
         "task_failed",
         _WARNING,
         tasks.failed,
-        "see what happened, then do it again",
+        "check the task's history, then run it again",
         ("heroctl task history {}", "heroctl task run {}"),
     ),
     Rule(
         "task_overdue",
         _WARNING,
         tasks.overdue,
-        "see what it waits for",
+        "check the task's history to see what it is waiting for",
         ("heroctl task history {}",),
     ),
     Rule(
         "task_without_process",
         _WARNING,
         tasks.unheld,
-        "start a process that has it; when it is not wanted any more, delete it",
+        "start a process that runs the task, or delete the task if it is no longer needed",
         ("heroctl task delete {}",),
     ),
     Rule(
@@ -217,26 +226,29 @@ RULES: Final = (
         "read_only",
         _CRITICAL,
         nodes.read_only,
-        "bring the missing nodes back, each on its machine",
-        (_START,),
+        "start the missing nodes on their machines",
+        (_START_WITH_SYSTEMD,),
         is_local=True,
     ),
     Rule(
         "member_missing",
         _WARNING,
         nodes.member_missing,
-        "start it on its machine; if that is gone for good, remove it and let a new one join",
-        (_START, "heroctl cluster remove {}"),
+        "start the node; if its machine is permanently lost, remove the node and add a new one",
+        (_START_WITH_SYSTEMD, "heroctl cluster remove {}"),
     ),
     Rule(
         "clock_wrong",
         _WARNING,
         nodes.clock_wrong,
-        "set it on that machine",
+        "correct the clock on that machine",
         ("timedatectl set-ntp true",),
     ),
     Rule(
-        "time_ahead", _WARNING, nodes.time_ahead, "bring it back: docs/errors.md, A clock was wrong"
+        "time_ahead",
+        _WARNING,
+        nodes.time_ahead,
+        "reset the state's time as described in docs/errors.md, A clock was wrong",
     ),
     Rule(
         "time_behind",
@@ -256,7 +268,7 @@ RULES: Final = (
         "contested",
         _CRITICAL,
         nodes.contested,
-        "decide which of them goes on: docs/generations.md",
+        "decide which generation should continue (see docs/generations.md)",
         ("heroctl cluster resume", "heroctl cluster yield"),
         is_local=True,
     ),
@@ -264,7 +276,7 @@ RULES: Final = (
         "certificate_expires",
         _WARNING,
         nodes.certificate_expires,
-        "make a new one and put it in place",
+        "issue and install a new certificate",
         ("heroctl tls issue --node NODE",),
         is_local=True,
     ),
@@ -272,7 +284,7 @@ RULES: Final = (
         "certificate_expired",
         _CRITICAL,
         nodes.certificate_expired,
-        "make a new one and put it in place, now",
+        "issue and install a new certificate immediately",
         ("heroctl tls issue --node NODE",),
         is_local=True,
     ),
@@ -280,14 +292,14 @@ RULES: Final = (
         "disk_nearly_full",
         _WARNING,
         nodes.disk_nearly_full,
-        "make room: on a full disk the node takes no writes",
+        "free up disk space, because a node with a full disk cannot accept writes",
         is_local=True,
     ),
     Rule(
         "channel_failing",
         _WARNING,
         nodes.channel_failing,
-        "mend it in server.yaml, then try it",
+        "fix the channel in server.yaml, then test it",
         ("heroctl alert test",),
         is_local=True,
     ),

@@ -1,4 +1,4 @@
-"""What can be wrong with scheduled tasks: the functions of alerts/rules.py. Pure."""
+"""Pure alert rules for scheduled tasks. They are registered in `rules.RULES`."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from .alert import Fault, Found
 from .facts import Facts
 
 LATE_MS: Final = 300_000
-UNHELD_S: Final = 120.0  # the next process takes a task over in less
+UNHELD_S: Final = 120.0  # This is longer than a failover to another process.
 
-_OPEN: Final = (TaskRunState.REQUESTED, TaskRunState.RUNNING)
+_UNFINISHED_STATES: Final = (TaskRunState.REQUESTED, TaskRunState.RUNNING)
 
 
 def failed(facts: Facts) -> Found:
-    """Tasks whose newest run was not done, or nobody knows whether it was."""
-    last = {task.name: _last(task.runs) for task in facts.tasks}
+    """Report tasks whose last finished run did not succeed or has an unknown outcome."""
+    last = {task.name: _find_last_finished_run(task.runs) for task in facts.tasks}
     return {
         name: Fault(
-            f"task {name}: the run of {rfc3339(run.due_ms)} is {run.state}",
+            f"task {name}: the run due at {rfc3339(run.due_ms)} ended as {run.state}",
             run.error or "",
             run.due_ms,
         )
@@ -30,19 +30,21 @@ def failed(facts: Facts) -> Found:
     }
 
 
-def _last(runs: tuple[TaskRun, ...]) -> TaskRun | None:
-    """The newest that is over; None while it is done again."""
-    over = next((run for run in runs if run.state not in _OPEN), None)
-    is_again = over is not None and any(r.state in _OPEN and r.due_ms == over.due_ms for r in runs)
-    return None if is_again else over
+def _find_last_finished_run(runs: tuple[TaskRun, ...]) -> TaskRun | None:
+    """Return the newest finished run, or None if there is none or it is being retried."""
+    finished = next((run for run in runs if run.state not in _UNFINISHED_STATES), None)
+    is_retrying = finished is not None and any(
+        r.state in _UNFINISHED_STATES and r.due_ms == finished.due_ms for r in runs
+    )
+    return None if is_retrying else finished
 
 
 def overdue(facts: Facts) -> Found:
-    """Tasks whose next run should have begun a while ago, though some process has them."""
+    """Report tasks whose next run is late even though a process holds the task."""
     return {
         task.name: Fault(
-            f"task {task.name}: the run of {rfc3339(task.next_ms)} has not begun"
-            + (", the one before is still running" if _is_running(task.runs) else ""),
+            f"task {task.name}: the run due at {rfc3339(task.next_ms)} has not started"
+            + (", because the previous run is still in progress" if _is_running(task.runs) else ""),
             since_ms=task.next_ms,
         )
         for task in facts.tasks
@@ -67,12 +69,12 @@ def _is_running(runs: tuple[TaskRun, ...]) -> bool:
 
 
 def unheld(facts: Facts) -> Found:
-    """Tasks that no process has."""
+    """Report unpaused tasks that no process has held for at least UNHELD_S."""
     paused = {task.name for task in facts.tasks if task.paused_by is not None}
     return {
         name: Fault(
-            f"no process has task {name} for {age(int(seconds))}",
-            "it does not run",
+            f"no process has held task {name} for {age(int(seconds))}",
+            "the task is not running",
             facts.now_ms - int(seconds * 1000),
         )
         for name, seconds in facts.unheld.items()

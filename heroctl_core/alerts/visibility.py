@@ -1,4 +1,4 @@
-"""Decide which alerts an actor may read in full. Pure."""
+"""Decide which alerts an actor may read in full, and redact the others."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 from ..catalogue.access_control.authorization import Actor
 from .alert import Alert
 
-# These only say what the member list and the node's mode show to every token.
+# These alerts reveal only what the member list and the node's mode show to every token.
 _PUBLIC: Final = frozenset(
     {"read_only", "member_missing", "clock_wrong", "time_ahead", "time_behind", "contested"}
 )

@@ -48,7 +48,4 @@ def test_people_hear_of_a_backup_that_cannot_be_made(tmp_path: Path) -> None:
                 "/metrics"
             )
         said = node.log_file.read_text()
-        assert (
-            "key_missing: there is no key to encrypt snapshots with" in said
-            and "s3cret" not in said
-        )
+        assert "key_missing: no backup key is configured" in said and "s3cret" not in said

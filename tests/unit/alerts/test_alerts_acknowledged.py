@@ -38,7 +38,7 @@ class Node:
     def look(self) -> dict[str, str | None]:
         """Who is on what, after one turn."""
         self.alerts.evaluate()
-        self.alerts._end_acknowledged()
+        self.alerts._end_resolved_acknowledgements()
         by = {a.name: a.acknowledged for a in self.alerts.current}
         return {name: None if seen is None else seen.by for name, seen in by.items()}
 

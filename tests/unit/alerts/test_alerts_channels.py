@@ -106,7 +106,7 @@ def test_slack_gets_text_without_markup_of_ours() -> None:
 @pytest.mark.parametrize("status", [302, 404, 500])
 def test_only_an_answer_of_success_is_one(status: int) -> None:
     """After a redirect nobody would have read the body."""
-    with hook(status) as taken, pytest.raises(ChannelError, match=f"the answer was {status}"):
+    with hook(status) as taken, pytest.raises(ChannelError, match=f"the response was {status}"):
         web(taken.url).send(MESSAGE)
     assert len(taken.bodies) == 1
 
@@ -181,7 +181,7 @@ def test_apprise_reaches_what_it_knows() -> None:
     with hook() as taken:
         web(taken.url.replace("http://", "json://"), "apprise").send(MESSAGE)
         taken.status = 500
-        with pytest.raises(ChannelError, match="did not take it"):
+        with pytest.raises(ChannelError, match="did not accept the notification"):
             web(taken.url.replace("http://", "json://"), "apprise").send(MESSAGE)
     assert taken.told[0]["title"].startswith("[heroctl prod] critical: no snapshot")
 
@@ -246,14 +246,14 @@ def test_a_mail_is_one_that_people_and_servers_like(tls: ssl.SSLContext, tmp_pat
     assert got["Content-Transfer-Encoding"] != "8bit", "not every server takes it"
     text = got.get_payload(decode=True).decode().replace("\r\n", "\n")  # type: ignore[union-attr]
     assert "What to do: look\nbackup_overdue, since 2026-09-21T14:13:20Z" in text
-    assert "over: far: é" in text and "Told by n1 of cluster prod." in text
+    assert "resolved: far: é" in text and "Sent by n1 of cluster prod." in text
 
 
 def test_a_password_goes_over_tls_only(tmp_path: Path) -> None:
     """A server that offers none is refused; without a password it is good enough."""
     password_file = private(tmp_path / "mail.password", "s3cret")
     with mailbox() as box:
-        with pytest.raises(ChannelError, match="offers no STARTTLS"):
+        with pytest.raises(ChannelError, match="does not offer STARTTLS"):
             mail(box, "ops@example.org", password_file=password_file).send(MESSAGE)
         assert mail(box, "ops@example.org").send(MESSAGE) is None
 

@@ -186,8 +186,8 @@ def test_who_hears_of_a_test_without_a_verdict_hears_when_it_is_tried_again(
     """Nobody has to do it by hand. One that cannot be done waits for people."""
     undecided = RestoreTest(NOW_MS, NOW_MS, Verdict.ERROR, error="staging: no answer")
     for verdict, told in (
-        (Verdict.ERROR, "came to no verdict and is tried again by 2026-09-21T14:28:20Z: staging:"),
-        (Verdict.CANNOT_TEST, "could not be done: staging:"),
+        (Verdict.ERROR, "was inconclusive and will be retried by 2026-09-21T14:28:20Z: staging:"),
+        (Verdict.CANNOT_TEST, "could not be run: staging:"),
     ):
         test = replace(undecided, verdict=verdict)
         watched.backups.change(TESTS + undecided.name, lambda _, test=test: test)

@@ -78,7 +78,9 @@ def test_a_destination_that_lacks_changes_for_too_long_is_an_alert(
     exposed = {"near": 0.0, "far": EXPOSED_S + more_s}
     facts = replace(CALM, backups=Backups(max_age_ms=MAX_AGE_MS, exposed=exposed))
     found = {alert.subject: alert.text for alert in holding(facts) if alert.name == "changes_late"}
-    assert found == ({"far": "far lacks the changes of the last 15 minutes"} if is_late else {})
+    assert found == (
+        {"far": "far is missing the changes of the last 15 minutes"} if is_late else {}
+    )
 
 
 def test_changes_that_are_gone_or_of_another_cluster_are_an_alert() -> None:
@@ -164,7 +166,7 @@ def test_each_destination_is_watched_by_itself() -> None:
         ("copy_missing", "near"),
     }
     texts = {alert.subject: alert.text for alert in holding(facts)}
-    assert "a-3600000 did not get to far: denied" in texts["far"]
+    assert "a-3600000 could not be stored at far: denied" in texts["far"]
     assert "no snapshot was verified at new for 2 days" in texts["new"]
 
 
@@ -203,7 +205,7 @@ def test_a_restore_test_must_pass_now_and_then() -> None:
     assert not names(replace(CALM, tests=tests))
     for verdict, told in (
         (Verdict.FAILED, "failed: 3 jobs"),
-        (Verdict.CANNOT_TEST, "could not be done: 3 jobs"),
+        (Verdict.CANNOT_TEST, "could not be run: 3 jobs"),
     ):
         last = RestoreTest(NOW_MS, NOW_MS, verdict, error="3 jobs are missing")
         (alert,) = holding(replace(CALM, tests=replace(tests, ended=(last, passed))))
@@ -264,7 +266,7 @@ def test_an_alert_says_what_why_since_when_and_what_to_type() -> None:
     failure, away = holding(replace(CALM, backups=backups, silent=silent))
     assert (failure.cause, failure.since_ms) == ("no space", NOW_MS - HOUR_MS)
     assert failure.text == f"{failure.what}: no space" and failure.what.endswith("on n2 failed")
-    assert (away.what, away.cause) == ("n 3 has not answered for 3 hours", "")
+    assert (away.what, away.cause) == ("n 3 has not responded for 3 hours", "")
     assert away.since_ms == NOW_MS - 3 * HOUR_MS
     assert away.commands == ("systemctl start heroctl-server", "heroctl cluster remove 'n 3'")
     assert away.action == f"{away.advice}: {'; '.join(away.commands)}"

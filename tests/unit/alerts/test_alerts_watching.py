@@ -72,8 +72,8 @@ def test_a_test_tells_how_each_channel_does(
     with hook(None) as hangs, hook(500) as fails, hook() as works:
         watching = alerts(tmp_path, {"hangs": hangs, "fails": fails, "works": works})
         assert watching.test() == {
-            "hangs": "no answer within 0.5 s",
-            "fails": "the answer was 500 Internal Server Error",
+            "hangs": "no response within 0.5 s",
+            "fails": "the response was 500 Internal Server Error",
             "works": None,
         }
         (alert,) = works.told[0]["alerts"]
@@ -199,7 +199,7 @@ def test_others_hear_of_an_answer_that_does_not_end(tmp_path: Path) -> None:
     watching.evaluate()
     end.set()
     sending.join()
-    assert seen == [{"hook": "its answer does not end"}]
+    assert seen == [{"hook": "its response never completes"}]
 
 
 def test_rehearsal_lists_its_alerts_but_sends_none(tmp_path: Path) -> None:
@@ -208,7 +208,7 @@ def test_rehearsal_lists_its_alerts_but_sends_none(tmp_path: Path) -> None:
         keyring = Keyring.create()
         backups = Catalogue(watching._replicator, lambda: keyring).backups
         backups.change(REHEARSAL, lambda _: {})
-        send = watching._telling(watching._tellers[0])
+        send = watching._make_delivery_task(watching._notifiers[0])
         watching.evaluate()
         send()
         assert [alert.name for alert in watching.current] == ["state_differs"]

@@ -77,7 +77,9 @@ def test_somebody_is_on_it(cli: Cli, served: ServedNode, tmp_path: Path) -> None
     assert (found["what"], found["cause"]) == ("n2 had another state", "")
     assert found["commands"] == ["heroctl snapshot save FILE"]
     refused = cli("alert", "acknowledge", "state_differs", "n2")
-    assert refused.code != 0 and "no alert state_differs of n2 holds here" in refused.err
+    assert (
+        refused.code != 0 and "no alert state_differs for n2 is active on this node" in refused.err
+    )
 
 
 def test_what_to_do_can_be_typed(cli: Cli) -> None:

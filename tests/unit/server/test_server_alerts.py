@@ -13,8 +13,7 @@ from test_server_api import raw
 
 from heroctl_core.alerts.alert import Alert, Severity
 from heroctl_core.alerts.notifier import Delivery
-from heroctl_core.backup.continuous.lag import Exposure
-from heroctl_core.backup.continuous.lag_summary import Outlook
+from heroctl_core.backup.continuous.lag import Exposure, Outlook
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RestoreTest, Verdict
 from heroctl_core.catalogue.backups import TESTS
 from heroctl_core.server.metrics import FAMILIES
@@ -54,7 +53,7 @@ def eventful(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
         lambda: replace(
             status(),
             alerts=(OVERDUE,),
-            channels={"chat": Delivery(3, "the answer was 500")},
+            channels={"chat": Delivery(3, "the response was 500")},
             tls=TlsStatus(1000, 2000),
             backup_failures={("far", "storage_denied"): 2},
             backup_seconds={"save": 0.25},
@@ -131,4 +130,4 @@ def test_the_status_has_the_alerts(eventful: ServedNode) -> None:
             "since": None, "acknowledged": None,
         }
     ]  # fmt: skip
-    assert "alert channel chat failed: the answer was 500" in status["warnings"]
+    assert "alert channel chat failed: the response was 500" in status["warnings"]

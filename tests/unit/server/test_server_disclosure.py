@@ -13,8 +13,7 @@ from test_server_api import raw
 from heroctl_core.alerts.alert import Fault
 from heroctl_core.alerts.notifier import Delivery, Evaluation
 from heroctl_core.alerts.rules import RULES
-from heroctl_core.backup.continuous.lag import Exposure
-from heroctl_core.backup.continuous.lag_summary import Outlook
+from heroctl_core.backup.continuous.lag import Exposure, Outlook
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.errors import CommandRejected, RightsChanged
 from heroctl_core.raft.interface import Waiter
@@ -58,7 +57,7 @@ def troubled(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
             ["node-1"] if rule.name in ABOUT_MEMBERS else ["payroll", "payroll-2", "shop"]
         )
     )
-    served.node.alerts._newest = Evaluation(1, alerts, "", None)
+    served.node.alerts._last_evaluation = Evaluation(1, alerts, "", None)
     status = served.node.status()
     exposures = (Exposure("payroll", None, 1, 1), Exposure("shop", None, 0, 0))
     status = replace(
