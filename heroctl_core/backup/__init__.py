@@ -1,1 +1,1 @@
-"""Scheduled backups: pure decisions here, adapters to destinations and channels below."""
+"""Scheduled and continuous backups: scheduling, uploads, retention and storage adapters."""

@@ -1,9 +1,11 @@
-"""What is at a destination, beside what the cluster remembers of it.
+"""Compare the snapshots at a destination with the cluster's backup records.
 
-The objects are the truth, the records in the replicated state are a note of it: they are bounded,
-are in no archive, and are made again from any destination. A note alone would drift away from what
-is there, and nobody would hear that a copy was lost. From both follows whether the rule 3-2-1
-holds: three copies, on two media, one of them offsite."""
+The stored objects are the source of truth. The replicated records are an index of them: they are
+bounded, are not part of any archive, and can be rebuilt from any destination. Without
+reconciliation they would drift, and a lost copy would go unnoticed.
+
+The records also show whether the 3-2-1 rule is met: three copies, on two media, one offsite.
+"""
 
 from __future__ import annotations
 
@@ -29,21 +31,22 @@ from .object_metadata import archive_of, read_metadata
 from .storage.base import Head, Listed, Storage
 from .storage.sources import fetch
 
-# The rest is room for new runs: the record that was written first goes when there are too many.
-_ADOPTED: Final = limits.BACKUP_RECORDS // 2
-STALE: Final = "stale"  # the copy is whole, but of a node without a quorum: writes may be missing
-_COPIES, _MEDIA = 3, 2
-_MEDIA_OF: Final = {"local": "disk", "s3": "object store"}
+# The other half is reserved for new runs, because the oldest record is evicted at the limit.
+_ADOPTION_LIMIT: Final = limits.BACKUP_RECORDS // 2
+# The copy is intact, but was saved without a quorum and may be missing writes.
+STALE: Final = "stale"
+_REQUIRED_COPIES, _REQUIRED_MEDIA = 3, 2
+_DEFAULT_MEDIA: Final = {"local": "disk", "s3": "object store"}
 
 
 def is_there(copy: Copy) -> bool:
-    """Whether the copy is stored, as far as the cluster remembers."""
+    """Check whether the records show a copy as stored, verified or not."""
     return copy.state in (CopyState.OK, CopyState.UNVERIFIED)
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """An archive by its name, and how its copies are, by destination."""
+    """A snapshot with the state of its copy at each destination. `says` is its parsed name."""
 
     name: str
     says: NamedArchive
@@ -51,7 +54,7 @@ class Found:
     copies: Mapping[str, CopyState]
 
     def to_json(self) -> dict[str, Any]:
-        """As the API and the command line show it."""
+        """Serialize the snapshot for the API and the command line."""
         return {
             "name": self.name,
             "cluster": self.says.cluster,
@@ -59,53 +62,64 @@ class Found:
             "generation": self.says.generation,
             "revision": self.says.revision,
             "size_bytes": self.size_bytes,
-            "copies": {place: str(state) for place, state in self.copies.items()},
+            "copies": {destination: str(state) for destination, state in self.copies.items()},
         }
 
 
 def archives_at(storage: Storage) -> dict[str, Listed]:
-    """Every archive there, of any cluster, by name."""
+    """List the snapshots of all clusters at a destination, by name."""
     return {listed.name: listed for listed in storage.list() if parse_name(listed.name)}
 
 
-def merged(archives: Iterable[Archive], looked: Mapping[str, Mapping[str, Listed]]) -> list[Found]:
-    """Every archive once, the newest first: as it was seen at the destinations in `looked`, and as
-    it is on record elsewhere. What nobody remembers is unverified; what is there in the place of a
-    copy that is still to be stored, as a damaged one, does not count."""
+def merged(
+    archives: Iterable[Archive], listings: Mapping[str, Mapping[str, Listed]]
+) -> list[Found]:
+    """Merge the backup records with destination listings into one list, newest first.
+
+    `listings` takes precedence for the destinations that it covers. An object without a record is
+    unverified. An object whose upload is still pending, such as a damaged one, does not count as
+    stored.
+    """
     copies: dict[str, dict[str, CopyState]] = {}
     sizes = {}
     for archive in archives:
         sizes[archive.name] = archive.size_bytes
         states = copies[archive.name] = {n: copy.state for n, copy in archive.copies.items()}
-        for place, there in looked.items():
-            if archive.name not in there and place in states and is_there(archive.copies[place]):
-                states[place] = CopyState.MISSING
-    for place, there in looked.items():
-        for name, listed in there.items():
+        for destination, listing in listings.items():
+            if (
+                archive.name not in listing
+                and destination in states
+                and is_there(archive.copies[destination])
+            ):
+                states[destination] = CopyState.MISSING
+    for destination, listing in listings.items():
+        for name, listed in listing.items():
             sizes.setdefault(name, listed.size_bytes)
             states = copies.setdefault(name, {})
-            if states.get(place) not in (CopyState.OK, CopyState.PENDING):
-                states[place] = CopyState.UNVERIFIED
-    found = [
-        Found(name, says, sizes[name], states)
+            if states.get(destination) not in (CopyState.OK, CopyState.PENDING):
+                states[destination] = CopyState.UNVERIFIED
+    snapshots = [
+        Found(name, parsed, sizes[name], states)
         for name, states in copies.items()
-        if (says := parse_name(name)) is not None
+        if (parsed := parse_name(name)) is not None
     ]
-    return sorted(found, key=lambda each: each.says.created_ms, reverse=True)
+    return sorted(snapshots, key=lambda each: each.says.created_ms, reverse=True)
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """Names of archives that are on record and not there, and that are there and not on record."""
+    """The snapshots that are recorded but not stored (missing), and the reverse (orphans)."""
 
     missing: tuple[str, ...]
     orphans: tuple[str, ...]
 
 
-def compare(archives: Iterable[Archive], place: str, there: Iterable[str]) -> Difference:
-    """What the records of a destination have wrong; `there` are the cluster's archives at it."""
-    names = set(there)
-    copies = {a.name: a.copies[place] for a in archives if place in a.copies}
+def compare(
+    archives: Iterable[Archive], destination: str, stored_names: Iterable[str]
+) -> Difference:
+    """Compare a destination's records with the names of the cluster's snapshots stored there."""
+    names = set(stored_names)
+    copies = {a.name: a.copies[destination] for a in archives if destination in a.copies}
     lost = {name for name, copy in copies.items() if copy.state is CopyState.MISSING}
     return Difference(
         missing=tuple(n for n, copy in copies.items() if is_there(copy) and n not in names),
@@ -114,83 +128,97 @@ def compare(archives: Iterable[Archive], place: str, there: Iterable[str]) -> Di
 
 
 def reconcile(backups: Backups, storage: Storage, cluster_id: str, now_ms: int) -> Difference:
-    """What was wrong in the records of a destination, and is right now; of orphans the newest."""
-    archives = backups.archives()  # before the listing: what is stored meanwhile is not missing
-    there = {
-        name: says.created_ms
+    """Correct a destination's records from a listing, and return the differences found.
+
+    If there are too many orphans to record, the newest ones are adopted.
+    """
+    # Read the records first, so that a concurrent upload is not reported as missing.
+    archives = backups.archives()
+    stored = {
+        name: parsed.created_ms
         for name in archives_at(storage)
-        if (says := parse_name(name)) and says.cluster_id == cluster_id[:12]
+        if (parsed := parse_name(name)) and parsed.cluster_id == cluster_id[:12]
     }
-    found = compare(archives, storage.name, there)
-    renamed = _renamed(found.missing, there)
+    difference = compare(archives, storage.name, stored)
+    renamed = _find_rewrapped_names(difference.missing, stored)
     for archive in reversed(archives):
         if new := renamed.get(archive.name):
-            _rename(backups, storage, archive, new, now_ms)
-    for name in found.missing:
+            _move_copy_record(backups, storage, archive, new, now_ms)
+    for name in difference.missing:
         if name not in renamed:
-            backups.change_archive(name, lambda kept: _lost(kept, storage.name, now_ms))
-    room = max(_ADOPTED - len(archives), 0)
+            backups.change_archive(
+                name, lambda kept: _mark_copy_missing(kept, storage.name, now_ms)
+            )
+    free_slots = max(_ADOPTION_LIMIT - len(archives), 0)
     known = {archive.name for archive in archives}
-    orphans = sorted({*found.orphans} - {*renamed.values()}, key=there.__getitem__, reverse=True)
-    unknown = [name for name in orphans if name not in known][:room]
+    orphans = sorted(
+        {*difference.orphans} - {*renamed.values()}, key=stored.__getitem__, reverse=True
+    )
+    unknown = [name for name in orphans if name not in known][:free_slots]
     for name in (*(name for name in orphans if name in known), *reversed(unknown)):
         orphan = archive_at(storage, name)
         if orphan is not None and orphan.cluster_id == cluster_id:
-            _note(backups, orphan, storage.name, Copy(CopyState.UNVERIFIED, now_ms))
-    return found
+            _record_found_copy(backups, orphan, storage.name, Copy(CopyState.UNVERIFIED, now_ms))
+    return difference
 
 
-def _renamed(missing: Iterable[str], there: Iterable[str]) -> dict[str, str]:
-    """Old and new names of the archives that got another key, and so another digest."""
-    new = {says.saved: name for name in there if (says := parse_name(name))}
+def _find_rewrapped_names(missing: Iterable[str], stored_names: Iterable[str]) -> dict[str, str]:
+    """Map old to new names for snapshots whose digest changed because they were rewrapped."""
+    new = {parsed.saved: name for name in stored_names if (parsed := parse_name(name))}
     named = ((name, parse_name(name)) for name in missing)
-    return {name: new[says.saved] for name, says in named if says and says.saved in new}
+    return {name: new[parsed.saved] for name, parsed in named if parsed and parsed.saved in new}
 
 
-def _rename(backups: Backups, storage: Storage, old: Archive, new: str, now_ms: int) -> None:
-    """Keeps an archive's copy on record under its new name, as good as it was."""
+def _move_copy_record(
+    backups: Backups, storage: Storage, old: Archive, new: str, now_ms: int
+) -> None:
+    """Move a copy's record to the snapshot's new name, keeping its verification state."""
     copy = replace(old.copies[storage.name], tried_ms=now_ms, opened_ms=None)
-    found = archive_at(storage, new)
-    if found is not None and found.cluster_id == old.cluster_id:
-        made = replace(found, run=old.run, accepts_older=old.accepts_older)
-        _note(backups, made, storage.name, copy)
+    stored = archive_at(storage, new)
+    if stored is not None and stored.cluster_id == old.cluster_id:
+        renamed = replace(stored, run=old.run, accepts_older=old.accepts_older)
+        _record_found_copy(backups, renamed, storage.name, copy)
     backups.change_archive(old.name, lambda kept: without_copy(kept, storage.name))
     for run in backups.runs():
         if run.archive == old.name:
             backups.put_run(replace(run, archive=new), run)
 
 
-def without_copy(archive: Archive | None, place: str) -> Archive | None:
-    """The record when a copy was deleted on purpose; none when no other is stored. Copies that
-    the deleted file was still needed for will never be."""
+def without_copy(archive: Archive | None, destination: str) -> Archive | None:
+    """Return a snapshot's record without a deleted copy, or None if no stored copy remains.
+
+    If no node has the file any longer, pending uploads are dropped too.
+    """
     if archive is None:
         return None
-    left = {name: copy for name, copy in archive.copies.items() if name != place}
-    if not any(name.startswith(LOCAL) for name in left):
-        left = {name: copy for name, copy in left.items() if copy.state is not CopyState.PENDING}
-    return replace(archive, copies=left) if any(map(is_there, left.values())) else None
+    remaining = {name: copy for name, copy in archive.copies.items() if name != destination}
+    if not any(name.startswith(LOCAL) for name in remaining):
+        remaining = {
+            name: copy for name, copy in remaining.items() if copy.state is not CopyState.PENDING
+        }
+    return replace(archive, copies=remaining) if any(map(is_there, remaining.values())) else None
 
 
-def _lost(archive: Archive | None, place: str, now_ms: int) -> Archive | None:
-    """The record with the copy missing, unless it was deleted on purpose meanwhile."""
-    if archive is None or place not in archive.copies:
+def _mark_copy_missing(archive: Archive | None, destination: str, now_ms: int) -> Archive | None:
+    """Return the record with the copy marked as missing, unless it was deliberately deleted."""
+    if archive is None or destination not in archive.copies:
         return archive
-    copy = replace(archive.copies[place], state=CopyState.MISSING, tried_ms=now_ms)
-    return replace(archive, copies={**archive.copies, place: copy})
+    copy = replace(archive.copies[destination], state=CopyState.MISSING, tried_ms=now_ms)
+    return replace(archive, copies={**archive.copies, destination: copy})
 
 
-def _note(backups: Backups, archive: Archive, place: str, copy: Copy) -> None:
-    """Puts a copy on record that was found; the archive too, when nobody remembers it."""
+def _record_found_copy(backups: Backups, archive: Archive, destination: str, copy: Copy) -> None:
+    """Record a copy that was found at a destination, creating the snapshot's record if needed."""
 
-    def changed(kept: Archive | None) -> Archive:
-        known = kept or archive
-        return replace(known, copies={**known.copies, place: copy})
+    def add_copy(record: Archive | None) -> Archive:
+        known = record or archive
+        return replace(known, copies={**known.copies, destination: copy})
 
-    backups.change_archive(archive.name, changed)
+    backups.change_archive(archive.name, add_copy)
 
 
 def archive_at(storage: Storage, name: str) -> Archive | None:
-    """What an object says that it is; None when it is gone, cut short, or not ours."""
+    """Return the snapshot that an object holds, or None if it is missing, truncated or invalid."""
     try:
         head = storage.head(name)
     except ObjectMissing:
@@ -200,11 +228,15 @@ def archive_at(storage: Storage, name: str) -> Archive | None:
 
 
 def described(storage: Storage, name: str, head: Head) -> Archive | None:
-    """What the metadata of an object say that it is; None when it is not ours. One that somebody
-    copied without them is fetched, if there is ample room: its manifest says the same."""
+    """Identify a snapshot from an object's metadata, or return None if it is not a snapshot.
+
+    An object that was copied without its metadata is downloaded and identified from its manifest,
+    provided that there is ample disk space.
+    """
     if any(key.lower() == "cluster-id" for key in head.metadata):
         return read_metadata(name, head.metadata)
-    if head.size_bytes > disk_usage(gettempdir()).free // 2:  # a node may live on that disk
+    # A node's data may be on the same disk.
+    if head.size_bytes > disk_usage(gettempdir()).free // 2:
         return None
     with faults(gettempdir()), TemporaryFile() as copy:
         storage.get(name, copy)
@@ -217,42 +249,44 @@ def described(storage: Storage, name: str, head: Head) -> Archive | None:
 
 
 def why_unopened(storage: Storage, name: str, keys: Sequence[BackupKey]) -> str | None:
-    """Why an object is no backup that one of `keys` opens, whatever its name and metadata say; None
-    when it is one. Anybody who may write there can give those."""
-    with TemporaryDirectory(prefix="heroctl-") as folder:
-        path = Path(folder) / "copy"
+    """Download and verify a snapshot, and return why that failed, or None if it succeeded.
+
+    The name and metadata are not trusted, because anyone with write access can set them.
+    """
+    with TemporaryDirectory(prefix="heroctl-") as directory:
+        path = Path(directory) / "copy"
         try:
             fetch(storage, name, storage.head(name), path)
             with open_archive(path, keys) as archive:
                 archive.verify()
         except (ArchiveError, ObjectMissing) as error:
-            return f"{name}, which should have the same, cannot be opened: {error.message}"
+            return f"{name}, which should hold the same state, cannot be opened: {error.message}"
     return None
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where copies are kept, as the rule sees it."""
+    """The properties of a destination that matter for the 3-2-1 rule."""
 
     medium: str
     offsite: bool
 
 
 def places_of(storages: Iterable[model.Storage]) -> dict[str, Place]:
-    """The configured destinations, by name."""
-    return {s.name: Place(s.medium or _MEDIA_OF[s.type], s.offsite) for s in storages}
+    """Return the medium and offsite flag of each configured destination, by name."""
+    return {s.name: Place(s.medium or _DEFAULT_MEDIA[s.type], s.offsite) for s in storages}
 
 
 @dataclass(frozen=True, slots=True)
 class Coverage:
-    """The copies of one archive: their states by place, and what the rule lacks."""
+    """The state of a snapshot's copy at each location, and the 3-2-1 requirements it misses."""
 
     archive: Archive
     copies: Mapping[str, str]
     lacks: tuple[str, ...]
 
     def to_json(self) -> dict[str, Any]:
-        """As the API and the command line show it."""
+        """Serialize the 3-2-1 status for the API and the command line."""
         archive = self.archive
         return {
             "name": archive.name,
@@ -268,38 +302,43 @@ class Coverage:
 
 
 def snapshots_of(archives: Iterable[Archive]) -> list[Archive]:
-    """Each snapshot once, with all its copies: where some of them got another key, they have a name
-    and a record of their own."""
-    found: dict[object, Archive] = {}
+    """Merge the records that describe the same snapshot, combining their copies.
+
+    Rewrapped copies have a different name and so a separate record.
+    """
+    by_content: dict[object, Archive] = {}
     for archive in archives:
-        says = parse_name(archive.name)
-        key = archive.name if says is None else says.saved
-        other = found.get(key, archive)
+        parsed = parse_name(archive.name)
+        key = archive.name if parsed is None else parsed.saved
+        other = by_content.get(key, archive)
         good = {name: c for name, c in other.copies.items() if c.state is CopyState.OK}
-        found[key] = replace(other, copies={**other.copies, **archive.copies, **good})
-    return list(found.values())
+        by_content[key] = replace(other, copies={**other.copies, **archive.copies, **good})
+    return list(by_content.values())
 
 
-def cover(archive: Archive, places: Mapping[str, Place]) -> Coverage:
-    """How an archive is kept. The folders of nodes count as disks; a destination that is no longer
-    configured does not count: nobody would find the copy there."""
-    here = {name: Place("disk", False) for name in archive.copies if name.startswith(LOCAL)}
-    known = here | dict(places)
-    copies = {name: _state(archive, name) for name in known}
+def cover(archive: Archive, destinations: Mapping[str, Place]) -> Coverage:
+    """Check the copies of a snapshot against the 3-2-1 rule.
+
+    The nodes' own backup directories count as disks. A destination that is no longer configured
+    does not count, because a restore would not look there.
+    """
+    local = {name: Place("disk", False) for name in archive.copies if name.startswith(LOCAL)}
+    known = local | dict(destinations)
+    copies = {name: _get_copy_state(archive, name) for name in known}
     good = [known[name] for name, state in copies.items() if state == CopyState.OK]
-    media = {place.medium for place in good}
+    media = {traits.medium for traits in good}
     lacks = []
-    if len(good) < _COPIES:
-        lacks.append(f"{len(good)} of {_COPIES} copies")
-    if len(media) < _MEDIA:
-        lacks.append(f"{counted(len(media), 'medium', 'media')} of {_MEDIA}")
-    if not any(place.offsite for place in good):
+    if len(good) < _REQUIRED_COPIES:
+        lacks.append(f"{len(good)} of {_REQUIRED_COPIES} copies")
+    if len(media) < _REQUIRED_MEDIA:
+        lacks.append(f"{counted(len(media), 'medium', 'media')} of {_REQUIRED_MEDIA}")
+    if not any(traits.offsite for traits in good):
         lacks.append("no copy offsite")
     return Coverage(archive, copies, tuple(lacks))
 
 
-def _state(archive: Archive, place: str) -> str:
-    copy = archive.copies.get(place)
+def _get_copy_state(archive: Archive, destination: str) -> str:
+    copy = archive.copies.get(destination)
     if copy is None:
         return CopyState.MISSING
     return STALE if archive.stale and copy.state is CopyState.OK else copy.state

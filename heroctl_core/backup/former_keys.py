@@ -17,13 +17,17 @@ from .names import NamedArchive, names_up_to, parse_name, parse_piece_name
 from .retention import DAY_MS
 from .storage.base import Storage
 
-_ATTEMPTS: Final = 8  # listed objects that are tried before giving up, since some may be damaged
+# The number of listed objects to try before giving up, since some may be damaged.
+_ATTEMPTS: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
 class FormerKeyUse:
-    """Change segments that only `key_ids` open. `replaced_ms` is the time of the first snapshot
-    after them, or None if there is none yet."""
+    """The former keys that stored change segments still need.
+
+    `replaced_ms` is the time of the first snapshot after those segments, or None if there is none
+    yet.
+    """
 
     key_ids: tuple[str, ...]
     replaced_ms: int | None
@@ -46,29 +50,35 @@ def find_former_key_use(
     is_ours: Callable[[NamedArchive], bool],
     key_ids: Sequence[str],
 ) -> FormerKeyUse | None:
-    """Return which segments the first of `key_ids`, the current key, does not open.
+    """Find the segments that the current key, the first of `key_ids`, cannot decrypt.
 
     A key change triggers a snapshot, so it is enough to bisect over the snapshots and read the
     first segment after each. Without a key change, this reads only the oldest segment.
 
     Raises:
-        StorageError: The destination refused a request or did not answer.
+        StorageError: The destination denied a request or did not respond.
     """
     parsed = (parse_name(listed.name) for listed in snapshots.list())
-    ours = sorted((a for a in parsed if a and is_ours(a)), key=lambda a: a.created_ms)
-    if not ours:
+    own_snapshots = sorted((a for a in parsed if a and is_ours(a)), key=lambda a: a.created_ms)
+    if not own_snapshots:
         return None
-    cluster_id = ours[-1].cluster_id
-    ours = sorted((a for a in ours if a.cluster_id == cluster_id), key=lambda a: a.revision)
+    cluster_id = own_snapshots[-1].cluster_id
+    own_snapshots = sorted(
+        (a for a in own_snapshots if a.cluster_id == cluster_id), key=lambda a: a.revision
+    )
 
-    def find_former(revision: int) -> tuple[str, ...]:
+    def find_former_keys(revision: int) -> tuple[str, ...]:
         used = _read_next_key_ids(segments, cluster_id, revision)
-        return () if key_ids[0] in used else tuple(each for each in used if each not in key_ids)
+        return () if key_ids[0] in used else tuple(key for key in used if key not in key_ids)
 
-    if not (former := find_former(0)):
+    if not (former := find_former_keys(0)):
         return None
-    first = bisect_left(ours, True, key=lambda archive: not find_former(archive.revision))
-    return FormerKeyUse(former, ours[first].created_ms if first < len(ours) else None)
+    first = bisect_left(
+        own_snapshots, True, key=lambda archive: not find_former_keys(archive.revision)
+    )
+    return FormerKeyUse(
+        former, own_snapshots[first].created_ms if first < len(own_snapshots) else None
+    )
 
 
 def _read_next_key_ids(segments: Storage, cluster_id: str, revision: int) -> tuple[str, ...]:

@@ -15,16 +15,16 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from ..snapshot.change_segment import PieceHead
 
-VERSION: Final = "?versionId="  # what follows it is the id that the store gave a former version
-_TIME: Final = "%Y%m%dT%H%M%SZ"
-_NAME: Final = re.compile(
+VERSION: Final = "?versionId="  # Separates an object's name from the id of one of its versions.
+_TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
+_ARCHIVE_NAME: Final = re.compile(
     r"heroctl-(?P<cluster>[A-Za-z0-9._-]{1,63})-(?P<created>\d{8}T\d{6}Z)"
     r"-g(?P<generation>\d{1,10})-r(?P<revision>\d{1,18})-(?P<id>[0-9a-f]{12})-(?P<digest>[0-9a-f]{8})"
     r"\.tar\.gz",
     re.ASCII,
 )
-_DIGITS: Final = 16
-_PIECE_NAME: Final = re.compile(
+_SEGMENT_DIGEST_DIGITS: Final = 16
+_SEGMENT_NAME: Final = re.compile(
     r"heroctl-(?P<id>[0-9a-f]{12})-r(?P<revision>\d{12,18})-after-(?P<after>\d{12,18})"
     r"-g(?P<generation>\d{1,10})-(?P<restore_id>[0-9A-Za-z-]{1,64})-e(?P<epoch>\d{1,10})"
     r"-(?P<digest>[0-9a-f]{16})\.piece",
@@ -34,7 +34,10 @@ _PIECE_NAME: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class NamedArchive:
-    """What a name says. `cluster_id` and `sha256` are the first 12 and 8 hex digits."""
+    """The fields in a snapshot's object name.
+
+    `cluster_id` and `sha256` hold only the first 12 and 8 hex digits.
+    """
 
     cluster: str
     cluster_id: str
@@ -45,20 +48,23 @@ class NamedArchive:
 
     @property
     def state(self) -> tuple[int, int]:
-        """How far the state in it had come, whatever the clock said."""
+        """The generation and revision, which order states independently of the clock."""
         return self.generation, self.revision
 
     @property
     def saved(self) -> tuple[object, ...]:
-        """What is in it; equal for an archive and what became of it under another key."""
+        """The identity of the snapshot's content, which rewrapping does not change."""
         return self.cluster_id, self.generation, self.revision, self.created_ms
 
 
 def archive_name(
     cluster: str, cluster_id: str, generation: int, revision: int, created_ms: int, sha256: str
 ) -> str:
-    """Unique for each archive, sorted by time within a cluster, the same at every destination."""
-    created = datetime.fromtimestamp(created_ms // 1000, tz=UTC).strftime(_TIME)
+    """Return a snapshot's unique object name, which is the same at every destination.
+
+    The names of one cluster sort by time.
+    """
+    created = datetime.fromtimestamp(created_ms // 1000, tz=UTC).strftime(_TIME_FORMAT)
     return (
         f"heroctl-{cluster}-{created}-g{generation}-r{revision}-{cluster_id[:12]}-{sha256[:8]}"
         ".tar.gz"
@@ -66,34 +72,37 @@ def archive_name(
 
 
 def without_version(name: str) -> str:
-    """The name that an object has, or had when this was its version."""
+    """Return an object name without its version id suffix, if it has one."""
     return name.partition(VERSION)[0]
 
 
 def parse_name(name: str) -> NamedArchive | None:
-    """What the name of an object says, also of a version; None for one that we did not give."""
-    found = _NAME.fullmatch(without_version(name))
-    if found is None:
+    """Parse the name of a snapshot object or version, or return None if it is not one."""
+    match = _ARCHIVE_NAME.fullmatch(without_version(name))
+    if match is None:
         return None
     try:
-        created = datetime.strptime(found["created"], _TIME).replace(tzinfo=UTC)
-    except ValueError:  # 30 February
+        created = datetime.strptime(match["created"], _TIME_FORMAT).replace(tzinfo=UTC)
+    except ValueError:  # The date does not exist, such as February 30.
         return None
     return NamedArchive(
-        cluster=found["cluster"],
-        cluster_id=found["id"],
-        generation=int(found["generation"]),
-        revision=int(found["revision"]),
+        cluster=match["cluster"],
+        cluster_id=match["id"],
+        generation=int(match["generation"]),
+        revision=int(match["revision"]),
         created_ms=int(created.timestamp()) * 1000,
-        sha256=found["digest"],
+        sha256=match["digest"],
     )
 
 
 @dataclass(frozen=True, slots=True)
 class PieceName:
-    """What a name says: the piece has what came above the revision `after`, up to `revision`.
-    `cluster_id` and `sha256`, of the whole file, are the first 12 and 16 hex digits; `generation`
-    and `restore_id` the end of the lineage."""
+    """The fields in a change segment's object name.
+
+    The segment holds the revisions greater than `after`, up to `revision`. `cluster_id` and
+    `sha256`, the digest of the whole file, hold only the first 12 and 16 hex digits. `generation`
+    and `restore_id` are the last entry of the lineage.
+    """
 
     cluster_id: str
     generation: int
@@ -105,31 +114,30 @@ class PieceName:
 
 
 def piece_name(head: PieceHead, sha256: str) -> str:
-    """Unique for each piece, and the same at every destination."""
+    """Return a change segment's unique object name, which is the same at every destination."""
     generation, restore_id = head.lineage[-1]
     return (
         f"heroctl-{head.cluster_id[:12]}-r{head.revision:012}-after-{head.after:012}"
-        f"-g{generation}-{restore_id}-e{head.epoch}-{sha256[:_DIGITS]}.piece"
+        f"-g{generation}-{restore_id}-e{head.epoch}-{sha256[:_SEGMENT_DIGEST_DIGITS]}.piece"
     )
 
 
 def names_up_to(cluster_id: str, revision: int = 0) -> str:
-    """What stands in the order of names behind all pieces of the cluster up to that revision, and
-    before the later ones."""
+    """Return a listing marker that sorts just after the cluster's segments up to `revision`."""
     return f"heroctl-{cluster_id[:12]}-r{revision:012}~"
 
 
 def parse_piece_name(name: str) -> PieceName | None:
-    """What the name of an object says; None for one that we did not give."""
-    found = _PIECE_NAME.fullmatch(name)
-    if found is None or int(found["after"]) >= int(found["revision"]):
+    """Parse the name of a change segment object, or return None if it is not one."""
+    match = _SEGMENT_NAME.fullmatch(name)
+    if match is None or int(match["after"]) >= int(match["revision"]):
         return None
     return PieceName(
-        cluster_id=found["id"],
-        generation=int(found["generation"]),
-        restore_id=found["restore_id"],
-        epoch=int(found["epoch"]),
-        after=int(found["after"]),
-        revision=int(found["revision"]),
-        sha256=found["digest"],
+        cluster_id=match["id"],
+        generation=int(match["generation"]),
+        restore_id=match["restore_id"],
+        epoch=int(match["epoch"]),
+        after=int(match["after"]),
+        revision=int(match["revision"]),
+        sha256=match["digest"],
     )

@@ -1,7 +1,8 @@
-"""What is stored beside an archive, as the object's metadata, and what is read from it.
+"""Build and parse the object metadata that is stored with each snapshot.
 
-Retention and the catalogue read these instead of the archive. They are the manifest's, so that
-whoever has only the objects knows whose they are; the name of the object must say the same.
+Retention and the catalog read the metadata instead of the archive. Its values come from the
+manifest, so the objects alone show which cluster they belong to. The object's name must agree with
+its metadata.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from .names import archive_name, parse_name, without_version
 KEY_IDS: Final = "key-ids"
 DIGEST: Final = "sha256"
 _HEX: Final = re.compile(r"[0-9a-f]{1,64}")
-_NUMBER: Final = re.compile(r"\d{1,18}", re.ASCII)  # a longer one does not fit into a record
+_NUMBER: Final = re.compile(r"\d{1,18}", re.ASCII)  # A longer number does not fit in a record.
 
 
 def archive_of(outline: Outline) -> Archive:
-    """The record of an archive that has no copy yet, with the name of its objects."""
+    """Return the record of a snapshot, with its object name and no copies yet."""
     head = outline.manifest.header
     generation = head.lineage[-1][0] if head.lineage else 0
     return Archive(
@@ -47,8 +48,10 @@ def archive_of(outline: Outline) -> Archive:
 
 
 def metadata_of(outline: Outline) -> dict[str, str]:
-    """What to store with the archive: lower case, ASCII, below the 2 KB that S3 allows. KEY_IDS are
-    the keys of which one opens it."""
+    """Return the metadata to store with a snapshot: lowercase ASCII within S3's 2 KB limit.
+
+    The KEY_IDS entry lists the keys that can each decrypt the snapshot.
+    """
     archive = archive_of(outline)
     return {
         "heroctl": outline.manifest.header.heroctl_version,
@@ -64,29 +67,35 @@ def metadata_of(outline: Outline) -> dict[str, str]:
 
 
 def read_metadata(name: str, metadata: Mapping[str, str]) -> Archive | None:
-    """The archive that an object says it is; None when it is not ours, or when name and metadata
-    do not say the same."""
-    named, found = parse_name(name), {key.lower(): value for key, value in metadata.items()}
-    numbers = [found.get(key, "") for key in ("generation", "revision", "size")]
-    cluster_id, sha256 = found.get("cluster-id", ""), found.get(DIGEST, "")
-    are_whole = [*map(_NUMBER.fullmatch, numbers), *map(_HEX.fullmatch, (cluster_id, sha256))]
-    if named is None or not all(are_whole):
+    """Return the snapshot record that an object's metadata describes.
+
+    Returns None if the object is not a snapshot, or if its name and metadata disagree.
+    """
+    parsed, fields = parse_name(name), {key.lower(): value for key, value in metadata.items()}
+    numbers = [fields.get(key, "") for key in ("generation", "revision", "size")]
+    cluster_id, sha256 = fields.get("cluster-id", ""), fields.get(DIGEST, "")
+    matches = [*map(_NUMBER.fullmatch, numbers), *map(_HEX.fullmatch, (cluster_id, sha256))]
+    if parsed is None or not all(matches):
         return None
     generation, revision, size_bytes = map(int, numbers)
-    created_ms = named.created_ms
-    same = archive_name(named.cluster, cluster_id, generation, revision, created_ms, sha256)
-    if same != without_version(name) or found.get("created-at") != rfc3339(created_ms):
+    created_ms = parsed.created_ms
+    expected_name = archive_name(
+        parsed.cluster, cluster_id, generation, revision, created_ms, sha256
+    )
+    if expected_name != without_version(name) or fields.get("created-at") != rfc3339(created_ms):
         return None
-    stale = found.get("stale") != "no"
+    stale = fields.get("stale") != "no"
     return Archive(
-        same, cluster_id, generation, revision, created_ms, size_bytes, sha256, stale=stale
+        expected_name, cluster_id, generation, revision, created_ms, size_bytes, sha256, stale=stale
     )
 
 
 def is_called(name: str, path: Path) -> bool:
-    """Whether an archive gives itself that name: an old one under a newer name would be taken for
-    the newest, by choice of whoever may write to the store. What is wrong with one that cannot be
-    read is said by who opens it."""
+    """Check whether the archive at `path` has the content that the object name claims.
+
+    Otherwise anyone with write access to the store could pass off an old snapshot as the newest by
+    renaming it. An unreadable archive passes, because opening it reports the actual error.
+    """
     try:
         return archive_of(outline(path)).name == without_version(name)
     except ArchiveError:

@@ -1,4 +1,4 @@
-"""The runs as people meet them: when the next ones are, one by hand, and what became of it."""
+"""The operator's interface to backup runs: the schedule, manual runs, and their progress."""
 
 from __future__ import annotations
 
@@ -25,25 +25,34 @@ from .run import ERROR_CHARACTERS, store_here
 from .scheduling import stranded, times_ahead
 from .storage.base import Storage
 
-_NEXT: Final = 5
-_TIMES: Final = ("scheduled", "started", "ended", "tried", "verified", "opened", "failing")
+_UPCOMING_RUNS: Final = 5
+_TIME_FIELDS: Final = ("scheduled", "started", "ended", "tried", "verified", "opened", "failing")
 
 
 @dataclass(frozen=True, slots=True)
 class Timetable:
-    """When the backups of a node's configuration begin, if it leads then. Times are milliseconds
-    since 1970, those of the next ones with their jitter."""
+    """The backup schedule in a node's configuration, which applies while that node leads.
+
+    Attributes:
+        enabled: Whether scheduled backups are on.
+        schedule: The cron expression.
+        words: A readable description of the schedule.
+        jitter_s: The maximum delay that is added to each run.
+        next_ms: The start times of the next runs, including jitter, in Unix milliseconds.
+        next_test_ms: The time of the next restore test, or None if none is scheduled.
+        keeps: The retention settings, by name.
+    """
 
     enabled: bool
     schedule: str
     words: str
     jitter_s: int
     next_ms: tuple[int, ...]
-    next_test_ms: int | None = None  # of the restore tests; None: there are none by schedule
-    keeps: Mapping[str, int] = field(default_factory=dict)  # as `backup:` names it
+    next_test_ms: int | None = None
+    keeps: Mapping[str, int] = field(default_factory=dict)
 
     def to_json(self) -> dict[str, Any]:
-        """As the API and the command line show it."""
+        """Serialize the schedule for the API and the command line."""
         return {
             "enabled": self.enabled,
             "schedule": self.schedule,
@@ -57,8 +66,15 @@ class Timetable:
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """A run, and the copies of what it made, by destination. `sent`: bytes of those that the node
-    which was asked stores now. `stalled`: why nobody goes on with it, None: somebody may."""
+    """The status of a backup run and of its uploads.
+
+    Attributes:
+        run: The record of the run.
+        copies: The state of the snapshot's copy at each destination.
+        size_bytes: The size of the snapshot, or None if there is none yet.
+        sent: The bytes that this node has sent in its current upload to each destination.
+        stalled: The reason why the run cannot continue, or None if it can.
+    """
 
     run: Run
     copies: Mapping[str, Copy] = field(default_factory=dict)
@@ -67,17 +83,17 @@ class Progress:
     stalled: str | None = None
 
     def to_json(self) -> dict[str, Any]:
-        """As the API and the command line show it."""
+        """Serialize the run's status for the API and the command line."""
         copies = {
-            place: {**_shown(copy), "sent_bytes": self.sent.get(place)}
-            for place, copy in self.copies.items()
+            destination: {**_serialize_record(copy), "sent_bytes": self.sent.get(destination)}
+            for destination, copy in self.copies.items()
         }
-        more = {"size_bytes": self.size_bytes, "stalled": self.stalled, "copies": copies}
-        return {"name": self.run.name, **_shown(self.run), **more}
+        details = {"size_bytes": self.size_bytes, "stalled": self.stalled, "copies": copies}
+        return {"name": self.run.name, **_serialize_record(self.run), **details}
 
 
 class Planned:
-    """The runs of the cluster, seen and asked for at one node. Any thread."""
+    """The service for requesting and inspecting the cluster's backup runs. Thread-safe."""
 
     def __init__(
         self,
@@ -89,40 +105,59 @@ class Planned:
         local: Callable[[], Storage],
         sent: Mapping[str, int] | None = None,
     ) -> None:
-        """`local` opens the folder where this node keeps its archives."""
+        """Set up the service for one node.
+
+        Args:
+            replicator: The node's Raft engine.
+            backups: The replicated backup records.
+            block: The `backup` section of the configuration.
+            node: The name of this node.
+            local: Opens the directory in which this node keeps its archives.
+            sent: The live byte count of the current upload to each destination.
+        """
         self._replicator = replicator
         self._backups = backups
-        self._block = block
+        self._config = block
         self._node = node
-        self._local = local
+        self._open_local_storage = local
         self._sent = sent or {}
 
     def timetable(self, *, actor: Actor = OPERATOR) -> Timetable:
-        """The schedule in words, and the next times."""
+        """Return the backup schedule of this node.
+
+        Args:
+            actor: The caller, who needs `read` permission on `backup`.
+
+        Returns:
+            The schedule, its next five run times and the retention settings.
+
+        Raises:
+            CommandRejected: Permission is denied.
+        """
         check_right(actor, "read", "backup", "schedule")
-        block, cluster_id = self._block, self._replicator.status().cluster_id
-        schedule = Schedule(block.schedule, block.timezone)
-        times = times_ahead(schedule, cluster_id, block.jitter_s, self._replicator.clock_ms())
-        following = tuple(islice(times, _NEXT))
+        config, cluster_id = self._config, self._replicator.status().cluster_id
+        schedule = Schedule(config.schedule, config.timezone)
+        times = times_ahead(schedule, cluster_id, config.jitter_s, self._replicator.clock_ms())
+        upcoming = tuple(islice(times, _UPCOMING_RUNS))
         return Timetable(
-            block.enabled,
-            block.schedule,
+            config.enabled,
+            config.schedule,
             schedule.words(),
-            block.jitter_s,
-            following,
+            config.jitter_s,
+            upcoming,
             self._next_test_ms(),
             {
-                "retention_days": block.retention_days,
-                **asdict(block.keep),
-                "every_second_days": block.continuous.keep_days if block.continuous else 0,
+                "retention_days": config.retention_days,
+                **asdict(config.keep),
+                "every_second_days": config.continuous.keep_days if config.continuous else 0,
             },
         )
 
     def _next_test_ms(self) -> int | None:
-        tests = self._block.test_restore
+        tests = self._config.test_restore
         if not tests.enabled:
             return None
-        schedule = Schedule(tests.schedule, self._block.timezone)
+        schedule = Schedule(tests.schedule, self._config.timezone)
         return next(schedule.after(self._replicator.clock_ms()), None)
 
     def ask(
@@ -132,15 +167,32 @@ class Planned:
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Progress:
-        """A run that the leader begins within a second or so. `accept_older`: also when the newest
-        backup has a newer state. Raises Busy while there is one, UsageError where backups are off,
-        RecoveryError while the cluster is paused, NotApplied without a quorum."""
+        """Request a backup run, which the leader starts within about a second.
+
+        Blocks until the request is committed, not until the run ends.
+
+        Args:
+            accept_older: Store the snapshot even if a destination has a backup of a newer state.
+            request_id: An idempotency key. Repeating it returns the run that it first requested.
+            actor: The caller, who needs `write` permission on `backup`.
+
+        Returns:
+            The status of the requested run.
+
+        Raises:
+            CommandRejected: Permission is denied.
+            Busy: Another run is already requested or in progress.
+            UsageError: Backups are disabled on this node.
+            RecoveryError: The cluster is paused or is a rehearsal.
+            NotApplied: The cluster has no quorum.
+        """
         self.check(actor)
-        self._replicator.read_barrier().result()  # what follows is judged by the rows here
+        # The checks below read this node's copy of the state.
+        self._replicator.read_barrier().result()
         if self._replicator.machine.is_paused:
             raise RecoveryError(
-                "the cluster is paused since its restore: no backup begins",
-                hint="when all is as it should be: heroctl cluster resume",
+                "cannot start a backup: the cluster is paused after a restore",
+                hint="check the restored state, then run: heroctl cluster resume",
             )
         now_ms = self._replicator.clock_ms()
         if request_id is not None:
@@ -151,19 +203,27 @@ class Planned:
             now_ms = request_stamp_ms(request_id, now_ms)
         for run in self._backups.runs():
             if request_id is not None and run.by_hand and run.scheduled_ms == now_ms:
-                return Progress(run)  # the same request, made again
+                return Progress(run)  # This is a retry of the same request.
             if run.state in (RunState.REQUESTED, RunState.RUNNING):
-                raise _busy(run)
-        run = replace(self._by_hand(now_ms, actor), accepts_older=accept_older)
+                raise _busy_error(run)
+        run = replace(self._build_manual_run(now_ms, actor), accepts_older=accept_older)
         self._backups.put_run(run, actor=actor, request_id=request_id)
         return Progress(run)
 
     def check(self, actor: Actor) -> None:
-        """Nothing when the actor may make a backup here; CommandRejected denied, and UsageError
-        where backups are off, RecoveryError in a rehearsal."""
+        """Check that an actor may run a backup on this node.
+
+        Args:
+            actor: The caller, who needs `write` permission on `backup`.
+
+        Raises:
+            CommandRejected: Permission is denied.
+            UsageError: Backups are disabled on this node.
+            RecoveryError: The cluster is a rehearsal.
+        """
         check_right(actor, "write", "backup", RUNS)
         refuse_in_rehearsal(self._replicator)
-        if not self._block.enabled:
+        if not self._config.enabled:
             raise UsageError(
                 "backup.enabled is false on this node",
                 hint="set it in server.yaml and reload the server, or save a single file: "
@@ -171,83 +231,128 @@ class Planned:
             )
 
     def take(self, path: Path, warning: str | None, *, actor: Actor = OPERATOR) -> Run:
-        """The run by hand whose archive is in the file `path`, which this node saved; from now on
-        it stores that everywhere. `warning`: what it had to leave out. NotApplied without a
-        quorum."""
-        now_ms, destinations = self._replicator.clock_ms(), [s.name for s in self._block.storage]
-        asked = self._by_hand(now_ms, actor)
-        archive = store_here(path, asked, self._local(), destinations, now_ms)
+        """Record a snapshot that this node has saved as a completed manual backup run.
+
+        Blocks until the run is recorded. The node then uploads the snapshot in the background.
+
+        Args:
+            path: The archive file.
+            warning: A description of what the snapshot had to omit, or None.
+            actor: The caller to record as the requester.
+
+        Returns:
+            The record of the run.
+
+        Raises:
+            NotApplied: The cluster has no quorum.
+        """
+        now_ms, destinations = self._replicator.clock_ms(), [s.name for s in self._config.storage]
+        requested = self._build_manual_run(now_ms, actor)
+        archive = store_here(path, requested, self._open_local_storage(), destinations, now_ms)
         self._backups.change_archive(archive.name, lambda _: archive)
-        done = replace(asked, state=RunState.DONE, ended_ms=now_ms, archive=archive.name)
+        done = replace(requested, state=RunState.DONE, ended_ms=now_ms, archive=archive.name)
         done = replace(done, error=warning and warning[:ERROR_CHARACTERS])
         self._backups.put_run(done, actor=actor)
         return done
 
-    def _by_hand(self, now_ms: int, actor: Actor) -> Run:
-        """A run that somebody asked for now."""
+    def _build_manual_run(self, now_ms: int, actor: Actor) -> Run:
         member_id = self._replicator.status().member_id
         state, by = RunState.REQUESTED, actor.name
         return Run(now_ms, now_ms, self._node, member_id, by_hand=True, state=state, by=by)
 
     def runs(self, *, actor: Actor = OPERATOR) -> list[Progress]:
-        """All runs that the cluster remembers, the newest first."""
-        check_right(actor, "list", "backup", RUNS)
-        return self._runs()
+        """List the recorded backup runs.
 
-    def _runs(self) -> list[Progress]:
-        made = {archive.name: archive for archive in self._backups.archives()}
+        Args:
+            actor: The caller, who needs `list` permission on `backup`.
+
+        Returns:
+            The status of each run, newest first.
+
+        Raises:
+            CommandRejected: Permission is denied.
+        """
+        check_right(actor, "list", "backup", RUNS)
+        return self._list_runs()
+
+    def _list_runs(self) -> list[Progress]:
+        archives_by_name = {archive.name: archive for archive in self._backups.archives()}
         status = self._replicator.status()
         return [
             Progress(
-                run, archive.copies, archive.size_bytes, self._sent, _stall(run, archive, status)
+                run,
+                archive.copies,
+                archive.size_bytes,
+                self._sent,
+                _find_stall_reason(run, archive, status),
             )
-            if (archive := made.get(run.archive or ""))
-            else Progress(run, stalled=_stall(run, None, status))
+            if (archive := archives_by_name.get(run.archive or ""))
+            else Progress(run, stalled=_find_stall_reason(run, None, status))
             for run in self._backups.runs()
         ]
 
     def progress(self, name: str, *, actor: Actor = OPERATOR) -> Progress:
-        """The newest attempt of the run with that name; CommandRejected not_found."""
+        """Return the status of a backup run.
+
+        If this node does not know the run, it blocks until it has caught up with the leader.
+
+        Args:
+            name: The name of the run.
+            actor: The caller, who needs `read` permission on `backup`.
+
+        Returns:
+            The status of the run's latest attempt.
+
+        Raises:
+            CommandRejected: Permission is denied, or there is no such run.
+        """
         check_type("name", name, str)
         check_right(actor, "read", "backup", RUNS + name)
-        if (found := self._newest_try(name)) is None:
-            self._replicator.read_barrier().result()  # another node may have taken it just now
-            found = self._newest_try(name)
-        if found is None:
+        if (latest := self._find_latest_attempt(name)) is None:
+            self._replicator.read_barrier().result()  # Another node may have just recorded the run.
+            latest = self._find_latest_attempt(name)
+        if latest is None:
             raise CommandRejected("not_found", f"backup run {name} is not known")
-        return found
+        return latest
 
-    def _newest_try(self, name: str) -> Progress | None:
-        asked, _, _ = name.partition("-")
-        return next((each for each in self._runs() if each.run.name.startswith(f"{asked}-")), None)
+    def _find_latest_attempt(self, name: str) -> Progress | None:
+        prefix, _, _ = name.partition("-")
+        return next(
+            (
+                candidate
+                for candidate in self._list_runs()
+                if candidate.run.name.startswith(f"{prefix}-")
+            ),
+            None,
+        )
 
 
-def _stall(run: Run, archive: Archive | None, status: RaftStatus) -> str | None:
-    """Why nobody goes on with a run that is not over, as far as this node sees it."""
-    here = {member.name for member in status.members if member.connected}
-    if archive is not None and stranded(archive, here):
-        return f"node {run.node}, which has the file, is away"
+def _find_stall_reason(run: Run, archive: Archive | None, status: RaftStatus) -> str | None:
+    """Return why an unfinished run cannot continue, as far as this node can tell, or None."""
+    connected = {member.name for member in status.members if member.connected}
+    if archive is not None and stranded(archive, connected):
+        return f"node {run.node}, which has the snapshot file, is unreachable"
     if run.state in (RunState.REQUESTED, RunState.RUNNING) and status.leader_id is None:
-        return "nobody leads the cluster"
+        return "the cluster has no leader"
     return None
 
 
-def _busy(run: Run) -> Busy:
+def _busy_error(run: Run) -> Busy:
     if run.state is RunState.RUNNING:
-        told = f"backup run {run.name} is under way on node {run.node}"
-        return Busy(told, hint="see heroctl backup status")
+        message = f"backup run {run.name} is in progress on node {run.node}"
+        return Busy(message, hint="see heroctl backup status")
     return Busy(
-        f"backup run {run.name} was asked for already, and no leader has begun it",
-        hint="it begins by itself, but not while heroctl status says UNCONFIRMED or PAUSED, nor "
-        "where backup.enabled is not true",
+        f"backup run {run.name} is already requested, but no leader has started it",
+        hint="it starts automatically, unless heroctl status shows UNCONFIRMED or PAUSED, or "
+        "backup.enabled is false on the leader",
     )
 
 
-def _shown(record: Run | Copy) -> dict[str, Any]:
-    """The record with times as people read them."""
-    shown: dict[str, Any] = to_json(record)
-    for key in _TIMES:
-        if f"{key}_ms" in shown:
-            time_ms = shown.pop(f"{key}_ms")
-            shown[f"{key}_at"] = None if time_ms is None else rfc3339(time_ms)
-    return shown
+def _serialize_record(record: Run | Copy) -> dict[str, Any]:
+    """Serialize a run or copy record, with its times as RFC 3339 timestamps."""
+    serialized: dict[str, Any] = to_json(record)
+    for key in _TIME_FIELDS:
+        if f"{key}_ms" in serialized:
+            time_ms = serialized.pop(f"{key}_ms")
+            serialized[f"{key}_at"] = None if time_ms is None else rfc3339(time_ms)
+    return serialized

@@ -1,4 +1,4 @@
-"""Where a running cluster stands, as far as selecting a recovery point needs to know. Pure."""
+"""The position of a running cluster in its history, used to select a recovery point."""
 
 from __future__ import annotations
 
@@ -41,12 +41,23 @@ class ClusterPosition:
         return [name for name, stored in self.stored.items() if stored < (self.revision or 0)]
 
     def to_json(self) -> dict[str, Any]:
-        """Serialize the position for the API."""
+        """Serialize the position for the API.
+
+        Returns:
+            The attributes, plus `timeline` and `behind`.
+        """
         return {**asdict(self), "timeline": self.ancestry[-1], "behind": self.behind}
 
     @classmethod
     def from_json(cls, body: Mapping[str, Any]) -> Self:
-        """Parse what `to_json` returned."""
+        """Parse a serialized position.
+
+        Args:
+            body: The result of `to_json`.
+
+        Returns:
+            The position that `body` describes.
+        """
         lineage = tuple((generation, restore_id) for generation, restore_id in body["lineage"])
         rest = (body[key] for key in ("epoch", "restored_ms", "revision", "stored"))
         return cls(body["cluster_id"], lineage, *rest)

@@ -1,13 +1,14 @@
-"""To which point a restore would lead if everything burned now: one number for the command line and
-the console. Pure."""
+"""The recovery point (RPO): how much data would be lost if the site were lost now.
+
+The command line and the console show the same value. This module performs no I/O.
+"""
 
 from __future__ import annotations
 
-import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ..base.clock import is_misdated
 from ..base.formatting import age
@@ -15,10 +16,7 @@ from ..catalogue.backup_records import Archive, CopyState
 from ..config.model import Storage
 from .restore_test_history import is_write_only
 
-if TYPE_CHECKING:
-    from .continuous.lag_summary import Outlook
-
-_SECONDS_TOLD: Final = 120
+_EXACT_SECONDS_BELOW: Final = 120
 # These name no destination, because callers without permission to list destinations see them.
 _DIRECTORY: Final = "the backup directory survives the nodes"
 _WRITE_ONLY: Final = "the unverified write-only destination still has the backups"
@@ -26,9 +24,15 @@ _WRITE_ONLY: Final = "the unverified write-only destination still has the backup
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPoint:
-    """The changes of the last `seconds`, None: everything. Where nothing `is_offsite` it is what a
-    loss of the nodes alone would take. `at_most`: another node knows it better. `condition` is
-    what must be true for that, but cannot be verified."""
+    """The amount of recent changes that a restore would lose.
+
+    Attributes:
+        seconds: The age of the oldest change that would be lost, or None if everything would be.
+        is_offsite: Whether this is based on an offsite destination. If not, it covers only the loss
+            of the nodes.
+        at_most: Whether this is an upper bound, because only the leader knows the exact value.
+        condition: An assumption that the value depends on and that cannot be verified.
+    """
 
     seconds: int | None
     is_offsite: bool
@@ -37,23 +41,23 @@ class RecoveryPoint:
 
     @property
     def text(self) -> str:
-        """In a sentence."""
-        what = "everything burned" if self.is_offsite else "every node were lost"
+        """The recovery point as a sentence."""
+        scenario = "the site were lost" if self.is_offsite else "every node were lost"
         note = "" if self.is_offsite or self.seconds is None else " (no destination is offsite)"
         condition = f", provided that {self.condition}" if self.condition else ""
-        return f"if {what} now, you would lose {self._told()}{condition}{note}"
+        return f"if {scenario} now, you would lose {self._describe_loss()}{condition}{note}"
 
-    def _told(self) -> str:
+    def _describe_loss(self) -> str:
         if self.seconds is None:
             return "everything: no destination has a backup"
         if not self.seconds:
             return "nothing"
         rounded = age(self.seconds, round_up=self.at_most)
-        duration = f"{self.seconds} s" if self.seconds < _SECONDS_TOLD else rounded
+        duration = f"{self.seconds} s" if self.seconds < _EXACT_SECONDS_BELOW else rounded
         return f"at most {duration}" if self.at_most else duration
 
     def to_json(self) -> dict[str, Any]:
-        """As the API shows it."""
+        """Serialize the recovery point for the API."""
         fields = {"seconds": self.seconds, "offsite": self.is_offsite, "at_most": self.at_most}
         return {**fields, "condition": self.condition, "text": self.text}
 
@@ -69,21 +73,18 @@ def find_conditions(storages: Iterable[Storage], archives: Sequence[Archive]) ->
     return conditions
 
 
-def recovery_point_of(
-    outlook: Outlook | None,
+def compute_snapshot_recovery_point(
     archives: Sequence[Archive],
     destinations: Collection[str],
     offsite: Collection[str],
     now_ms: int,
     conditions: Mapping[str, str] = MappingProxyType({}),
 ) -> RecoveryPoint:
-    """By the changes that were sent, where they are; else by the newest verified snapshot. Offsite
-    destinations count, where there are any. `conditions` is the result of `find_conditions`."""
-    best = None if outlook is None else outlook.best
-    if outlook is not None and best is not None and best.sent_revision:
-        seconds = math.ceil(best.seconds_at(outlook.now_ms))
-        condition = conditions.get(best.destination)
-        return RecoveryPoint(seconds, best.destination in offsite, not outlook.leads, condition)
+    """Return the recovery point that the newest verified snapshot provides.
+
+    If there are offsite destinations, only they count. `conditions` is the result of
+    `find_conditions`.
+    """
     stored = [
         (newest_ms, name not in conditions, name)
         for name in offsite or destinations
@@ -99,8 +100,11 @@ def recovery_point_of(
 def verified_ms(
     archives: Iterable[Archive], destinations: Collection[str], now_ms: int
 ) -> int | None:
-    """When the newest archive was made that has a verified copy at one of them; with none given, on
-    a node. One that a wrong clock dated ahead does not count."""
+    """Return the creation time of the newest snapshot that is verified at a given destination.
+
+    If `destinations` is empty, any verified copy counts, including one on a node. Snapshots that a
+    wrong clock dated in the future are ignored.
+    """
     return max(
         (
             archive.created_ms

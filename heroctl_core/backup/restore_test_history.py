@@ -1,4 +1,4 @@
-"""What past restore tests imply: which failures still count, and which destination is next.
+"""Interpret past restore tests: which failures still count, and which destination is next.
 
 A test reads from one destination, so a pass says nothing about the copies at another. All functions
 are pure, and take `tests` and `archives` with the newest first.
@@ -48,7 +48,7 @@ def filter_readable(destinations: Iterable[str], archives: Sequence[Archive]) ->
 
 def is_write_only(destination: str, archives: Iterable[Archive]) -> bool:
     """Return whether the newest copy at `destination` was stored but could not be read back."""
-    newest = _find_newest(destination, archives)
+    newest = _find_newest_stored(destination, archives)
     return newest is not None and newest.copies[destination].is_unread
 
 
@@ -65,14 +65,16 @@ def choose_destination(
     waited longest, and among untested ones the first of `destinations`. A scheduled test returns to
     a destination that gave no verdict, so that an outage does not cost it a whole rotation.
     """
-    stocked = [name for name in destinations if _find_newest(name, archives) is not None]
-    candidates = filter_readable(stocked, archives) or stocked
+    with_copies = [name for name in destinations if _find_newest_stored(name, archives) is not None]
+    candidates = filter_readable(with_copies, archives) or with_copies
     if failed := _find_repeatable(destinations, archives, tests):
         return failed[0]
-    turns = [t.destination for t in tests if not (is_scheduled and t.verdict is Verdict.ERROR)]
+    tested_order = [
+        t.destination for t in tests if not (is_scheduled and t.verdict is Verdict.ERROR)
+    ]
     return max(
         candidates,
-        key=lambda name: turns.index(name) if name in turns else len(turns),
+        key=lambda name: tested_order.index(name) if name in tested_order else len(tested_order),
         default=None,
     )
 
@@ -98,7 +100,7 @@ def _find_repeatable(
     failed = {failure.test.destination for failure in find_failures(tests, readable)}
     repeatable = []
     for name in (name for name in readable if name in failed):
-        newest = _find_newest(name, archives)
+        newest = _find_newest_stored(name, archives)
         last = next(t for t in tests if t.destination == name and t.verdict is not Verdict.ERROR)
         # Snapshots are dated in whole seconds.
         is_recent = newest is not None and newest.created_ms // 1000 >= last.started_ms // 1000
@@ -107,7 +109,7 @@ def _find_repeatable(
     return repeatable
 
 
-def _find_newest(destination: str, archives: Iterable[Archive]) -> Archive | None:
+def _find_newest_stored(destination: str, archives: Iterable[Archive]) -> Archive | None:
     for archive in archives:
         copy = archive.copies.get(destination)
         if copy is not None and copy.state in (CopyState.OK, CopyState.UNVERIFIED):

@@ -1,11 +1,12 @@
-"""One run: a verified archive in this node's data folder, and what the cluster then knows of it.
+"""Execute a backup run: save a verified snapshot in the data directory and record it.
 
-The record of a run is on a quorum before the run does anything, so that a new leader sees what the
-old one had begun. Storing the archive elsewhere is the work of upload.py.
+A run is committed to a quorum before it does any work, so a new leader sees what the previous one
+had started. Uploading the snapshot is the job of `upload`.
 
-The archives at a destination get another key one after the other. Each is stored anew under the
-name that its new digest gives it, and the old one is deleted only then. So it may end anywhere, and
-the next run goes on: what has the keys already is left alone."""
+This module also rewraps stored snapshots for new keys. Each is uploaded under the name that its new
+digest gives it, and only then is the old object deleted. The process can therefore be interrupted
+at any point and repeated: snapshots that already have the right keys are skipped.
+"""
 
 from __future__ import annotations
 
@@ -42,32 +43,39 @@ from .object_metadata import DIGEST, KEY_IDS, archive_of, metadata_of
 from .save import Snapshots
 from .storage.base import Progress, Storage, no_progress
 
-ERROR_CHARACTERS: Final = 300  # the record of an archive has one error for each copy
+# A snapshot's record holds one error for each copy, so errors are truncated.
+ERROR_CHARACTERS: Final = 300
 
 log: Final = logging.getLogger("heroctl.backup")
 
 
 @dataclass(frozen=True, slots=True)
 class Tally:
-    """What this process counted since its start. Any thread may read it."""
+    """The backup counters of this process since it started. Any thread may read them."""
 
-    failures: Counter[tuple[str, ...]] = field(default_factory=Counter)  # by destination and reason
-    seconds: dict[str, float] = field(default_factory=dict)  # the newest save, upload and opening
-    sent: dict[str, int] = field(default_factory=dict)  # destination: bytes of the upload under way
+    # The keys are pairs of destination and reason.
+    failures: Counter[tuple[str, ...]] = field(default_factory=Counter)
+    # The duration of the last save, upload and verification.
+    seconds: dict[str, float] = field(default_factory=dict)
+    # The bytes sent in the current upload to each destination.
+    sent: dict[str, int] = field(default_factory=dict)
 
     def expect(self, destinations: Iterable[str]) -> None:
-        """Counts from zero what may fail there: a first failure that begins a series is no rise."""
+        """Initialize the failure counters of `destinations` to zero.
+
+        Monitoring systems do not see an increase if a time series starts with its first failure.
+        """
         kinds = (StorageError, StorageDenied, StorageUnavailable, PartialCopy)
         for destination, kind in product(destinations, kinds):
             self.failures[destination, kind.reason] += 0
 
     def failed(self, destination: str, error: Exception) -> None:
-        """One more failure."""
+        """Count one failure at a destination, by the error's reason."""
         self.failures[destination, getattr(error, "reason", "defect")] += 1
 
 
 class Runner:
-    """Does the runs of one node, one after the other. One thread."""
+    """An executor of one node's backup runs, one at a time. Not thread-safe."""
 
     def __init__(
         self,
@@ -75,7 +83,7 @@ class Runner:
         backups: Backups,
         snapshots: Snapshots,
         clock: Clock,
-        tally: Tally,
+        counters: Tally,
         *,
         node: str,
         spool_dir: Path,
@@ -83,90 +91,103 @@ class Runner:
         destinations: Sequence[str],
         prepare: Callable[[Run], None] = lambda _: None,
     ) -> None:
-        """`local` keeps the archives of this node, `destinations` are the names of the others.
-        `prepare` is called before each snapshot."""
+        """Set up the executor.
+
+        `local` keeps this node's snapshots, and `destinations` names the other locations. `prepare`
+        is called before each snapshot.
+        """
         self._prepare = prepare
         self._replicator = replicator
         self._backups = backups
         self._snapshots = snapshots
         self._clock = clock
-        self._tally = tally
+        self._counters = counters
         self._node = node
         self._spool_dir = spool_dir
         self._local = local
         self._destinations = destinations
-        tally.expect(destinations)
+        counters.expect(destinations)
 
     @property
     def key_ids(self) -> str:
         """The keys that this node encrypts for, in the form of `Run.key_ids`."""
         return self._snapshots.key_ids
 
-    def begin(self, asked: Run, *, is_new: bool) -> Run:
-        """The run as it is known to a quorum from now on. CommandRejected conflict when somebody
-        else was faster, NotApplied without a quorum."""
+    def begin(self, requested: Run, *, is_new: bool) -> Run:
+        """Commit a requested run as running on this node, and return its record.
+
+        Raises CommandRejected (conflict) if another node started it first, and NotApplied without a
+        quorum.
+        """
         run = replace(
-            asked,
+            requested,
             state=RunState.RUNNING,
             started_ms=self._replicator.clock_ms(),
             node=self._node,
             member=self._replicator.status().member_id,
             key_ids=self.key_ids,
         )
-        self._backups.put_run(run, None if is_new else asked)
+        self._backups.put_run(run, None if is_new else requested)
         return run
 
     def finish(self, run: Run) -> Run:
-        """The run with its archive, or with what went wrong; both are on record."""
+        """Save the snapshot of a started run, then record and return the run's outcome."""
         started_s = self._clock.monotonic_s()
         try:
-            archive, warning = self._save(run)
+            archive, warning = self._save_snapshot(run)
         except Exception as error:
-            # Also what a hook of an extension raised: whatever it is, there is no backup.
-            self._tally.failed(self._local.name, error)
-            why, is_defect = words_of(error), not isinstance(error, HeroctlError)
-            log.exception("backup failed: %s", why, exc_info=is_defect)
+            # An extension hook may raise anything, and any error means that there is no backup.
+            self._counters.failed(self._local.name, error)
+            message, is_unexpected = words_of(error), not isinstance(error, HeroctlError)
+            log.exception("backup failed: %s", message, exc_info=is_unexpected)
             reason = getattr(error, "reason", HeroctlError.reason)
-            return self._end(run, replace(run, state=RunState.FAILED, error=why, reason=reason))
-        self._tally.seconds["save"] = self._clock.monotonic_s() - started_s
+            return self._record_outcome(
+                run, replace(run, state=RunState.FAILED, error=message, reason=reason)
+            )
+        self._counters.seconds["save"] = self._clock.monotonic_s() - started_s
         log.info("backup saved: %s, %d bytes", archive.name, archive.size_bytes)
         done = replace(run, state=RunState.DONE, archive=archive.name, error=warning)
-        return self._end(run, done)
+        return self._record_outcome(run, done)
 
-    def _save(self, run: Run) -> tuple[Archive, str | None]:
-        """The archive, and what it had to leave out."""
+    def _save_snapshot(self, run: Run) -> tuple[Archive, str | None]:
+        """Save and record a snapshot. Return it with a warning about anything that it omits."""
         self._prepare(run)
         path = self._spool_dir / f"backup-{run.name}"
         try:
-            actor = replace(LEADER, name=run.by) if run.by else LEADER  # for the audit log
+            # The audit log shows this name.
+            actor = replace(LEADER, name=run.by) if run.by else LEADER
             saved = self._snapshots.save(path, overwrite=True, actor=actor)
             now_ms = self._replicator.clock_ms()
             archive = store_here(path, run, self._local, self._destinations, now_ms)
         finally:
             path.unlink(missing_ok=True)
-        # Before the run is done: were this node lost between the two, nobody would store copies.
+        # Record the snapshot before the run is marked as done. Otherwise, a crash between the two
+        # steps would leave a completed run whose snapshot is never uploaded.
         self._backups.change_archive(archive.name, lambda _: archive)
         return archive, saved.warning and saved.warning[:ERROR_CHARACTERS]
 
-    def _end(self, run: Run, ended: Run) -> Run:
-        """Puts on record how the run ended, and when."""
+    def _record_outcome(self, run: Run, ended: Run) -> Run:
+        """Record the outcome and end time of a run."""
         ended = replace(ended, ended_ms=self._replicator.clock_ms())
         try:
             self._backups.put_run(ended, run)
-        except (CommandRejected, NotApplied) as refusal:
-            # The next leader gave it up and has begun anew, or will; an archive stays one.
-            log.warning("the end of backup run %s is not on record: %s", run.name, refusal)
+        except (CommandRejected, NotApplied) as error:
+            # The next leader has abandoned this run and retries it. A saved snapshot remains valid.
+            log.warning("could not record the end of backup run %s: %s", run.name, error)
         return ended
 
 
 def store_here(
     path: Path, run: Run, local: Storage, destinations: Iterable[str], now_ms: int
 ) -> Archive:
-    """The record of the archive in the file `path`, which `run` made and `local` has now, this
-    node's folder. Once it is kept, the node stores the archive at `destinations`."""
-    found = outline(path)
-    archive = replace(archive_of(found), accepts_older=run.accepts_older, run=run.name)
-    local.put(archive.name, path, metadata_of(found))
+    """Copy a run's snapshot from `path` into this node's backup directory and return its record.
+
+    The record lists a pending copy for each of `destinations`. The node uploads them once the
+    record is committed.
+    """
+    summary = outline(path)
+    archive = replace(archive_of(summary), accepts_older=run.accepts_older, run=run.name)
+    local.put(archive.name, path, metadata_of(summary))
     check_copy(local, archive)
     copies = {name: Copy(CopyState.PENDING, now_ms) for name in destinations}
     copies[local.name] = Copy(CopyState.OK, now_ms, verified_ms=now_ms)
@@ -174,26 +195,26 @@ def store_here(
 
 
 def check_copy(storage: Storage, archive: Archive) -> None:
-    """Nothing when the destination says that it has the archive, with its size and digest."""
+    """Raise Damaged unless a destination reports the snapshot's expected size and digest."""
     head = storage.head(archive.name)
-    found = (head.size_bytes, head.metadata.get(DIGEST))
-    if found != (archive.size_bytes, archive.sha256):
+    actual = (head.size_bytes, head.metadata.get(DIGEST))
+    if actual != (archive.size_bytes, archive.sha256):
         raise Damaged(
-            f"{storage.name}: {archive.name} has {found[0]} bytes and the digest {found[1]}, "
+            f"{storage.name}: {archive.name} has {actual[0]} bytes and the digest {actual[1]}, "
             f"not {archive.size_bytes} and {archive.sha256}"
         )
 
 
-def note_copy(backups: Backups, name: str, place: str, copy: Copy) -> None:
-    """Puts the state of a copy on record, unless the archive was forgotten meanwhile."""
+def note_copy(backups: Backups, name: str, destination: str, copy: Copy) -> None:
+    """Record the state of a copy, unless the snapshot's record has been deleted."""
     try:
-        backups.change_archive(name, partial(with_copy, place, copy))
-    except HeroctlError as error:  # without a quorum; whoever looks next sees the same
-        log.warning("the copy of %s at %s is not on record: %s", name, place, error)
+        backups.change_archive(name, partial(with_copy, destination, copy))
+    except HeroctlError as error:  # There is no quorum. The next attempt will find the same state.
+        log.warning("could not record the copy of %s at %s: %s", name, destination, error)
 
 
 def words_of(error: Exception) -> str:
-    """What went wrong and what to do, short enough for a record."""
+    """Return an error's message and hint, truncated to fit in a record."""
     hint = getattr(error, "hint", None)
     text = str(error) or type(error).__name__
     return (f"{text}; {hint}" if hint else text)[:ERROR_CHARACTERS]
@@ -206,27 +227,28 @@ def rewrap_object(
     wrappers: Sequence[Wrapper],
     progress: Progress = no_progress,
 ) -> str | None:
-    """The new name of an archive that exactly `wrappers` open from now on; None when that was so.
+    """Rewrap a stored snapshot for exactly the keys in `wrappers`, and return its new name.
 
-    One of `keys` opens it as it is. Raises StorageError, and what snapshot.rewrap() does.
+    One of `keys` must decrypt the existing snapshot. Returns None if it already has exactly those
+    keys. Raises StorageError, and the errors of `snapshot.writer.rewrap`.
     """
-    told = storage.head(name).metadata.get(KEY_IDS, "")
-    if set(told.split(",")) == {wrapper.key_id for wrapper in wrappers}:
+    stored_key_ids = storage.head(name).metadata.get(KEY_IDS, "")
+    if set(stored_key_ids.split(",")) == {wrapper.key_id for wrapper in wrappers}:
         return None
-    with tempfile.TemporaryDirectory(prefix="heroctl-") as folder:
-        path = Path(folder) / name
+    with tempfile.TemporaryDirectory(prefix="heroctl-") as directory:
+        path = Path(directory) / name
         with faults(path), path.open("wb") as sink:
             storage.get(name, sink, progress)
         try:
             saved = rewrap(path, keys, wrappers)
         except ArchiveError as error:
-            told = error.message.replace(str(path), f"{storage.name}/{name}")
-            raise type(error)(told, hint=error.hint) from error
+            message = error.message.replace(str(path), f"{storage.name}/{name}")
+            raise type(error)(message, hint=error.hint) from error
         if saved is None:
-            return None  # somebody copied it there without what stands beside it
-        found = outline(path)
-        new = archive_of(found)
-        storage.put(new.name, path, metadata_of(found), progress)
+            return None  # It has the right keys, but was copied there without its metadata.
+        summary = outline(path)
+        new = archive_of(summary)
+        storage.put(new.name, path, metadata_of(summary), progress)
     check_copy(storage, new)
     storage.delete(name)
     return new.name

@@ -1,9 +1,9 @@
-"""A snapshot of this node's copy: one view, one archive, verified before it counts.
+"""Save a consistent view of this node's state as a verified snapshot archive.
 
-Writes go on meanwhile: a view is references to shards that the machine copies when it changes
-them. Without a quorum the copy is saved as it is and marked stale. A secret whose value is lost
-stops it, for it would be no backup of that; a former version does not: the snapshot is made without
-it, and says so.
+Writes continue meanwhile, because a view references copy-on-write shards. Without a quorum, the
+local state is saved as it is and marked as stale. A secret whose current value cannot be decrypted
+fails the save, since the snapshot would not back it up. An undecryptable former version is omitted
+with a warning.
 """
 
 from __future__ import annotations
@@ -39,16 +39,26 @@ from ..state.secrets import KEYRING_KEY, sealed_texts
 from ..state.versions import HISTORY
 from .timelines import format_timeline_id, read_replaces
 
-_CALL_S: Final = 5.0
+_CALL_TIMEOUT_S: Final = 5.0
 
 log: Final = logging.getLogger("heroctl.backup")
-_NAMED_MAX: Final = 3
+_LISTED_VERSIONS_MAX: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """A snapshot that is written and verified. `counts` has jobs, secrets, acl_rules and nodes,
-    and the rows of each `ext-...` that has some; `warning` says what it had to leave out."""
+    """The summary of a snapshot that has been written and verified.
+
+    Attributes:
+        size_bytes: The size of the archive.
+        sha256: The hex SHA-256 digest of the archive.
+        revision: The revision of the saved state.
+        stale: Whether it was saved without a quorum, and so may be missing writes.
+        counts: The numbers of `jobs`, `secrets`, `acl_rules` and `nodes`, and the row count of each
+            non-empty `ext-...` table.
+        duration_s: The time that the save took.
+        warning: A description of what had to be omitted, or None.
+    """
 
     size_bytes: int
     sha256: str
@@ -60,7 +70,7 @@ class Snapshot:
 
 
 class Snapshots:
-    """Saves the state of one node. Any thread; long work is done on the caller's."""
+    """A writer of snapshots of one node's state. Thread-safe, and works on the calling thread."""
 
     def __init__(
         self,
@@ -75,7 +85,10 @@ class Snapshots:
         extensions: Sequence[Extension] = (),
         retention: Callable[[], Policy | None] = lambda: None,
     ) -> None:
-        """Each of `wrappers` opens what is saved. `retention` returns the policy in force."""
+        """Set up the writer.
+
+        Each of `wrappers` can decrypt the saved snapshots. `retention` returns the policy in force.
+        """
         self._retention = retention
         self._extensions = extensions
         self._replicator = replicator
@@ -99,19 +112,22 @@ class Snapshots:
         overwrite: bool = False,
         actor: Actor = OPERATOR,
     ) -> Snapshot:
-        """A verified archive at `target`. Raises CommandRejected denied, NoKey, FileFault, and
-        NotApplied when the before_save hook of an extension fails."""
+        """Write a snapshot to `target`, verify it, and return its summary.
+
+        Raises CommandRejected (denied), NoKey, FileFault, or NotApplied if the `before_save` hook
+        of an extension fails.
+        """
         check_right(actor, "save", "snapshot", "*")
         if not (isinstance(target, str | Path) or hasattr(target, "write")):
             raise UsageError(f"target is {target!r}, neither a path nor a file")
-        if not encrypted:  # whoever gets it can read every row
+        if not encrypted:  # Anyone who obtains the file can read every row.
             check_right(actor, "read", "snapshot", "*")
         if encrypted and not self._wrappers:
             raise NoKey(
                 "this node was started without a backup key",
-                hint="name its file in backup.encryption_key_file and restart the server: a reload "
-                "does not take keys; heroctl key generate FILE makes one. An embedded node gets it "
-                "by ControlPlane.open(key_file=FILE)",
+                hint="create a key with heroctl key generate FILE, set backup.encryption_key_file, "
+                "and restart the server, because a reload does not load keys; for an embedded "
+                "node, use ControlPlane.open(key_file=FILE)",
             )
         if not self._replicator.status().cluster_id:
             raise ReadOnly("this node has not joined a cluster, so there is nothing to save")
@@ -122,20 +138,24 @@ class Snapshots:
             except HeroctlError:
                 raise
             except Exception as error:
-                what = f"the before_save hook of extension {extension.name} failed: {error!r}"
+                message = f"the before_save hook of extension {extension.name} failed: {error!r}"
                 raise NotApplied(
-                    what, hint="nothing was saved: the service's log may say why"
+                    message, hint="nothing was saved: check the service's log for the cause"
                 ) from error
-        stale = not self._is_current()
+        stale = not self._is_up_to_date()
         if not stale:
             self._writer.note(SaveSnapshot(self._node), actor)
-        view, audit, status = between_entries(self._replicator, self._current, _CALL_S)
+        view, audit, status = between_entries(
+            self._replicator, self._capture_state, _CALL_TIMEOUT_S
+        )
         keyring, now_ms = self._keyring_at(view), self._replicator.clock_ms()
         header = header_of(view, status, self._cluster, self._node, now_ms, stale=stale)
-        saved, left_out = write_view(
+        saved, omitted = write_view(
             target,
             view,
-            replace(header, retention=self._retention(), replaces=_find_replaces(view, header)),
+            replace(
+                header, retention=self._retention(), replaces=_find_replaced_timelines(view, header)
+            ),
             self._wrappers if encrypted else (),
             keyring,
             self._spool_dir,
@@ -149,7 +169,7 @@ class Snapshots:
         for extension in self._extensions:
             try:
                 extension.after_save(view.revision)
-            except Exception:  # of somebody's code: the verified archive must not go
+            except Exception:  # A failing hook must not discard the verified archive.
                 log.exception("the after_save hook of extension %s failed", extension.name)
         return Snapshot(
             saved.size_bytes,
@@ -158,23 +178,23 @@ class Snapshots:
             stale,
             counts,
             time.monotonic() - started_s,
-            left_out,
+            omitted,
         )
 
-    def _current(self) -> tuple[View, Audit, RaftStatus]:
+    def _capture_state(self) -> tuple[View, Audit, RaftStatus]:
         machine = self._replicator.machine
         return machine.view(), machine.audit.copy(), self._replicator.status()
 
-    def _is_current(self) -> bool:
-        """Whether a quorum confirmed that this copy has every acknowledged write."""
+    def _is_up_to_date(self) -> bool:
+        """Check with a quorum that this node has applied every acknowledged write."""
         try:
-            self._replicator.read_barrier().result(_CALL_S)
+            self._replicator.read_barrier().result(_CALL_TIMEOUT_S)
         except (NotApplied, TimeoutError):
             return False
         return True
 
 
-def _find_replaces(view: View, header: ManifestHeader) -> tuple[tuple[str, int], ...]:
+def _find_replaced_timelines(view: View, header: ManifestHeader) -> tuple[tuple[str, int], ...]:
     row = view.get(BACKUPS, REPLACES)
     if row is None:
         return ()
@@ -185,7 +205,7 @@ def _find_replaces(view: View, header: ManifestHeader) -> tuple[tuple[str, int],
 def header_of(
     view: View, status: RaftStatus, cluster: str, node: str, now_ms: int, *, stale: bool
 ) -> ManifestHeader:
-    """The manifest's facts about a view."""
+    """Build the manifest header for a view of the state."""
     index = status.applied_index
     return ManifestHeader(
         cluster_name=cluster,
@@ -214,14 +234,19 @@ def write_view(
     overwrite: bool = False,
     pause: Pause = no_pause,
 ) -> tuple[Saved, str | None]:
-    """The archive of a view, and a warning of what it is without; without `wrappers` it is not
-    encrypted. Every secret is opened once before it counts. `pause` is called between short steps:
-    see write_archive."""
+    """Write a view as an archive, and return it with a warning about anything omitted.
 
-    def sections(secrets: Section | None = None) -> list[Section]:
-        """All of the view; their rows can be read once."""
-        found = [_section(*each, view, keyring if wrappers else None) for each in _sections(view)]
-        return [secrets if secrets and each.name == "secrets" else each for each in found]
+    Without `wrappers`, the archive is not encrypted. Verification decrypts every secret once.
+    `pause` is called between short steps, as in `write_archive`.
+    """
+
+    def build_sections(secrets: Section | None = None) -> list[Section]:
+        """Return all sections of the view. Their rows can be iterated only once."""
+        built = [
+            _build_section(*entry, view, keyring if wrappers else None)
+            for entry in _list_section_versions(view)
+        ]
+        return [secrets if secrets and section.name == "secrets" else section for section in built]
 
     write = partial(
         write_archive,
@@ -236,19 +261,19 @@ def write_view(
         pause=pause,
     )
     try:
-        return write(sections()), None
+        return write(build_sections()), None
     except ClosedVersion:
-        assert keyring is not None, "without one no value opens"
-    left_out: list[str] = []
-    rows = without_closed(view.items("secrets"), keyring, left_out)
+        assert keyring is not None, "no secret can be decrypted without a keyring"
+    omitted: list[str] = []
+    rows = without_closed(view.items("secrets"), keyring, omitted)
     secrets = Section("secrets", SECTIONS["secrets"], rows, view.count("secrets"))
-    saved = write(sections(secrets))
-    log.warning("%s", warning(left_out))
-    return saved, warning(left_out)
+    saved = write(build_sections(secrets))
+    log.warning("%s", warning(omitted))
+    return saved, warning(omitted)
 
 
 def counts_of(view: View) -> dict[str, int]:
-    """What the three lines of `snapshot save` count; rules are those of all policies."""
+    """Count the objects that `snapshot save` reports. `acl_rules` totals all policies."""
     policies = (unpack(row) for _, row in view.items("acl", POLICY_PREFIX))
     return {
         "jobs": view.count("jobs"),
@@ -259,36 +284,41 @@ def counts_of(view: View) -> dict[str, int]:
 
 
 def keyring_of(view: View, keys: Sequence[BackupKey]) -> Keyring | None:
-    """The keyring in a stored state, None before the first secret. NoKey, WrongKey, Damaged."""
+    """Unwrap the keyring of a state, or return None if no secret has been stored yet.
+
+    Raises NoKey, WrongKey or Damaged.
+    """
     row = view.get("keyring", KEYRING_KEY)
     return None if row is None else Keyring.unwrap(unpack(row)["wrapped"], keys)
 
 
-def _sections(view: View) -> list[tuple[str, int]]:
+def _list_section_versions(view: View) -> list[tuple[str, int]]:
     standard = [(name, version) for name, version in SECTIONS.items() if name != DIGESTS]
     return standard + [
         (kind, view.versions.get(kind, 1)) for kind in view.kinds if is_extension(kind)
     ]
 
 
-def _section(name: str, version: int, view: View, keyring: Keyring | None) -> Section:
+def _build_section(name: str, version: int, view: View, keyring: Keyring | None) -> Section:
     if name == "keyring" and keyring is not None:
-        # Inside the encryption the keyring stands open: archive and backup key are enough on new
-        # machines. Without encryption only the wrapped row goes along.
+        # An encrypted archive holds the unwrapped keyring, so that the archive and a backup key are
+        # enough to restore on new machines. An unencrypted archive holds only the wrapped row.
         records: Iterable[tuple[str, bytes]] = [(KEYRING_KEY, keyring.export())]
         return Section(name, version, records)
     return Section(name, version, view.items(name), view.count(name), view.fingerprint(name))
 
 
 class ClosedVersion(Exception):
-    """A former version of a secret does not open."""
+    """A former version of a secret cannot be decrypted."""
 
 
 def opens(keyring: Keyring | None) -> Callable[[str, bytes], None]:
-    """A check that a stored secret opens; ClosedVersion when its value does, and a former one does
-    not."""
+    """Return a record check that verifies that a stored secret can be decrypted.
 
-    def check(name: str, row: bytes) -> None:
+    The check raises UndecryptableVersion if the current value is intact but a former one is not.
+    """
+
+    def check_secret(name: str, row: bytes) -> None:
         if keyring is None:
             raise Damaged(f"secret {name}: the cluster has no keyring")
         fields = unpack(row)
@@ -299,39 +329,42 @@ def opens(keyring: Keyring | None) -> Callable[[str, bytes], None]:
             raise
         if HISTORY in fields:
             _, *former = sealed_texts(fields)
-            if not all(_does_open(keyring, name, sealed) for sealed in former):
+            if not all(_can_decrypt(keyring, name, sealed) for sealed in former):
                 raise ClosedVersion(name)
 
-    return check
+    return check_secret
 
 
 def without_closed(
-    rows: Iterable[tuple[str, bytes]], keyring: Keyring, left_out: list[str]
+    rows: Iterable[tuple[str, bytes]], keyring: Keyring, omitted: list[str]
 ) -> Iterator[tuple[str, bytes]]:
-    """The rows of secrets without the former versions that do not open; their names go into
-    `left_out`."""
+    """Yield secret rows without their undecryptable former versions, listing those in `omitted`."""
     for name, row in rows:
         fields = unpack(row)
         former = [(data, unpack(data)) for data in fields.pop(HISTORY, ())]
-        kept = [data for data, old in former if _does_open(keyring, name, old["sealed"])]
+        kept = [data for data, old in former if _can_decrypt(keyring, name, old["sealed"])]
         if len(kept) == len(former):
             yield name, row
             continue
-        left_out += [f"{name} version {old['version']}" for data, old in former if data not in kept]
+        omitted += [f"{name} version {old['version']}" for data, old in former if data not in kept]
         yield name, pack(dict(sorted({**fields, **({HISTORY: kept} if kept else {})}.items())))
 
 
-def warning(left_out: list[str]) -> str:
-    """What an operator has to know of them."""
-    more = f" and {len(left_out) - _NAMED_MAX} more" if len(left_out) > _NAMED_MAX else ""
-    named = ", ".join(left_out[:_NAMED_MAX])
+def warning(omitted: list[str]) -> str:
+    """Return the warning that names the secret versions omitted from a snapshot."""
+    more = (
+        f" and {len(omitted) - _LISTED_VERSIONS_MAX} more"
+        if len(omitted) > _LISTED_VERSIONS_MAX
+        else ""
+    )
+    named = ", ".join(omitted[:_LISTED_VERSIONS_MAX])
     return (
-        f"saved without former versions of secrets that do not open: {named}{more}; "
-        "to be rid of them delete the secret and put it again"
+        f"saved without former versions of secrets that cannot be decrypted: {named}{more}; "
+        "to remove them, delete the secret and put it again"
     )
 
 
-def _does_open(keyring: Keyring, name: str, sealed: bytes) -> bool:
+def _can_decrypt(keyring: Keyring, name: str, sealed: bytes) -> bool:
     try:
         keyring.open(name, sealed)
     except ArchiveError:

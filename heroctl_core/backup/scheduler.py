@@ -1,10 +1,8 @@
-"""The threads that make the backups of a node: one for the runs, one for each destination.
+"""The backup threads of a node: one for backup runs, and one for each destination.
 
-Only the leader begins runs. What a node has is stored by that node, leader or not.
-
-One owner keeps two nodes from making the same backup; but an archive lies on one disk, so a new
-leader could not store what the old one saved. A run by hand is a record that the leader finds, so
-any node can be asked for one.
+Only the leader starts runs, so two nodes never make the same backup. A snapshot exists on only one
+disk at first, so the node that saved it uploads it, even if it is no longer the leader. A manual
+run is requested through a replicated record, so any node can accept the request.
 """
 
 from __future__ import annotations
@@ -28,14 +26,14 @@ from .scheduling import next_run, plan_key_change_run, scheduled_ms, stranded, t
 
 _INTERVAL_S: Final = 1.0
 _RETRY_S: Final = 30.0
-AWAY_S: Final = 20.0  # a node that only starts again takes less
-_CLOSE_TIMEOUT_S: Final = 2.0  # a destination that is silent must not hold the node
+AWAY_S: Final = 20.0  # This is longer than a restart of a node.
+_CLOSE_TIMEOUT_S: Final = 2.0  # An unresponsive destination must not delay shutdown.
 
 log: Final = logging.getLogger("heroctl.backup")
 
 
 class RunPlanner:
-    """Decides on the leader what becomes of the runs, and does the one that is due. One thread."""
+    """The leader's logic for abandoning lost backup runs and starting due ones. Not thread-safe."""
 
     def __init__(
         self,
@@ -50,69 +48,83 @@ class RunPlanner:
         self._runner = runner
         self._schedule = schedule
         self._jitter_s = jitter_s
-        self._seen: tuple[int, int] | None = None
-        self._next_ms = 0  # when the schedule is due again
-        self._told = ""  # why nothing began
+        self._last_inputs: tuple[int, int] | None = None
+        self._next_ms = 0  # When the next scheduled run is due.
+        self._logged_error = ""  # The last logged reason why no run could start.
 
     def run_due(self) -> Run | None:
-        """The run that was done now, if one was due. None on a node that must not lead now."""
-        if not may_lead(self._replicator) or self._is_quiet():
+        """Execute and return the backup run that is due, if any and if this node leads."""
+        if not may_lead(self._replicator) or self._is_nothing_due():
             return None
         status = self._replicator.status()
         try:
-            self._give_up_lost(status)
-            self._give_up_stranded({member.name for member in status.members})
-            run = self._begun(status.cluster_id)
-        except (CommandRejected, NotApplied) as error:  # another leader, or none: tried again
-            self._seen = None
-            if str(error) != self._told:  # not every second during an upgrade
-                self._told = str(error)
-                log.info("no backup begins: %s", error)
+            self._abandon_lost_runs(status)
+            self._fail_stranded_copies({member.name for member in status.members})
+            run = self._start_due_run(status.cluster_id)
+        except (CommandRejected, NotApplied) as error:  # Leadership changed. Retry later.
+            self._last_inputs = None
+            if (
+                str(error) != self._logged_error
+            ):  # Avoid logging this every second during an upgrade.
+                self._logged_error = str(error)
+                log.info("cannot start a backup: %s", error)
             return None
         return None if run is None else self._runner.finish(run)
 
     @property
     def records_print(self) -> int:
-        """Another one when a record has changed."""
+        """A fingerprint of the backup records, which changes whenever a record does."""
         return self._replicator.machine.fingerprint(BACKUPS)
 
-    def _is_quiet(self) -> bool:
-        """Whether nothing has become due since the last time: hundreds of records are not read
-        every second for nothing. What failed is tried again by the minute, so some seconds may
-        pass."""
-        before, now_ms = self._seen, self._replicator.clock_ms()
-        self._seen = (self.records_print, now_ms // 10_000)
-        return self._seen == before and now_ms < self._next_ms
+    def _is_nothing_due(self) -> bool:
+        """Check whether nothing can have become due since the previous call.
 
-    def _give_up_lost(self, status: RaftStatus) -> None:
-        """Nobody does a run but this thread, on the leader: what is on record as running was begun
-        by a leader of before, or before a restart. What it has saved may be as good as lost."""
+        This avoids reading hundreds of records every second. Retry delays are measured in minutes,
+        so rechecking every ten seconds is enough.
+        """
+        before, now_ms = self._last_inputs, self._replicator.clock_ms()
+        self._last_inputs = (self.records_print, now_ms // 10_000)
+        return self._last_inputs == before and now_ms < self._next_ms
+
+    def _abandon_lost_runs(self, status: RaftStatus) -> None:
+        """Abandon runs that were interrupted or whose snapshot is stranded on an unreachable node.
+
+        Only this thread on the leader executes runs, so a run that is recorded as running was
+        started by a previous leader or before a restart.
+        """
         now_ms = self._replicator.clock_ms()
-        away = {name for name, s in status.silent_s(now_ms).items() if s >= AWAY_S}
-        here = {member.name for member in status.members} - away
-        lost = {archive.name for archive in self._backups.archives()[:1] if stranded(archive, here)}
+        unreachable = {name for name, s in status.silent_s(now_ms).items() if s >= AWAY_S}
+        reachable = {member.name for member in status.members} - unreachable
+        lost = {
+            archive.name for archive in self._backups.archives()[:1] if stranded(archive, reachable)
+        }
         for run in self._backups.runs():
             if run.state is RunState.RUNNING:
-                error = f"node {run.node} did not end it"
+                error = f"node {run.node} did not finish the run"
             elif run.state is RunState.DONE and run.archive in lost:
-                error = f"node {run.node} is away, and not every destination has its copy"
+                error = (
+                    f"node {run.node} is unreachable, and not every destination has a copy of its "
+                    "snapshot"
+                )
             else:
                 continue
             log.error("backup run %s was abandoned: %s", run.name, error)
             ended = replace(run, state=RunState.ABANDONED, ended_ms=now_ms, error=error)
             self._backups.put_run(ended, run)
 
-    def _give_up_stranded(self, nodes: Container[str]) -> None:
-        """Copies that nobody can store must not look as if they were to come."""
+    def _fail_stranded_copies(self, nodes: Container[str]) -> None:
+        """Mark pending copies as failed if no member has the snapshot file any longer."""
         for archive in self._backups.archives():
-            for place in stranded(archive, nodes):
-                before = archive.copies[place].error
-                error = "; ".join(filter(None, (before, "no member has the file any more")))
-                log.error("backup %s has no copy at %s: %s", archive.name, place, error)
+            for destination in stranded(archive, nodes):
+                before = archive.copies[destination].error
+                error = "; ".join(
+                    filter(None, (before, "no member has the snapshot file any longer"))
+                )
+                log.error("backup %s has no copy at %s: %s", archive.name, destination, error)
                 copy = Copy(CopyState.FAILED, self._replicator.clock_ms(), error=error)
-                self._backups.change_archive(archive.name, partial(with_copy, place, copy))
+                self._backups.change_archive(archive.name, partial(with_copy, destination, copy))
 
-    def _begun(self, cluster_id: str) -> Run | None:
+    def _start_due_run(self, cluster_id: str) -> Run | None:
         runs, now_ms = self._backups.runs(), self._replicator.clock_ms()
         due_ms = scheduled_ms(self._schedule, cluster_id, self._jitter_s, now_ms)
         self._next_ms = next(times_ahead(self._schedule, cluster_id, self._jitter_s, now_ms))
@@ -122,90 +134,105 @@ class RunPlanner:
 
 
 def may_lead(replicator: Replicator) -> bool:
-    """Whether this node does now what a leader does on its own: not without a quorum, nor in a
-    generation that is not confirmed, nor in a cluster that rests or is a rehearsal."""
+    """Check whether this node is the leader and may do background backup work.
+
+    That requires a quorum, a confirmed generation, and a cluster that is neither paused nor a
+    rehearsal.
+    """
     status = replicator.status()
-    is_whole = status.mode in (Mode.NORMAL, Mode.DEGRADED) and status.fencing == "serving"
+    is_serving = status.mode in (Mode.NORMAL, Mode.DEGRADED) and status.fencing == "serving"
     machine = replicator.machine
-    return status.role == "leader" and is_whole and not (machine.is_paused or machine.is_rehearsal)
+    return (
+        status.role == "leader" and is_serving and not (machine.is_paused or machine.is_rehearsal)
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class Destination:
-    """What is done at one destination, or in this node's own folder, one after the other; in a
-    thread of its own, so that a slow one keeps nobody waiting."""
+    """The periodic tasks of one destination, or of this node's backup directory.
+
+    They run in order on a dedicated thread, so a slow destination does not delay the others.
+    """
 
     name: str
     duties: Sequence[Callable[[], object]]
 
 
 class Scheduler:
-    """Calls the planner and the duties of every destination, until it is closed."""
+    """The threads that run the backup planner and each destination's periodic tasks."""
 
     def __init__(
         self,
         planner: RunPlanner,
         destinations: Sequence[Destination],
         closing: threading.Event,
-        tally: Tally,
+        counters: Tally,
     ) -> None:
-        """`closing` ends what the duties have under way."""
-        self.tally = tally
+        """Create the threads. Setting `closing` cancels the tasks in progress."""
+        self.tally = counters
         self._planner = planner
         self._closing = closing
-        self._changed = {each.name: threading.Event() for each in destinations}
+        self._changed = {destination.name: threading.Event() for destination in destinations}
         self._threads = [
-            threading.Thread(target=self._run, name="heroctl-backup", daemon=True),
+            threading.Thread(target=self._run_planner, name="heroctl-backup", daemon=True),
             *(
                 threading.Thread(
-                    target=self._serve, args=(each,), name=f"heroctl-{each.name}", daemon=True
+                    target=self._run_destination_tasks,
+                    args=(destination,),
+                    name=f"heroctl-{destination.name}",
+                    daemon=True,
                 )
-                for each in destinations
+                for destination in destinations
             ),
         ]
 
     def start(self) -> None:
-        """Begins to work."""
+        """Start the planner and destination threads."""
         for thread in self._threads:
             thread.start()
 
     def close(self) -> None:
-        """Returns when nothing is done any more, or soon: what a destination keeps waiting ends
-        with its next byte, and goes on after the restart."""
+        """Stop the threads, waiting two seconds at most.
+
+        A transfer that is still in progress stops at its next byte and resumes after a restart.
+        """
         self._closing.set()
         for changed in self._changed.values():
             changed.set()
-        until_s = time.monotonic() + _CLOSE_TIMEOUT_S
+        deadline_s = time.monotonic() + _CLOSE_TIMEOUT_S
         for thread in self._threads:
             if thread.is_alive():
-                thread.join(max(0.0, until_s - time.monotonic()))
+                thread.join(max(0.0, deadline_s - time.monotonic()))
 
-    def _run(self) -> None:
-        """Wakes the others when a record has changed, by whomever: a node that starts has none
-        until it has read its log."""
+    def _run_planner(self) -> None:
+        """Run the planner every second, and wake the destination threads when a record changes.
+
+        Changes from any source count, because a starting node has no records until it replays its
+        log.
+        """
         seen = None
         while not self._closing.wait(_INTERVAL_S):
-            _guarded(self._planner.run_due)
-            if seen != (now := self._planner.records_print):
-                seen = now
+            _call_logging_errors(self._planner.run_due)
+            if seen != (fingerprint := self._planner.records_print):
+                seen = fingerprint
                 for changed in self._changed.values():
                     changed.set()
 
-    def _serve(self, destination: Destination) -> None:
+    def _run_destination_tasks(self, destination: Destination) -> None:
         changed = self._changed[destination.name]
         while not self._closing.is_set():
             changed.clear()
-            for duty in destination.duties:
-                _guarded(duty, destination.name)
+            for task in destination.duties:
+                _call_logging_errors(task, destination.name)
             changed.wait(_RETRY_S)
 
 
-def _guarded(duty: Callable[[], object], place: str | None = None) -> None:
-    """Does it, at a destination perhaps. A defect of one duty must not end all backups here."""
-    failure = f"{place} cannot be examined" if place else "backups have to wait"
+def _call_logging_errors(task: Callable[[], object], destination: str | None = None) -> None:
+    """Call a periodic task and log any error, so that a bug in one task cannot stop all backups."""
+    failure = f"a backup task failed for {destination}" if destination else "backups are delayed"
     try:
-        duty()
+        task()
     except HeroctlError as error:
-        log.warning("%s: %s", failure, str(error).removeprefix(f"{place}: "))
+        log.warning("%s: %s", failure, str(error).removeprefix(f"{destination}: "))
     except Exception:
         log.exception(failure)

@@ -1,11 +1,12 @@
-"""What is to be done for the backups at a moment: which run begins, which copy is stored next, and
-when something is wrong with the state that is to be kept. Pure.
+"""Pure scheduling decisions: which run starts, which upload is next, and rollback detection.
 
-Schedules and their alerts go by the clock. The state's time never goes back and runs at half speed
-while it is ahead of every clock: one start with a clock a year ahead would halve the backups of two
-years. A clock can go back, so dates on record prove nothing alone: the log tells which run was the
-last one, and what is dated more than an hour ahead counts as no success. After a clock was put back
-by more than an hour one time of the schedule may have two backups; none is left out.
+Schedules and their alerts use the wall clock. The state machine's time never goes back, and runs at
+half speed while it is ahead of every clock, so one start with a clock that is a year ahead would
+halve the number of backups for two years.
+
+A wall clock can go back, so recorded times prove nothing on their own. The log order determines
+which run was last, and a run dated more than an hour ahead does not count as a success. After a
+clock is set back by more than an hour, a scheduled time may get two backups, but none is skipped.
 """
 
 from __future__ import annotations
@@ -30,67 +31,70 @@ from ..catalogue.backup_records import (
 )
 from .names import parse_name
 
-RETRY_MS: Final = (60_000, 3_600_000)  # the first wait, doubled with each failure, and the longest
-RETEST_MS: Final = (900_000, 24 * 3_600_000)  # a restore test fetches a whole archive
-_STARTS_MAX: Final = 3
+# The first retry delay, which doubles with each failure, and the maximum.
+RETRY_MS: Final = (60_000, 3_600_000)
+# These are longer, because a restore test downloads a whole archive.
+RETEST_MS: Final = (900_000, 24 * 3_600_000)
+_MANUAL_ATTEMPTS_MAX: Final = 3
 OPEN_EVERY_MS: Final = 7 * 24 * 3600 * 1000
-_TO_STORE: Final = (CopyState.PENDING, CopyState.UNVERIFIED)
+_UPLOAD_STATES: Final = (CopyState.PENDING, CopyState.UNVERIFIED)
 
 
 def retry_after_ms(failures: int, waits_ms: tuple[int, int] = RETRY_MS) -> int:
-    """How long to wait after so many failures, the first one being 1."""
+    """Return the exponential backoff delay after `failures` failures, counted from 1."""
     first, longest = waits_ms
     return min(first << min(failures - 1, 16), longest)
 
 
 def retest_ms(tests: Sequence[RestoreTest]) -> int | None:
-    """When the last restore test is tried again, because it came to no verdict; None: it is not.
-    `tests` has the newest first."""
+    """Return when to retry the last restore test if it was inconclusive, or else None.
+
+    `tests` is newest first.
+    """
     failures = len([*takewhile(lambda test: test.verdict is Verdict.ERROR, tests)])
     return tests[0].ended_ms + retry_after_ms(failures, RETEST_MS) if failures else None
 
 
 def scheduled_ms(schedule: Schedule, cluster_id: str, jitter_s: int, now_ms: int) -> int:
-    """The newest time of the schedule whose run may have begun: those missed before it are not made
-    up for."""
+    """Return the latest scheduled time that is due after jitter. Earlier ones are not caught up."""
     times = schedule.until(now_ms)
     return next(time for time in times if time + jitter_ms(cluster_id, time, jitter_s) <= now_ms)
 
 
 def times_ahead(schedule: Schedule, cluster_id: str, jitter_s: int, now_ms: int) -> Iterator[int]:
-    """When the next runs begin, each with its jitter."""
+    """Yield the start times of the upcoming scheduled runs, including jitter."""
     for time in schedule.after(scheduled_ms(schedule, cluster_id, jitter_s, now_ms)):
         yield time + jitter_ms(cluster_id, time, jitter_s)
 
 
 def next_run(runs: Sequence[Run], due_ms: int, now_ms: int) -> Run | None:
-    """The run that begins now, as it was asked for; None: there is none. `runs` has the newest
-    first.
+    """Return the run to start now, in the requested state, or None. `runs` is newest first.
 
-    One by hand goes first. Of the schedule it is the newest time that is due; what failed is tried
-    again until the next one is. A clock that went back a little brings nothing that was done; after
-    one that was further ahead the schedule goes on from where it is now.
+    Manual runs come first. Otherwise it is the latest scheduled time that is due, and a failed run
+    is retried until the next one is due. A clock that was set back slightly repeats no run. After a
+    clock that was far ahead is corrected, the schedule continues from the current time.
     """
-    asked = [run for run in runs if run.state is RunState.REQUESTED]
-    if asked:
-        return min(asked, key=lambda run: run.name)
+    requested = [run for run in runs if run.state is RunState.REQUESTED]
+    if requested:
+        return min(requested, key=lambda run: run.name)
     newest = {run.scheduled_ms: run for run in sorted(runs, key=lambda run: run.name)}
     lost = [run for run in newest.values() if run.by_hand and run.state is RunState.ABANDONED]
     for run in lost:
-        if run.attempt < _STARTS_MAX:
-            return _again(run)
+        if run.attempt < _MANUAL_ATTEMPTS_MAX:
+            return _build_next_attempt(run)
     last = next((newest[run.scheduled_ms] for run in runs if not run.by_hand), None)
     if last is None or last.scheduled_ms < due_ms or is_misdated(last.scheduled_ms, now_ms):
         new = Run(due_ms, now_ms, "", "", state=RunState.REQUESTED)
-        # A clock that was wrong may have used that time before.
+        # A wrong clock may already have produced a run for this time.
         return replace(new, attempt=newest[due_ms].attempt + 1) if due_ms in newest else new
     if last.state not in (RunState.FAILED, RunState.ABANDONED):
         return None
-    # The first leader that is lost costs no time; when each one is, the backup may be the reason.
+    # The first abandoned attempt is retried immediately. If leaders keep failing, the backup may be
+    # the cause, so later attempts back off.
     failures = last.attempt - (last.state is RunState.ABANDONED)
     ended_ms = last.ended_ms or last.started_ms
     is_due = failures == 0 or now_ms >= ended_ms + retry_after_ms(failures)
-    return _again(last) if is_due else None
+    return _build_next_attempt(last) if is_due else None
 
 
 def plan_key_change_run(runs: Sequence[Run], key_ids: str, now_ms: int) -> Run | None:
@@ -108,8 +112,7 @@ def plan_key_change_run(runs: Sequence[Run], key_ids: str, now_ms: int) -> Run |
     return Run(now_ms, now_ms, "", "", by_hand=True, state=RunState.REQUESTED, by="key change")
 
 
-def _again(run: Run) -> Run:
-    """The next attempt."""
+def _build_next_attempt(run: Run) -> Run:
     new = replace(run, state=RunState.REQUESTED, attempt=run.attempt + 1)
     return replace(new, ended_ms=None, archive=None, error=None, reason=None)
 
@@ -117,25 +120,29 @@ def _again(run: Run) -> Run:
 def to_store(
     archives: Sequence[Archive], node: str, destination: str, pruned: Container[str] = ()
 ) -> list[Archive]:
-    """The archives that this node has and that are still to be stored there, the newest first: it
-    is the one that somebody will need. `archives` has the newest first. A destination that is new
-    gets that one if a run is known to have made it: the next run may be a week away. One where
-    retention has looked, `pruned`, is not new: somebody has deleted what was there."""
-    here = [archive for archive in archives if LOCAL + node in archive.copies]
+    """Return this node's snapshots that still need uploading to a destination, newest first.
+
+    The newest comes first because a restore is most likely to need it. `archives` is newest first.
+
+    A new destination gets the newest snapshot, if a recorded run made it, because the next run may
+    be a week away. A destination in `pruned`, where retention has run, is not new: its snapshots
+    were deleted.
+    """
+    local = [archive for archive in archives if LOCAL + node in archive.copies]
     if destination not in pruned and not any(destination in a.copies for a in archives):
         pending = {destination: Copy(CopyState.PENDING, 0)}
-        newest = [archive for archive in here if archive is archives[0] and archive.run]
+        newest = [archive for archive in local if archive is archives[0] and archive.run]
         return [replace(archive, copies={**archive.copies, **pending}) for archive in newest]
-    found = [
+    waiting = [
         archive
-        for archive in here
-        if destination in archive.copies and archive.copies[destination].state in _TO_STORE
+        for archive in local
+        if destination in archive.copies and archive.copies[destination].state in _UPLOAD_STATES
     ]
-    return sorted(found, key=lambda archive: archive.created_ms, reverse=True)
+    return sorted(waiting, key=lambda archive: archive.created_ms, reverse=True)
 
 
 def stranded(archive: Archive, nodes: Container[str]) -> list[str]:
-    """The destinations that will not get this archive, because none of these nodes has it."""
+    """Return the destinations with a pending copy if none of `nodes` has the snapshot file."""
     holders = [name.removeprefix(LOCAL) for name in archive.copies if name.startswith(LOCAL)]
     if any(holder in nodes for holder in holders):
         return []
@@ -143,8 +150,10 @@ def stranded(archive: Archive, nodes: Container[str]) -> list[str]:
 
 
 def is_to_be_opened(archives: Iterable[Archive], destination: str, now_ms: int) -> bool:
-    """Whether no copy there was read back whole for a week: a digest that the destination tells is
-    no proof that it still has the bytes."""
+    """Check whether no copy at a destination has been downloaded and verified for a week.
+
+    A digest that the destination reports does not prove that it still has the bytes.
+    """
     copies = (archive.copies.get(destination) for archive in archives)
     opened = (copy.opened_ms or 0 for copy in copies if copy is not None)
     last_ms = max((time for time in opened if not is_misdated(time, now_ms)), default=0)
@@ -153,9 +162,13 @@ def is_to_be_opened(archives: Iterable[Archive], destination: str, now_ms: int) 
 
 @dataclass(frozen=True, slots=True)
 class Past:
-    """The backups that a state knows as its own: what is in each of them (NamedArchive.saved). Some
-    of before `since_ms` are forgotten. Those of before `accepted_ms` were given up by somebody who
-    accepted an older state."""
+    """The snapshots that the current state has recorded as its own.
+
+    Attributes:
+        content_ids: The `ArchiveName.content_id` of each snapshot.
+        since_ms: Records from before this time may have been evicted.
+        accepted_ms: When an operator last accepted an older state, discarding earlier snapshots.
+    """
 
     made: frozenset[tuple[object, ...]]
     since_ms: int = 0
@@ -163,35 +176,39 @@ class Past:
 
 
 def past_of(runs: Sequence[Run], archives: Iterable[Archive]) -> Past:
-    """What the records say; `runs` with the newest first."""
-    known = [archive for archive in archives if archive.run]  # also of a run whose end is not noted
+    """Build the cluster's snapshot history from its records. `runs` is newest first."""
+    # This includes runs whose end was not recorded.
+    known = [archive for archive in archives if archive.run]
     names = {run.archive for run in runs if run.archive} | {archive.name for archive in known}
     return Past(
-        frozenset(says.saved for says in map(parse_name, names) if says is not None),
+        frozenset(parsed.saved for parsed in map(parse_name, names) if parsed is not None),
         runs[-1].started_ms if len(runs) >= limits.BACKUP_RECORDS else 0,
         max((archive.created_ms for archive in known if archive.accepts_older), default=0),
     )
 
 
-def newer_state(archive: str, others: Iterable[str], past: Past) -> str | None:
-    """The archive made before this one that this state does not come from: then the cluster went
-    back, as with an old copy of a disk, and what it saves now is no successor. By names.
+def newer_state(archive: str, others: Iterable[str], history: Past) -> str | None:
+    """Return the name of the preceding snapshot if the current state does not descend from it.
 
-    Revisions alone prove nothing: each run raises them. But a state that goes on from a backup has
-    that on record, and an older one has not. Only a restore forgets, and begins a new generation.
+    In that case the cluster was rolled back, for example to an old disk image, and `archive` is not
+    a successor. The result is None otherwise. Only the object names are examined.
+
+    Revisions alone prove nothing, because every run raises them. However, a state that descends
+    from a snapshot has a record of it, and an older state does not. Only a restore discards the
+    records, and it starts a new generation.
     """
     new = parse_name(archive)
-    before = {
-        other: says
+    earlier = {
+        other: parsed
         for other in others
         if new is not None
-        and (says := parse_name(other)) is not None
-        and says.cluster_id == new.cluster_id
-        and past.accepted_ms <= says.created_ms < new.created_ms
+        and (parsed := parse_name(other)) is not None
+        and parsed.cluster_id == new.cluster_id
+        and history.accepted_ms <= parsed.created_ms < new.created_ms
     }
-    if new is None or not before:
+    if new is None or not earlier:
         return None
-    name, last = max(before.items(), key=lambda item: (item[1].created_ms, item[1].state))
-    may_be_forgotten = last.generation < new.generation or last.created_ms < past.since_ms
-    goes_on = last.saved in past.made or (may_be_forgotten and last.state <= new.state)
-    return None if goes_on else name
+    name, last = max(earlier.items(), key=lambda item: (item[1].created_ms, item[1].state))
+    may_be_forgotten = last.generation < new.generation or last.created_ms < history.since_ms
+    is_descendant = last.saved in history.made or (may_be_forgotten and last.state <= new.state)
+    return None if is_descendant else name

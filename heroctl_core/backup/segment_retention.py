@@ -1,8 +1,8 @@
-"""Which pieces of continuous backup are needed no more at one destination, and their deletion.
+"""Find and delete the change segments that a destination no longer needs.
 
-A restore to any moment begins with the last snapshot before it. So all pieces stay that follow the
-base, which is the newest verified snapshot from before the time in which any moment can be restored
-(retention.py chooses it), however old they are.
+Point-in-time recovery starts from the last snapshot before the target. All segments after the base
+snapshot are therefore kept, however old they are. The base is the newest verified snapshot from
+before the recovery window, and `retention` chooses it.
 """
 
 from __future__ import annotations
@@ -26,15 +26,18 @@ TURN_S: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class PiecePlan:
-    """`deletes` are names, the oldest first; there may be tens of thousands, so one `reason` is
-    given for all. `base` is the snapshot that has what is in them."""
+    """The change segments to delete at one destination.
+
+    `deletes` lists their names, oldest first. There may be tens of thousands, so they share one
+    `reason`. `base` is the snapshot that contains their changes.
+    """
 
     deletes: tuple[str, ...]
     reason: str
     base: str | None = None
 
     def to_json(self) -> dict[str, Any]:
-        """As the API and the command line show it."""
+        """Serialize the plan for the API and the command line."""
         return {"delete": len(self.deletes), "reason": self.reason, "base": self.base}
 
 
@@ -45,57 +48,61 @@ def plan_pieces(
     cluster_id: str,
     hold: RetentionHold | None = None,
 ) -> PiecePlan:
-    """Which pieces go, or versions of them: those that `base` has, an archive's name. `listed` is
-    in the order of names, and read only as far as needed.
+    """Plan the deletion of the segments, or segment versions, that the snapshot `base` covers.
 
-    What was stored after `since_ms` stays in any case: a cluster that went back sends old ones.
-    So do the segments that `hold` covers.
+    `listed` is in name order and is consumed only as far as needed. Segments stored after
+    `since_ms` are always kept, because a cluster that was rolled back uploads old revisions. So are
+    the segments that `hold` covers.
     """
-    says_base = parse_name(base)
-    assert says_base is not None, base
-    first, last = names_up_to(cluster_id), names_up_to(cluster_id, says_base.revision)
+    parsed_base = parse_name(base)
+    assert parsed_base is not None, base
+    first, last = names_up_to(cluster_id), names_up_to(cluster_id, parsed_base.revision)
     names = tuple(
-        each.name
-        for each in takewhile(lambda each: each.name < last, listed)
-        if each.name > first
-        and each.modified_ms <= since_ms
-        and (says := parse_piece_name(without_version(each.name))) is not None
-        and says.generation <= says_base.generation
-        and not (hold and hold.covers(says.generation, says.revision))
+        entry.name
+        for entry in takewhile(lambda each: each.name < last, listed)
+        if entry.name > first
+        and entry.modified_ms <= since_ms
+        and (parsed := parse_piece_name(without_version(entry.name))) is not None
+        and parsed.generation <= parsed_base.generation
+        and not (hold and hold.covers(parsed.generation, parsed.revision))
     )
-    has = "has them" if names else "has none of them"
-    return PiecePlan(names, f"the backup of {rfc3339(says_base.created_ms)} {has}", base)
+    relation = "contains their changes" if names else "covers no stored change segments"
+    return PiecePlan(names, f"the backup from {rfc3339(parsed_base.created_ms)} {relation}", base)
 
 
 def delete_some(storage: Storage, names: deque[str], seconds: float = TURN_S) -> int:
-    """Deletes pieces: thousands a day, so several at a time, and for some seconds only. Whoever
-    called goes on with the rest later; a new snapshot is not kept waiting.
+    """Delete objects from the front of `names` for up to `seconds`, and return the count.
 
-    How many of `names` are gone after that time; these are taken out of it, the first ones
-    first. StorageError, with what is left still in there."""
-    until_s = time.monotonic() + seconds
-    gone: list[str] = []
+    There are thousands of segments a day, so several are deleted in parallel. The time limit keeps
+    a new snapshot from waiting, and the caller continues with the rest later. Deleted names are
+    removed from `names`. If StorageError is raised, the remaining names stay in it.
+    """
+    deadline_s = time.monotonic() + seconds
+    deleted: list[str] = []
     errors: list[Exception] = []
 
-    def work() -> None:
-        while not errors and time.monotonic() < until_s:
+    def delete_until_deadline() -> None:
+        while not errors and time.monotonic() < deadline_s:
             try:
                 name = names.popleft()
             except IndexError:
                 return
             try:
                 storage.delete(name)
-            except Exception as error:  # noqa: BLE001 – raised below, for the caller
+            except Exception as error:  # noqa: BLE001 – re-raised below in the calling thread
                 names.appendleft(name)
                 errors.append(error)
             else:
-                gone.append(name)
+                deleted.append(name)
 
-    threads = [threading.Thread(target=work, name="prune", daemon=True) for _ in range(AT_ONCE)]
+    threads = [
+        threading.Thread(target=delete_until_deadline, name="prune", daemon=True)
+        for _ in range(AT_ONCE)
+    ]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
     if errors:
         raise errors[0]
-    return len(gone)
+    return len(deleted)

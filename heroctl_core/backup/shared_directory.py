@@ -16,7 +16,7 @@ from ..raft.interface import Replicator
 from .destination_doctor import Finding, Level, ok
 from .storage.base import Storage
 
-VISIBLE: Final = "visible/"  # prefix of the records, followed by DESTINATION/NODE
+VISIBLE: Final = "visible/"  # The prefix of the record names, followed by DESTINATION/NODE.
 
 
 def sees_newest(backups: Backups, storage: Storage) -> bool | None:
@@ -48,16 +48,16 @@ def check_visibility(
     backups: Backups, storage: Storage, node: str, members: Sequence[str]
 ) -> list[Finding]:
     """Report which `members` see the newest snapshot: `node` as of now, the others as recorded."""
-    own = sees_newest(backups, storage)
-    if own is None or len(members) < 2:
+    sees_here = sees_newest(backups, storage)
+    if sees_here is None or len(members) < 2:
         return []
     records = {name: backups.record(f"{VISIBLE}{storage.name}/{name}") for name in members}
-    sees = {name: record and record["sees"] for name, record in records.items()} | {node: own}
-    if blind := sorted(name for name in sees if sees[name] is False):
-        text = f"the newest snapshot is not in this directory on {', '.join(blind)}"
+    sees = {name: record and record["sees"] for name, record in records.items()} | {node: sees_here}
+    if not_seeing := sorted(name for name in sees if sees[name] is False):
+        text = f"the newest snapshot is not in this directory on {', '.join(not_seeing)}"
         action = "mount the same directory on every node, or each leader stores backups elsewhere"
         return [Finding(Level.WARN, storage.name, text, action)]
-    if silent := sorted(name for name in sees if sees[name] is None):
-        text = f"this node sees the newest snapshot; no report yet from {', '.join(silent)}"
+    if unreported := sorted(name for name in sees if sees[name] is None):
+        text = f"this node sees the newest snapshot; no report yet from {', '.join(unreported)}"
         return [ok(storage.name, text)]
     return [ok(storage.name, "every node sees the newest snapshot")]

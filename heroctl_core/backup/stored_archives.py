@@ -1,5 +1,7 @@
-"""What operators ask and do about backups at the destinations. Rights are checked here: the names
-of the resource `backup` are those of destinations."""
+"""List, reconcile, prune and delete the backups at the destinations for an operator.
+
+Permissions are checked here. The names of the `backup` resource are destination names.
+"""
 
 from __future__ import annotations
 
@@ -52,8 +54,9 @@ from .rehearsal import refuse_in_rehearsal
 from .retention import Plan
 from .storage.sources import fetch_first_intact
 
-_SILENCE_MAX_S: Final = 20.0  # somebody waits for the answer
-_OPENING_MAX_S: Final = 540.0  # for a whole archive, fetched and read; a client waits ten minutes
+_RESPONSE_TIMEOUT_S: Final = 20.0  # A caller is waiting for the response.
+# This allows a whole archive to be downloaded and verified. Clients wait ten minutes.
+_VERIFY_TIMEOUT_S: Final = 540.0
 T = TypeVar("T")
 
 log: Final = logging.getLogger("heroctl.backup")
@@ -61,18 +64,18 @@ log: Final = logging.getLogger("heroctl.backup")
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """The archives at the destinations; `warnings` are of those that could not be looked at."""
+    """The snapshots at the destinations, with a warning for each that could not be listed."""
 
     archives: Sequence[Found]
     warnings: Sequence[str]
 
     def to_json(self) -> dict[str, Any]:
-        """As the API answers."""
+        """Serialize the listing as an API response."""
         items = [archive.to_json() for archive in self.archives]
         return {"kind": "backup", "items": items, "warnings": list(self.warnings)}
 
 
-def _shown_run(run: Run) -> dict[str, Any]:
+def _serialize_run(run: Run) -> dict[str, Any]:
     return {
         "started_at": rfc3339(run.started_ms),
         "node": run.node,
@@ -82,7 +85,7 @@ def _shown_run(run: Run) -> dict[str, Any]:
     }
 
 
-def _shown_test(test: RestoreTest) -> dict[str, Any]:
+def _serialize_restore_test(test: RestoreTest) -> dict[str, Any]:
     return {
         "started_at": rfc3339(test.started_ms),
         "verdict": str(test.verdict),
@@ -93,27 +96,27 @@ def _shown_test(test: RestoreTest) -> dict[str, Any]:
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """How the cluster is kept, by what it remembers: the newest snapshot first."""
+    """The backup status according to the cluster's records. `snapshots` is newest first."""
 
     snapshots: Sequence[Coverage]
     last_run: Run | None
     last_test: RestoreTest | None
     retention: Mapping[str, Pruned]
-    places: Mapping[str, Place] = field(default_factory=dict)  # the configured destinations
+    places: Mapping[str, Place] = field(default_factory=dict)  # The configured destinations.
 
     @property
     def lacks(self) -> tuple[str, ...]:
-        """What the newest snapshot lacks for the rule 3-2-1; nothing when it holds."""
+        """The requirements of the 3-2-1 rule that the newest snapshot does not meet."""
         return self.snapshots[0].lacks if self.snapshots else ("no backup",)
 
     def to_json(self) -> dict[str, Any]:
-        """As the API and the command line show it."""
+        """Serialize the backup status for the API and the command line."""
         run, test = self.last_run, self.last_test
         return {
             "holds": not self.lacks,
             "lacks": list(self.lacks),
-            "last_run": None if run is None else _shown_run(run),
-            "last_test": None if test is None else _shown_test(test),
+            "last_run": None if run is None else _serialize_run(run),
+            "last_test": None if test is None else _serialize_restore_test(test),
             "retention": {
                 place: {
                     "time": rfc3339(pruned.time_ms),
@@ -131,8 +134,11 @@ class Overview:
 
 
 class StoredBackups:
-    """The backups of a cluster, seen from one node: the configured destinations and its own folder.
-    Any thread."""
+    """The service for the backups at the destinations and in this node's backup directory.
+
+    Thread-safe. Methods that contact destinations block until all have responded, for up to 20
+    seconds unless stated otherwise.
+    """
 
     def __init__(
         self,
@@ -143,33 +149,56 @@ class StoredBackups:
     ) -> None:
         self._replicator = replicator
         self._backups = backups
-        self._retentions = {each.name: each for each in retentions}
-        self._places = places
+        self._retentions = {retention.name: retention for retention in retentions}
+        self._destinations = places
 
     def list(self, place: str | None = None, *, actor: Actor = OPERATOR) -> Listing:
-        """The cluster's archives at one destination, or at all. CommandRejected denied, not_found
-        for a destination that is not configured."""
-        chosen = self._chosen(place, "list", actor)
-        answers = ask_all({each.name: partial(archives_at, each.storage) for each in chosen})
-        ours = self._replicator.status().cluster_id[:12]
-        looked, warnings = seen(answers)
-        found = merged(self._backups.archives(), looked)
+        """List the cluster's snapshots at one destination or at all of them.
+
+        Args:
+            place: The name of a destination, or None for all.
+            actor: The caller, who needs `list` permission on `backup` for each destination.
+
+        Returns:
+            The snapshots, newest first, and a warning for each destination that could not be
+            listed.
+
+        Raises:
+            CommandRejected: Permission is denied, or the destination is not configured.
+        """
+        chosen = self._select_destinations(place, "list", actor)
+        results = ask_all(
+            {retention.name: partial(archives_at, retention.storage) for retention in chosen}
+        )
+        cluster_id = self._replicator.status().cluster_id[:12]
+        listings, warnings = seen(results)
+        snapshots = merged(self._backups.archives(), listings)
         return Listing(
             [
-                each
-                for each in found
-                if each.says.cluster_id == ours and (place is None or place in each.copies)
+                snapshot
+                for snapshot in snapshots
+                if snapshot.says.cluster_id == cluster_id
+                and (place is None or place in snapshot.copies)
             ],
             warnings,
         )
 
     def reconcile(self, *, actor: Actor = OPERATOR) -> Sequence[str]:
-        """Puts the records of all destinations right after what is there now; the errors of those
-        that cannot be looked at. CommandRejected denied."""
+        """Correct the cluster's backup records from a listing of every destination.
+
+        Args:
+            actor: The caller, who needs `write` permission on `backup` for each destination.
+
+        Returns:
+            An error message for each destination that could not be reconciled.
+
+        Raises:
+            CommandRejected: Permission is denied.
+        """
         cluster_id, now_ms = self._replicator.status().cluster_id, self._replicator.clock_ms()
         calls = {
-            each.name: partial(reconcile, self._backups, each.storage, cluster_id, now_ms)
-            for each in self._chosen(None, "write", actor)
+            retention.name: partial(reconcile, self._backups, retention.storage, cluster_id, now_ms)
+            for retention in self._select_destinations(None, "write", actor)
         }
         return seen(ask_all(calls))[1]
 
@@ -181,108 +210,194 @@ class StoredBackups:
     def plans(
         self, place: str | None = None, *, versions: bool = False, actor: Actor = OPERATOR
     ) -> dict[str, Plan]:
-        """What retention would delete now, by destination, or why one was not examined; `versions`:
-        of those that were deleted or replaced, and are kept. CommandRejected as of `list`."""
-        chosen = self._chosen(place, "list", actor)
-        answers = ask_all({e.name: partial(_plan_for_operator, e, versions) for e in chosen})
+        """Return what retention would delete now, without deleting anything.
+
+        Args:
+            place: The name of a destination, or None for all.
+            versions: Plan for the retained versions of deleted or replaced objects instead.
+            actor: The caller, who needs `list` permission on `backup` for each destination.
+
+        Returns:
+            The plan for each destination. Its `error` is set if the destination could not be
+            examined.
+
+        Raises:
+            CommandRejected: Permission is denied, or the destination is not configured.
+        """
+        chosen = self._select_destinations(place, "list", actor)
+        results = ask_all({e.name: partial(_plan_for_operator, e, versions) for e in chosen})
         return {
-            name: Plan((), error=_said(answer, name))
-            if isinstance(answer, HeroctlError)
-            else answer
-            for name, answer in answers.items()
+            name: Plan((), error=_strip_destination_prefix(result, name))
+            if isinstance(result, HeroctlError)
+            else result
+            for name, result in results.items()
         }
 
     def prune(self, place: str, names: Sequence[str], *, actor: Actor = OPERATOR) -> Deleted:
-        """Deletes exactly these, which the plan of a destination named. CommandRejected conflict
-        when it would keep one of them by now. This ends the hold after a restore there."""
-        [retention] = self._chosen(place, "delete", actor)
-        silence_s = _OPENING_MAX_S if any(VERSION in name for name in names) else _SILENCE_MAX_S
-        return self._done(retention, partial(_pruned, retention, names, actor), silence_s)
+        """Delete exactly the given snapshots from a destination's retention plan.
+
+        This also ends the retention hold that follows a restore. Deleting object versions may block
+        for up to nine minutes, because an archive is downloaded and verified first.
+
+        Args:
+            place: The name of the destination.
+            names: The objects to delete, as listed by `plans`.
+            actor: The caller, who needs `delete` permission on `backup` for the destination.
+
+        Returns:
+            The objects that were deleted and those that could not be.
+
+        Raises:
+            CommandRejected: Permission is denied, the destination is not configured, or the current
+                plan keeps one of the objects.
+            RecoveryError: The cluster is a rehearsal.
+            StorageError: The destination failed or did not respond.
+        """
+        [retention] = self._select_destinations(place, "delete", actor)
+        timeout_s = (
+            _VERIFY_TIMEOUT_S if any(VERSION in name for name in names) else _RESPONSE_TIMEOUT_S
+        )
+        return self._run_and_record_prune(
+            retention, partial(_prune_snapshots, retention, names, actor), timeout_s
+        )
 
     def prune_pieces(
         self, place: str, base: str, *, versions: bool = False, actor: Actor = OPERATOR
     ) -> Deleted:
-        """Deletes pieces of continuous backup, or former `versions` of them: as many as some
-        seconds allow. CommandRejected conflict when `base` is not that of the plan by now."""
-        [retention] = self._chosen(place, "delete", actor)
-        return self._done(retention, partial(_pruned_pieces, retention, base, versions=versions))
+        """Delete expired change segments at a destination for a few seconds.
 
-    def _done(
-        self, retention: Retention, call: Callable[[], Deleted], silence_s: float = _SILENCE_MAX_S
+        Call it again to continue with the remaining segments.
+
+        Args:
+            place: The name of the destination.
+            base: The base snapshot of the plan that `plans` returned.
+            versions: Delete the retained versions of segments instead.
+            actor: The caller, who needs `delete` permission on `backup` for the destination.
+
+        Returns:
+            The result of the deletion.
+
+        Raises:
+            CommandRejected: Permission is denied, the destination is not configured, or the current
+                plan has a different base.
+            RecoveryError: The cluster is a rehearsal.
+            StorageError: The destination failed or did not respond.
+        """
+        [retention] = self._select_destinations(place, "delete", actor)
+        return self._run_and_record_prune(
+            retention, partial(_prune_segments, retention, base, versions=versions)
+        )
+
+    def _run_and_record_prune(
+        self,
+        retention: Retention,
+        call: Callable[[], Deleted],
+        timeout_s: float = _RESPONSE_TIMEOUT_S,
     ) -> Deleted:
-        # A thread of its own: one that belongs to the server would hold its end until it is done.
-        done = ask_all({retention.name: call}, silence_s)[retention.name]
-        if isinstance(done, HeroctlError):
-            raise done
-        # On record, so that the alert about what was left ends.
-        retention.note(Pruned(self._replicator.clock_ms(), len(done.names), done.warning))
-        return done
+        # Use a separate thread, because blocking a server thread would delay shutdown.
+        deleted = ask_all({retention.name: call}, timeout_s)[retention.name]
+        if isinstance(deleted, HeroctlError):
+            raise deleted
+        # Record the result, so that the alert about blocked retention ends.
+        retention.note(Pruned(self._replicator.clock_ms(), len(deleted.names), deleted.warning))
+        return deleted
 
     def delete(
         self, name: str, place: str | None = None, *, newest: bool = False, actor: Actor = OPERATOR
     ) -> dict[str, Deleted]:
-        """Deletes an archive at one destination, or wherever this node can; by destination what
-        became of it. RecoveryError for the newest verified one unless `newest`."""
+        """Delete a snapshot at one destination, or at all that this node can reach.
+
+        Args:
+            name: The name of the snapshot.
+            place: The name of a destination, or None for all.
+            newest: Allow deleting the newest verified snapshot.
+            actor: The caller, who needs `delete` permission on `backup` for each destination.
+
+        Returns:
+            The result at each destination that had the snapshot.
+
+        Raises:
+            CommandRejected: Permission is denied, or the destination is not configured.
+            RecoveryError: It is the newest verified snapshot and `newest` is false, or the cluster
+                is a rehearsal.
+            ObjectMissing: No selected destination has the snapshot.
+        """
         check_type("name", name, str)
-        chosen = self._chosen(place, "delete", actor)
-        if not newest and name == self._newest_verified():
+        chosen = self._select_destinations(place, "delete", actor)
+        if not newest and name == self._find_newest_verified():
             raise RecoveryError(
                 f"{name} is the newest verified backup",
-                hint="make another one first: heroctl backup run; or say --newest",
+                hint="run heroctl backup run first, or pass --newest",
             )
-        done = {}
-        calls = {each.name: partial(_deleted, each, name, actor) for each in chosen}
-        for at, answer in ask_all(calls).items():
-            if isinstance(answer, StorageError):
-                done[at] = Deleted((), {name: str(answer)})
-            elif isinstance(answer, HeroctlError):
-                raise answer
-            elif answer is not None:
-                done[at] = answer
-        if not done:
-            places = ", ".join(each.name for each in chosen)
+        deleted = {}
+        calls = {
+            retention.name: partial(_delete_snapshot, retention, name, actor)
+            for retention in chosen
+        }
+        for destination, result in ask_all(calls).items():
+            if isinstance(result, StorageError):
+                deleted[destination] = Deleted((), {name: str(result)})
+            elif isinstance(result, HeroctlError):
+                raise result
+            elif result is not None:
+                deleted[destination] = result
+        if not deleted:
+            places = ", ".join(retention.name for retention in chosen)
             raise ObjectMissing(f"there is no {name} at {places}", hint="see heroctl snapshot list")
-        return done if place else done | self._out_of_reach(name)
+        return deleted if place else deleted | self._report_copies_on_other_nodes(name)
 
-    def _out_of_reach(self, name: str) -> dict[str, Deleted]:
-        """The copies of an archive in the folders of other nodes."""
-        left = next((a.copies for a in self._backups.archives() if a.name == name), {})
-        why = "it is in the folder of another node: run this there"
+    def _report_copies_on_other_nodes(self, name: str) -> dict[str, Deleted]:
+        """Report a snapshot's copies in other nodes' backup directories as not deleted."""
+        copies = next((a.copies for a in self._backups.archives() if a.name == name), {})
+        reason = "it is in another node's backup directory: run this command on that node"
         return {
-            each: Deleted((), {name: why})
-            for each in left
-            if each.startswith(LOCAL) and each not in self._retentions
+            location: Deleted((), {name: reason})
+            for location in copies
+            if location.startswith(LOCAL) and location not in self._retentions
         }
 
     def fetch(self, name: str, folder: Path) -> Path:
         """Do what `BackupRepository.fetch` does. This name is deprecated."""
         warn_renamed("stored.fetch()", "repository.fetch()")
         check_type("name", name, str)
-        storages = [each.storage for each in self._retentions.values()]
+        storages = [retention.storage for retention in self._retentions.values()]
         return fetch_first_intact(storages, name, folder)
 
     def overview(self, *, actor: Actor = OPERATOR) -> Overview:
-        """The copies of each snapshot, the last run and restore test, and what retention did."""
+        """Return the backup status from the cluster's records, without contacting destinations.
+
+        Args:
+            actor: The caller, who needs `list` permission on `backup`.
+
+        Returns:
+            The copies of each snapshot, the last run and restore test, and the last retention
+            results.
+
+        Raises:
+            CommandRejected: Permission is denied.
+        """
         check_right(actor, "list", "backup", "*")
         members = self._replicator.status().members
-        places = places_in_use(self._places, (member.name for member in members))
+        places = places_in_use(self._destinations, (member.name for member in members))
         archives = within_reach(self._backups.archives(), places)
         return Overview(
-            [cover(snapshot, self._places) for snapshot in snapshots_of(archives)],
+            [cover(snapshot, self._destinations) for snapshot in snapshots_of(archives)],
             next(iter(self._backups.runs()), None),
             next(iter(self._backups.restore_tests()), None),
             self._backups.pruned(),
-            self._places,
+            self._destinations,
         )
 
-    def _newest_verified(self) -> str | None:
+    def _find_newest_verified(self) -> str | None:
         for archive in self._backups.archives():
             if any(copy.state is CopyState.OK for copy in archive.copies.values()):
                 return archive.name
         return None
 
-    def _chosen(self, place: str | None, action: str, actor: Actor) -> Sequence[Retention]:
-        """One destination or all; CommandRejected denied when the actor may not for one of them."""
+    def _select_destinations(
+        self, place: str | None, action: str, actor: Actor
+    ) -> Sequence[Retention]:
+        """Select one destination or all, after checking the actor's permission for each."""
         check_type("place", place, str | None)
         names = list(self._retentions) if place is None else [place]
         check_actor(actor)
@@ -304,8 +419,8 @@ def _plan_for_operator(retention: Retention, of_versions: bool) -> Plan:
     return retention.plan_versions() if of_versions else retention.plan_all(manual=True)
 
 
-def _pruned(retention: Retention, names: Sequence[str], actor: Actor) -> Deleted:
-    """What became of `names`, when the plan still lets each of them go."""
+def _prune_snapshots(retention: Retention, names: Sequence[str], actor: Actor) -> Deleted:
+    """Delete `names`, provided that the current retention plan still deletes all of them."""
     of_versions = any(VERSION in name for name in names)
     plan = retention.plan_versions() if of_versions else retention.plan(manual=True)
     kept = set(names) - set(plan.deletes)
@@ -313,7 +428,7 @@ def _pruned(retention: Retention, names: Sequence[str], actor: Actor) -> Deleted
         raise CommandRejected(
             "conflict",
             f"{retention.name}: retention keeps {min(kept)}",
-            hint="look at the plan again: heroctl snapshot prune",
+            hint="review the current plan: heroctl snapshot prune",
         )
     if plan.ends_hold:
         retention.end_hold(actor)
@@ -321,66 +436,75 @@ def _pruned(retention: Retention, names: Sequence[str], actor: Actor) -> Deleted
     return retention.delete(names, actor, instead=instead)
 
 
-def _pruned_pieces(retention: Retention, base: str, *, versions: bool) -> Deleted:
-    """What became of the pieces that are in the snapshot `base`, when the plan still says so."""
+def _prune_segments(retention: Retention, base: str, *, versions: bool) -> Deleted:
+    """Delete the segments that the snapshot `base` covers, if it is still the plan's base."""
     plan = _plan_for_operator(retention, versions)
     if plan.base != base:
         raise CommandRejected(
             "conflict",
-            f"{retention.name}: the changes to keep do not begin with {base}",
-            hint="look at the plan again: heroctl snapshot prune",
+            f"{retention.name}: {base} is no longer the base snapshot for the changes to keep",
+            hint="review the current plan: heroctl snapshot prune",
         )
     return retention.delete_pieces(plan)
 
 
-def _deleted(retention: Retention, name: str, actor: Actor) -> Deleted | None:
-    """What became of an archive at one destination; None when nobody knows of it there."""
+def _delete_snapshot(retention: Retention, name: str, actor: Actor) -> Deleted | None:
+    """Delete a snapshot at one destination. Return None if it is neither stored nor recorded."""
     try:
         retention.storage.head(name)
     except ObjectMissing:
         if not retention.remembers(name):
             return None
     except StorageDenied:
-        archives_at(retention.storage)  # a look is refused without a word, a list with the cause
+        archives_at(retention.storage)  # A denied HEAD gives no reason, but a denied listing does.
         raise
     return retention.delete([name], actor)
 
 
 def ask_all(
-    calls: Mapping[str, Callable[[], T]], silence_s: float = _SILENCE_MAX_S
+    calls: Mapping[str, Callable[[], T]], timeout_s: float = _RESPONSE_TIMEOUT_S
 ) -> dict[str, T | HeroctlError]:
-    """What each call gives, or its error, all at the same time. A destination that is silent for
-    long is an error too: somebody waits for the others."""
-    answers: dict[str, T | HeroctlError] = {}
+    """Run one call per destination in parallel, and return each result or error.
 
-    def ask(name: str, call: Callable[[], T]) -> None:
+    A call that takes longer than `timeout_s` counts as an error, so it cannot hold up the others.
+    """
+    results: dict[str, T | HeroctlError] = {}
+
+    def call_and_store_result(name: str, call: Callable[[], T]) -> None:
         try:
-            answers[name] = call()
+            results[name] = call()
         except HeroctlError as error:
-            answers[name] = error
-        except Exception as error:  # a defect must not look like a destination that is silent
-            log.exception("%s cannot be asked", name)
-            answers[name] = HeroctlError(f"{name}: {type(error).__name__}: {error}")
+            results[name] = error
+        except Exception as error:  # A bug must not look like an unresponsive destination.
+            log.exception("request to %s failed unexpectedly", name)
+            results[name] = HeroctlError(f"{name}: {type(error).__name__}: {error}")
 
-    threads = [threading.Thread(target=ask, args=item, daemon=True) for item in calls.items()]
-    until_s = time.monotonic() + silence_s
+    threads = [
+        threading.Thread(target=call_and_store_result, args=item, daemon=True)
+        for item in calls.items()
+    ]
+    deadline_s = time.monotonic() + timeout_s
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(max(0.0, until_s - time.monotonic()))
-    late = StorageUnavailable
+        thread.join(max(0.0, deadline_s - time.monotonic()))
+    timeout_error = StorageUnavailable
     return {
-        name: answers.get(name, late(f"{name}: no answer within {silence_s:g} s")) for name in calls
+        name: results.get(name, timeout_error(f"{name}: no response within {timeout_s:g} s"))
+        for name in calls
     }
 
 
-def seen(answers: Mapping[str, T | HeroctlError]) -> tuple[dict[str, T], list[str]]:
-    """The answers without the errors, and the errors in words."""
-    good = {name: a for name, a in answers.items() if not isinstance(a, HeroctlError)}
-    refused = {name: a for name, a in answers.items() if isinstance(a, HeroctlError)}
-    return good, [f"could not ask {name}: {_said(a, name)}" for name, a in refused.items()]
+def seen(results: Mapping[str, T | HeroctlError]) -> tuple[dict[str, T], list[str]]:
+    """Split per-destination results into the successful ones and a list of error messages."""
+    good = {name: a for name, a in results.items() if not isinstance(a, HeroctlError)}
+    errors = {name: a for name, a in results.items() if isinstance(a, HeroctlError)}
+    return good, [
+        f"could not query {name}: {_strip_destination_prefix(a, name)}"
+        for name, a in errors.items()
+    ]
 
 
-def _said(error: HeroctlError, place: str) -> str:
-    """The words of an error without the destination, where that is said already."""
-    return str(error).removeprefix(f"{place}: ")
+def _strip_destination_prefix(error: HeroctlError, destination: str) -> str:
+    """Return an error's message without the leading destination name."""
+    return str(error).removeprefix(f"{destination}: ")

@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from ..backup.continuous.lag_summary import Outlook
-from ..backup.recovery_point import RecoveryPoint, find_conditions, recovery_point_of
+from ..backup.continuous.lag import Outlook, recovery_point_of
+from ..backup.recovery_point import RecoveryPoint, find_conditions
 from ..base.clock import Clock
 from ..catalogue.backup_records import LOCAL, Archive
 from ..catalogue.backups import HOLD, KEYS, ORIGIN, Backups

@@ -11,7 +11,7 @@ from ..alerts.alert import Alert
 from ..alerts.message import told_of
 from ..alerts.notifier import Delivery
 from ..alerts.visibility import visible_alerts
-from ..backup.continuous.lag_summary import Outlook
+from ..backup.continuous.lag import Outlook
 from ..backup.recovery_point import RecoveryPoint
 from ..base.clock import rfc3339
 from ..base.formatting import counted

@@ -94,7 +94,7 @@ def test_a_key_that_does_not_see_locks_is_told_so(
     found = check_destination(storage, [], SystemClock())
     warned = [finding.action for finding in found if finding.level == "warn"]
     if sees:
-        assert not warned and "objects are locked, this one until" in str(found)
+        assert not warned and "objects are locked; the probe object is locked until" in str(found)
     else:
         [action] = warned
         assert all(right in action for right in SEES_LOCKS)

@@ -150,7 +150,7 @@ def test_a_slow_line_is_no_fault(proxy: S3Faults, source: Path) -> None:
     assert fetched(patient, "slow") == source.read_bytes()
     reader = S3Storage(proxy.server.storage(), Patience(silence_s=0.3, waits_s=()))
     proxy.plan("GET", Fault(pause_s=0.6))
-    with pytest.raises(StorageUnavailable, match=r"no answer for s3:.*slow at https:.*timed"):
+    with pytest.raises(StorageUnavailable, match=r"no response for s3:.*slow at https:.*timed"):
         fetched(reader, "slow")
 
 
@@ -232,7 +232,7 @@ def test_a_listing_that_does_not_go_on_is_refused(proxy: S3Faults, storage: S3St
     page = "<IsTruncated>true</IsTruncated><NextContinuationToken>a</NextContinuationToken>"
     body = f"<ListBucketResult>{page}</ListBucketResult>"
     proxy.plan("GET", Fault(status=200, body=body), times=9)
-    with pytest.raises(StorageUnavailable, match="the listing has no end"):
+    with pytest.raises(StorageUnavailable, match="the listing repeats the same page"):
         list(storage.list())
 
 
@@ -290,7 +290,7 @@ def test_credentials_that_were_renewed_are_read_again(
     secret.chmod(0o600)
     config = replace(proxy.server.storage(), secret_access_key=None, secret_access_key_file=secret)
     storage = S3Storage(config, AT_ONCE)
-    with pytest.raises(StorageDenied, match="does not fit") as told:
+    with pytest.raises(StorageDenied, match="does not match") as told:
         storage.put("a", source, {})
     assert "an-old-secret" not in f"{told.value!r} {told.value.hint}"
     secret.write_text(proxy.server.secret_access_key + "\n")
@@ -350,7 +350,7 @@ def test_a_server_that_nobody_vouches_for_is_refused(behind: S3Server, source: P
     config = replace(behind.storage(), ca_file=None)
     with pytest.raises(StorageUnavailable, match="certificate") as told:
         S3Storage(config, AT_ONCE).put("a", source, {})
-    assert told.value.hint == "name its authority with ca_file"
+    assert told.value.hint == "set ca_file to the certificate of its CA"
 
 
 def test_a_server_whose_certificate_has_expired(tmp_path: Path, source: Path) -> None:
@@ -391,7 +391,7 @@ def test_no_server_at_all_is_told(behind: S3Server) -> None:
     with pytest.raises(StorageUnavailable) as told:
         S3Storage(config, AT_ONCE).head("a")
     address = "https://127.0.0.1:1"
-    text = f"far: no answer for s3://backups/prod/a at {address}: connection refused"
+    text = f"far: no response for s3://backups/prod/a at {address}: connection refused"
     assert str(told.value) == text
     proxied = replace(behind.storage(), proxy_url="http://127.0.0.1:2")
     with pytest.raises(StorageUnavailable, match=r"a at http://127\.0\.0\.1:2: "):
@@ -434,7 +434,7 @@ def test_denied_head_is_explained_by_a_get(proxy: S3Faults, storage: S3Storage) 
     storage.put_bytes("a", b"data")
     cap = Fault(status=403, code="transaction (Class B) cap exceeded")
     proxy.plan("^(HEAD|GET)", cap, times=2)
-    with pytest.raises(StorageDenied, match="a cap of the account is reached"):
+    with pytest.raises(StorageDenied, match="a usage cap of the account is reached"):
         storage.head("a")
     proxy.plan("^HEAD", cap)
     with pytest.raises(StorageDenied, match="s3:GetObject may be missing"):

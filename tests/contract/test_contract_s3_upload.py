@@ -125,7 +125,7 @@ def test_uploads_that_nobody_ends_are_dropped(
     )
     begun(storage, ours[0], source)
     begun(storage, theirs[0], source)
-    monkeypatch.setattr(s3_upload, "_ABANDONED", timedelta(0))
+    monkeypatch.setattr(s3_upload, "_ABANDONED_AFTER", timedelta(0))
     small = tmp_path / "small"
     small.touch()
     storage.put(ours[1], small, {})

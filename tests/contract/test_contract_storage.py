@@ -107,7 +107,7 @@ def test_small_objects_are_stored_at_once(storage: Storage) -> None:
         ("a.piece", 0),
         ("b.piece", 10_000),
     ]
-    with pytest.raises(UsageError, match="no name of an object"):
+    with pytest.raises(UsageError, match="not a valid object name"):
         storage.put_bytes("a/b", data)
 
 
@@ -171,9 +171,9 @@ def test_a_name_that_could_leave_the_destination_is_refused(
 ) -> None:
     """Each call refuses it, before anybody is asked."""
     for call in (storage.head, storage.delete, lambda name: storage.get(name, io.BytesIO())):
-        with pytest.raises(UsageError, match="no name of an object"):
+        with pytest.raises(UsageError, match="not a valid object name"):
             call(name)
-    with pytest.raises(UsageError, match="no name of an object"):
+    with pytest.raises(UsageError, match="not a valid object name"):
         storage.put(name, source, METADATA)
 
 

@@ -110,7 +110,7 @@ def test_the_newest_archive_needs_no_name(copies: Copies, tmp_path: Path) -> Non
     words = ("snapshot", "restore", "--latest", "--dry-run", "--data-dir", tmp_path / "new")
     done = heroctl(*words, **here)
     assert done.returncode == 0, done.stderr
-    assert f"{newer} at far has other bytes than were stored there" in done.stderr
+    assert f"{newer} at far differs from the snapshot that was stored there" in done.stderr
     assert f"the newest archive is far/{copies.name}" in done.stderr
     before = heroctl(*words[:2], "--at", "2020-01-01T00:00:00Z", *words[3:], **here)
     assert before.returncode == 6 and "no such archive of cluster heroctl" in before.stderr

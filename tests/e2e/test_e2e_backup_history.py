@@ -51,6 +51,6 @@ def test_an_old_disk_replaces_no_backup_until_somebody_says_so(tmp_path: Path) -
         for _ in range(3):
             done = back_up()
             assert done.returncode == 10, done.stdout
-            assert "the cluster went back" in done.stdout
+            assert "the cluster was rolled back" in done.stdout
         assert back_up("--accept-older").returncode == 0
         assert back_up().returncode == 0

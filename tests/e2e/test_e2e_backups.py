@@ -172,7 +172,7 @@ def test_a_pending_copy_is_stored_by_the_node_that_has_it(site: Site) -> None:
     assert done.returncode == 10 and "not at far" in done.stderr
     run = json.loads(done.stdout)
     assert run["copies"]["s3-1"]["state"] == "ok"
-    assert "there is no folder" in run["copies"]["far"]["error"]
+    assert "does not exist" in run["copies"]["far"]["error"]
     site.cluster.kill(run["node"])
     assert site.cluster.wait_leader() != run["node"]
     away.rename(site.far)

@@ -46,7 +46,7 @@ def test_everything_is_as_before_on_every_node_after_all_restores(story: str) ->
 def test_a_fire_under_writes_takes_seconds(story: str) -> None:
     """The story ends with an error when it takes more than was promised. Of the writes that came
     before, hundreds are there that no snapshot has."""
-    assert "heroctl status says: if everything burned now, you would lose" in story
+    assert "heroctl status says: if the site were lost now, you would lose" in story
     acknowledged = re.search(r"([\d,]+) writes were acknowledged until the end", story)
     lost = re.search(r"missing are those of the last \d+\.\d s: ([\d,]+) writes", story)
     assert acknowledged and lost

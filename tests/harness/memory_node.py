@@ -18,11 +18,10 @@ from heroctl_core.alerts.acknowledgements import Acknowledgements
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.backup.catalog import Location
 from heroctl_core.backup.continuous.flush import ContinuousBackup
-from heroctl_core.backup.continuous.lag_summary import Outlook
+from heroctl_core.backup.continuous.lag import Outlook, recovery_point_of
 from heroctl_core.backup.destination_contents import Place
 from heroctl_core.backup.planned import Planned
 from heroctl_core.backup.prune import Retention
-from heroctl_core.backup.recovery_point import recovery_point_of
 from heroctl_core.backup.save import Snapshots
 from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.base.clock import Clock, SystemClock

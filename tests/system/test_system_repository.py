@@ -137,7 +137,7 @@ def take_snapshot(node: LocalNode) -> None:
 
     def is_stored() -> bool:
         result = run_command("backup", "run", env=build_environment(node))
-        assert result.returncode == 0 or "is under way" in result.stderr, result.stderr
+        assert result.returncode == 0 or "is in progress" in result.stderr, result.stderr
         return result.returncode == 0
 
     wait(is_stored)

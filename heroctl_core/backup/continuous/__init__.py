@@ -1,1 +1,1 @@
-"""Continuous backup: what changes between two snapshots is at every destination within seconds."""
+"""Continuous backup, which uploads the changes between snapshots to every destination."""

@@ -23,7 +23,7 @@ from ..rehearsal import refuse_in_rehearsal
 from .lag import Exposure
 
 FLUSH_TIMEOUT_S: Final = 10.0
-_CALL_S: Final = 5.0
+_CALL_TIMEOUT_S: Final = 5.0
 _POLL_S: Final = 0.05
 
 
@@ -31,7 +31,8 @@ class SegmentThreads(Protocol):
     """The threads of continuous backup on this node."""
 
     @property
-    def exposures(self) -> Sequence[Exposure]: ...
+    def exposures(self) -> Sequence[Exposure]:
+        """The current backup lag of each destination."""
 
     def wake(self) -> None:
         """Make the threads check for work now."""
@@ -57,12 +58,15 @@ class ContinuousBackup:
 
         Blocks until every destination has them, for about ten seconds at most.
 
+        Args:
+            actor: The caller, who needs `write` permission on `backup`.
+
         Returns:
             The cluster's position. Its `behind` lists the destinations that are still missing
             changes.
 
         Raises:
-            CommandRejected: The actor lacks `write` on `backup`.
+            CommandRejected: Permission is denied.
             UsageError: Continuous backup is off.
             RecoveryError: The cluster is a rehearsal.
             NotApplied: The cluster has no quorum.
@@ -79,15 +83,32 @@ class ContinuousBackup:
     def position(self, *, actor: Actor = OPERATOR) -> ClusterPosition:
         """Return the cluster's position without flushing.
 
+        Args:
+            actor: The caller, who needs `list` permission on `backup`.
+
+        Returns:
+            The cluster's history and the highest revision that each destination has.
+
         Raises:
-            CommandRejected: The actor lacks `list` on `backup`.
+            CommandRejected: Permission is denied.
             ReadOnly: This node has not joined a cluster.
         """
         check_right(actor, "list", "backup", "*")
         return self._read_position(None)
 
     def locate(self, flush: bool) -> ClusterPosition:
-        """Return the position for a recovery. A failed flush shows in it, and does not raise."""
+        """Return the cluster's position for a recovery, without checking permissions.
+
+        Args:
+            flush: Whether to store pending changes first, which blocks like `flush`. A failed flush
+                shows in the result and does not raise.
+
+        Returns:
+            The cluster's history and the highest revision that each destination has.
+
+        Raises:
+            ReadOnly: This node has not joined a cluster.
+        """
         revision = None
         if flush and (threads := self._threads()) is not None:
             with suppress(NotApplied, OutcomeUnknown):
@@ -108,7 +129,7 @@ class ContinuousBackup:
             if revision is None and record is not None and record["requested"] >= requested:
                 revision = record["revision"]
             if revision is not None and all(
-                each.sent_revision >= revision for each in threads.exposures
+                lag.sent_revision >= revision for lag in threads.exposures
             ):
                 break
             time.sleep(_POLL_S)
@@ -122,19 +143,21 @@ class ContinuousBackup:
         )
         if not status.lineage:
             raise ReadOnly("this node has not joined a cluster")
-        exposures = () if threads is None else threads.exposures
+        lags = () if threads is None else threads.exposures
         if flushed is None and threads is not None:
-            complete = (each.sent_revision for each in exposures if each.waiting_since_ms is None)
+            complete = (lag.sent_revision for lag in lags if lag.waiting_since_ms is None)
             flushed = min(complete, default=machine.revision)
         return ClusterPosition(
             status.cluster_id,
-            tuple((each.number, each.restore_id) for each in status.lineage),
+            tuple((generation.number, generation.restore_id) for generation in status.lineage),
             machine.epoch,
             self._find_restore_time() if machine.epoch > 1 else None,
             flushed,
-            {each.destination: each.sent_revision for each in exposures},
+            {lag.destination: lag.sent_revision for lag in lags},
         )
 
     def _find_restore_time(self) -> int | None:
-        audit = between_entries(self._replicator, self._replicator.machine.audit.copy, _CALL_S)
+        audit = between_entries(
+            self._replicator, self._replicator.machine.audit.copy, _CALL_TIMEOUT_S
+        )
         return next((record[1] for record in audit.rights.newest() if is_restore(record)), None)

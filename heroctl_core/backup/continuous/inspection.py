@@ -1,9 +1,10 @@
-"""Looks at what a destination has, before the leader's first piece and every hour.
+"""Check the change segments at a destination before a leader's first upload and every hour.
 
-A listing of the pieces tells whether changes are missing there that were sent, and whether somebody
-else sends in their place. Two clusters of one id, generation and restore come from one data folder:
-a machine was cloned, or a disk was set back to an old image. Each may be healthy, but only one of
-them is the one to keep."""
+A listing shows whether uploaded segments have disappeared, and whether another cluster is writing
+under this cluster's identity. Two clusters with the same id, generation and restore id come from
+one data directory: a machine was cloned, or a disk was rolled back to an old image. Both may be
+healthy, but only one of them should be kept.
+"""
 
 from __future__ import annotations
 
@@ -22,111 +23,126 @@ from ..storage.base import Listed, Storage
 from .progress import newest_at
 
 EVERY_S: Final = 3600.0
-_BARRIER_S: Final = 5.0
-_HINT: Final = (
-    "stop the copy, or restore that state: heroctl snapshot restore --latest; to keep the present "
-    "one: heroctl backup run --accept-older"
+_BARRIER_TIMEOUT_S: Final = 5.0
+_FOREIGN_CHANGES_HINT: Final = (
+    "stop the cloned cluster, or restore the stored state: heroctl snapshot restore --latest; to "
+    "keep the current state: heroctl backup run --accept-older"
 )
 
 log: Final = logging.getLogger("heroctl.backup")
-SKEW_MS: Final = 900_000  # a store whose clock differs by more refuses what is signed by ours
+# A store rejects our signed requests if its clock differs by more than this.
+SKEW_MS: Final = 900_000
 
 
 class Inspection:
-    """Of one destination. One thread calls `whole_after`; `trouble` is for any.
+    """A periodic check of the change segments at one destination.
 
-    What is wrong is a record: every node tells of it, and the next leader goes by it. The own
-    revision would pass that of another history within minutes.
+    Only one thread may call `check_if_due`. Any thread may read `problem`.
+
+    Problems are saved in a replicated record, so that every node reports them and the next leader
+    respects them. A new listing would not be enough, because this cluster's revision overtakes that
+    of the other history within minutes.
     """
 
     def __init__(
         self, storage: Storage, replicator: Replicator, backups: Backups, clock: Clock
     ) -> None:
-        """`storage` is the place for changes."""
+        """Set up the check for `storage`, the destination's location for change segments."""
         self._storage = storage
         self._replicator = replicator
         self._backups = backups
         self._clock = clock
-        self._record = TROUBLE + storage.name
-        self._seen: object = None  # in which term it looked
-        self._next_s = 0.0  # a time of the monotonic clock
+        self._record_name = TROUBLE + storage.name
+        self._checked_leadership: object = None  # The term and generation of the last check.
+        self._next_check_s = 0.0  # This is a monotonic time.
 
     @property
     def trouble(self) -> str | None:
-        """What is wrong with the changes there, as the last look found it."""
-        found = self._backups.record(self._record)
-        return None if found is None else str(found["text"])
+        """The problem that the last check found with the stored segments, or None."""
+        record = self._backups.record(self._record_name)
+        return None if record is None else str(record["text"])
 
     def whole_after(self, after: int, revision: int) -> int:
-        """The revision above which the destination has all changes up to `revision`, of which those
-        above `after` were sent; `after` unless some are lost.
+        """Check the destination if due, and return where its gap-free chain of segments starts.
 
-        RecoveryError while it has changes that this cluster does not have, until somebody accepts
-        that they are lost or restores them. Errors as of a listing; who may not list sees nothing.
+        The revisions greater than `after`, up to `revision`, have been uploaded. The result is
+        `after` unless some of them are missing. With credentials that may not list, nothing is
+        checked.
+
+        Raises:
+            RecoveryError: The destination has changes that this cluster does not have. This lasts
+                until an operator restores them or accepts their loss.
+            StorageError: The listing failed.
         """
-        self._refuse_strange()
+        self._raise_on_foreign_changes()
         status, now_s = self._replicator.status(), self._clock.monotonic_s()
-        seen = status.term, status.lineage[-1]
-        if seen != self._seen or now_s >= self._next_s:
-            after = self._look(status, after, revision)
-            self._refuse_strange()
-            self._seen, self._next_s = seen, now_s + EVERY_S
+        leadership = status.term, status.lineage[-1]
+        if leadership != self._checked_leadership or now_s >= self._next_check_s:
+            after = self._check_listing(status, after, revision)
+            self._raise_on_foreign_changes()
+            self._checked_leadership, self._next_check_s = leadership, now_s + EVERY_S
         return after
 
     def look_again(self) -> None:
-        """The next `whole_after` looks, whenever it last did."""
-        self._next_s = 0.0
+        """Make the next call of `check_if_due` list the destination, even if it is not due."""
+        self._next_check_s = 0.0
 
-    def _refuse_strange(self) -> None:
-        found = self._backups.record(self._record)
-        if found is None or "stored_ms" not in found:
+    def _raise_on_foreign_changes(self) -> None:
+        record = self._backups.record(self._record_name)
+        if record is None or "stored_ms" not in record:
             return
         generation = self._replicator.status().lineage[-1].restore_id
-        is_same = (found["restore_id"], found["epoch"]) == (
+        is_current = (record["restore_id"], record["epoch"]) == (
             generation,
             self._replicator.machine.epoch,
         )
-        if is_same and not is_given_up(found["stored_ms"], self._accepted_ms()):
-            raise RecoveryError(f"{self._storage.name}: {found['text']}", hint=_HINT)
-        self._backups.change(self._record, lambda _: None)
+        if is_current and not is_given_up(record["stored_ms"], self._find_accepted_ms()):
+            raise RecoveryError(
+                f"{self._storage.name}: {record['text']}", hint=_FOREIGN_CHANGES_HINT
+            )
+        self._backups.change(self._record_name, lambda _: None)
 
-    def _look(self, status: RaftStatus, after: int, revision: int) -> int:
+    def _check_listing(self, status: RaftStatus, after: int, revision: int) -> int:
         generation = status.lineage[-1].number, status.lineage[-1].restore_id
         snapshot = newest_at(self._storage.name, self._backups.archives(), generation[0])
-        begins = max(after, snapshot.revision if snapshot else 0)  # nobody misses what is older
+        # Changes older than the newest snapshot are not needed.
+        needed_after = max(after, snapshot.revision if snapshot else 0)
         try:
-            listed = self._storage.list(names_up_to(status.cluster_id, begins))
-            pieces = own_pieces(listed, status.cluster_id, generation)
-        except StorageDenied:  # credentials that may only write
+            listed = self._storage.list(names_up_to(status.cluster_id, needed_after))
+            segments = own_pieces(listed, status.cluster_id, generation)
+        except StorageDenied:  # The credentials are write-only.
             return after
-        # After the listing: then this node has all that any leader had when it sent these.
-        self._replicator.read_barrier().result(_BARRIER_S)
+        # The barrier follows the listing, so this node has every entry that a leader had when it
+        # uploaded the listed segments.
+        self._replicator.read_barrier().result(_BARRIER_TIMEOUT_S)
         machine = self._replicator.machine
-        strange = beyond(pieces, machine.revision, self._accepted_ms(), machine.epoch)
-        whole, found = whole_after(pieces, begins, revision), dict[str, object]()
-        if strange is not None:
-            found = {
-                "text": f"changes up to revision {strange.says.revision} are there, of "
-                f"{rfc3339(strange.stored_ms)}, that this cluster does not have: it went back to "
-                "an older state, or a copy of it runs elsewhere",
-                "stored_ms": strange.stored_ms,
+        foreign = beyond(segments, machine.revision, self._find_accepted_ms(), machine.epoch)
+        chain_start, record = whole_after(segments, needed_after, revision), dict[str, object]()
+        if foreign is not None:
+            record = {
+                "text": f"the destination has changes up to revision {foreign.says.revision}, "
+                f"stored at {rfc3339(foreign.stored_ms)}, that this cluster does not have: the "
+                "cluster was rolled back to an older state, or a clone of it runs elsewhere",
+                "stored_ms": foreign.stored_ms,
                 "restore_id": generation[1],
                 "epoch": machine.epoch,
             }
-        elif whole > begins:
-            found = {"text": f"changes up to revision {whole} were there, and some are gone"}
-        if found:
-            log.error("%s: %s", self._storage.name, found["text"])
-        self._backups.change(self._record, lambda _: found or None)
-        return whole if whole > begins else after
+        elif chain_start > needed_after:
+            record = {
+                "text": f"some of the stored changes up to revision {chain_start} have disappeared"
+            }
+        if record:
+            log.error("%s: %s", self._storage.name, record["text"])
+        self._backups.change(self._record_name, lambda _: record or None)
+        return chain_start if chain_start > needed_after else after
 
-    def _accepted_ms(self) -> int:
+    def _find_accepted_ms(self) -> int:
         return past_of(self._backups.runs(), self._backups.archives()).accepted_ms
 
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """A piece of the cluster's own generation, and when the destination got it."""
+    """A change segment of the cluster's current generation, and when it was stored."""
 
     says: PieceName
     stored_ms: int
@@ -135,43 +151,48 @@ class Stored:
 def own_pieces(
     listed: Iterable[Listed], cluster_id: str, generation: tuple[int, str]
 ) -> list[Stored]:
-    """Those with the number and the restore id of `generation`."""
-    named = ((parse_piece_name(each.name), each.modified_ms) for each in listed)
+    """Return the listed segments of this cluster with the given generation and restore id."""
+    named = ((parse_piece_name(entry.name), entry.modified_ms) for entry in listed)
     return [
-        Stored(says, stored_ms)
-        for says, stored_ms in named
-        if says is not None
-        and says.cluster_id == cluster_id[:12]
-        and (says.generation, says.restore_id) == generation
+        Stored(parsed, stored_ms)
+        for parsed, stored_ms in named
+        if parsed is not None
+        and parsed.cluster_id == cluster_id[:12]
+        and (parsed.generation, parsed.restore_id) == generation
     ]
 
 
-def whole_after(pieces: Iterable[Stored], after: int, revision: int) -> int:
-    """The revision above which no change is missing there up to `revision`, which is as far as they
-    were sent. `after` when that is true of all that were sent, which begin there."""
-    for says in sorted((each.says for each in pieces), key=lambda says: -says.revision):
-        if says.revision < revision:
+def whole_after(segments: Iterable[Stored], after: int, revision: int) -> int:
+    """Return the revision after which the stored segments have no gap up to `revision`.
+
+    The uploaded segments cover the revisions greater than `after`, up to `revision`. The result is
+    `after` if all of them are still present.
+    """
+    for parsed in sorted((segment.says for segment in segments), key=lambda says: -says.revision):
+        if parsed.revision < revision:
             break
-        revision = min(revision, says.after)
+        revision = min(revision, parsed.after)
     return max(revision, after)
 
 
-def beyond(pieces: Iterable[Stored], revision: int, accepted_ms: int, epoch: int) -> Stored | None:
-    """The newest state there that a cluster at `revision` cannot have sent; None: there is none.
+def beyond(
+    segments: Iterable[Stored], revision: int, accepted_ms: int, epoch: int
+) -> Stored | None:
+    """Return the newest segment that a cluster at `revision` cannot have written, or None.
 
-    States of an `epoch` before the last restore into the cluster were given up with that, and what
-    is_given_up() says, too.
+    Segments are ignored if they predate `epoch`, because the last online restore discarded them, or
+    if `is_loss_accepted` is true for them.
     """
-    strange = (
-        each
-        for each in pieces
-        if each.says.revision > revision
-        and each.says.epoch >= epoch
-        and not is_given_up(each.stored_ms, accepted_ms)
+    foreign = (
+        segment
+        for segment in segments
+        if segment.says.revision > revision
+        and segment.says.epoch >= epoch
+        and not is_given_up(segment.stored_ms, accepted_ms)
     )
-    return max(strange, key=lambda each: each.says.revision, default=None)
+    return max(foreign, key=lambda each: each.says.revision, default=None)
 
 
 def is_given_up(stored_ms: int, accepted_ms: int) -> bool:
-    """Whether somebody has accepted an older state since a destination got something."""
+    """Check whether an operator accepted an older state after an object was stored."""
     return stored_ms <= accepted_ms + SKEW_MS

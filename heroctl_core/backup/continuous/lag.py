@@ -1,41 +1,144 @@
-"""What would be lost if the cluster burned now, for each destination. Pure."""
+"""Continuous backup lag: how far each destination is behind, and the resulting recovery point.
+
+This module performs no I/O.
+"""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import math
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from types import MappingProxyType
+from typing import Any
 
+from ...base.clock import rfc3339
 from ...catalogue.backup_records import Archive, Sent
+from ..recovery_point import RecoveryPoint, compute_snapshot_recovery_point
 
 
 @dataclass(frozen=True, slots=True)
 class Exposure:
-    """How far one destination is: it can bring back the state of `sent_revision`, of `sent_ms`.
-    Both are 0 while it has no snapshot of this generation; then all that this node knows waits.
+    """The continuous backup lag of one destination.
 
-    `waiting_since_ms` is when the oldest change was made that it lacks, None when it has all. Times
-    are the state's (Replicator.time_ms). The leader knows this to the second; another node goes by
-    what was on record up to a minute ago, so it can only say how much is exposed at most.
+    Times are the state machine's (`Replicator.time_ms`). The leader knows the lag to the second.
+    Other nodes use a record that is up to a minute old, so they know only an upper bound.
+
+    Attributes:
+        destination: The name of the destination.
+        waiting_since_ms: The time of the oldest change that it is missing, or None if it has all.
+        sent_revision: The newest revision that can be restored from it. This is 0 while it has no
+            snapshot of this generation, in which case every change counts as missing.
+        sent_ms: The time of that revision, or 0.
+        problem: The reason why uploads fail, as far as the leader knows.
     """
 
     destination: str
     waiting_since_ms: int | None
     sent_revision: int
     sent_ms: int
-    problem: str | None = None  # why it gets nothing, as far as the leader knows
+    problem: str | None = None
 
     def seconds_at(self, now_ms: int) -> float:
-        """The age of the oldest change that it lacks; 0 when none waits."""
+        """Return the age of the oldest change that the destination is missing, or 0."""
         if self.waiting_since_ms is None:
             return 0.0
         return max(0, now_ms - self.waiting_since_ms) / 1000
 
 
 def stored(sent: Sent | None, snapshot: Archive | None) -> tuple[int, int]:
-    """Revision and time of the newest state that a destination can bring back: that of its newest
-    `snapshot`, or of the changes that follow it. Zeros without one."""
+    """Return the revision and time of the newest state that a destination can restore.
+
+    That is the state of its newest `snapshot`, or of the segments that follow it without a gap.
+    Both values are 0 if there is no snapshot.
+    """
     if snapshot is None:
         return 0, 0
-    of_snapshot = snapshot.revision, snapshot.created_ms
+    snapshot_state = snapshot.revision, snapshot.created_ms
     if sent is None or snapshot.revision < sent.after:
-        return of_snapshot
-    return max(of_snapshot, (sent.revision, sent.time_ms))
+        return snapshot_state
+    return max(snapshot_state, (sent.revision, sent.time_ms))
+
+
+@dataclass(frozen=True, slots=True)
+class Outlook:
+    """The continuous backup lag of all destinations, as one node sees it.
+
+    Attributes:
+        exposures: The lag of each destination.
+        offsite: The names of the destinations that survive the loss of the site.
+        now_ms: The state machine's current time.
+        leads: Whether this node is the leader. On other nodes, the lag is an upper bound.
+        has_leader: Whether the cluster has a leader. Without one, nothing is uploaded.
+        conditions: The result of `find_conditions`.
+    """
+
+    exposures: tuple[Exposure, ...]
+    offsite: Collection[str]
+    now_ms: int
+    leads: bool
+    has_leader: bool
+    conditions: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def seconds(self) -> dict[str, float]:
+        """The lag of each destination in seconds, which is 0 if it has every change."""
+        return {lag.destination: lag.seconds_at(self.now_ms) for lag in self.exposures}
+
+    @property
+    def best(self) -> Exposure | None:
+        """The destination with the smallest lag, among the offsite ones if there are any."""
+        offsite = [lag for lag in self.exposures if lag.destination in self.offsite]
+
+        def sort_key(lag: Exposure) -> tuple[float, int, bool]:
+            is_conditional = lag.destination in self.conditions
+            return lag.seconds_at(self.now_ms), -lag.sent_revision, is_conditional
+
+        return min(offsite or self.exposures, key=sort_key, default=None)
+
+    @property
+    def text(self) -> str:
+        """A one-line summary of the recovery point."""
+        best = self.best
+        if best is None or not best.sent_revision:
+            return "no destination has the changes yet"
+        if not self.has_leader:
+            return f"changes are stored up to {rfc3339(best.sent_ms)}, at {best.destination}"
+        return recovery_point_of(self, (), (), self.offsite, self.now_ms, self.conditions).text
+
+    def to_json(self) -> dict[str, Any]:
+        """Serialize the lag summary for the API and the command line."""
+        return {
+            "text": self.text,
+            "at_most": not self.leads,
+            "destinations": {
+                lag.destination: {
+                    "lacks_s": round(lag.seconds_at(self.now_ms), 1),
+                    "stored_until": rfc3339(lag.sent_ms) if lag.sent_revision else None,
+                    "revision": lag.sent_revision,
+                    "offsite": lag.destination in self.offsite,
+                    "problem": lag.problem,
+                }
+                for lag in self.exposures
+            },
+        }
+
+
+def recovery_point_of(
+    summary: Outlook | None,
+    archives: Sequence[Archive],
+    destinations: Collection[str],
+    offsite: Collection[str],
+    now_ms: int,
+    conditions: Mapping[str, str] = MappingProxyType({}),
+) -> RecoveryPoint:
+    """Return the recovery point from continuous backup, or else from the newest snapshot.
+
+    If there are offsite destinations, only they count. `conditions` is the result of
+    `find_conditions`.
+    """
+    best = None if summary is None else summary.best
+    if summary is None or best is None or not best.sent_revision:
+        return compute_snapshot_recovery_point(archives, destinations, offsite, now_ms, conditions)
+    seconds = math.ceil(best.seconds_at(summary.now_ms))
+    condition = conditions.get(best.destination)
+    return RecoveryPoint(seconds, best.destination in offsite, not summary.leads, condition)

@@ -1,8 +1,8 @@
-"""Which piece a destination gets next, and when only a snapshot helps. Pure.
+"""Pure functions that decide which segment to upload next and when a new snapshot is needed.
 
-A destination has a chain: a snapshot, and all changes from then on. Where some of these are lost –
-memory and spool are bounded, a restore replaces the state – later pieces are sent all the same, and
-a snapshot of a later state makes a chain of them.
+Each destination holds a chain: a snapshot and all changes since. Changes can be lost before they
+are uploaded, because memory and the spool are bounded and a restore replaces the state. Later
+segments are still uploaded, and a newer snapshot turns them into a usable chain.
 """
 
 from __future__ import annotations
@@ -16,15 +16,19 @@ from typing import Final
 from ...catalogue.backup_records import Archive, CopyState, Run, RunState, Sent
 from ..scheduling import retry_after_ms
 
-ASKED_BY: Final = "continuous backup"  # who wants a snapshot, as people see it
+# The requester shown for snapshots that continuous backup starts.
+ASKED_BY: Final = "continuous backup"
 
 
 @dataclass(frozen=True, slots=True)
 class Spooled:
-    """A piece on this node's disk: what came above the revision `after`, up to `revision`. Times
-    are the state's: of its first change, and of its end."""
+    """A change segment in this node's spool.
 
-    name: str  # of its object
+    It holds the revisions greater than `after`, up to `revision`. `first_ms` and `time_ms` are the
+    state machine's times at its first change and at its end.
+    """
+
+    name: str  # The object name at the destinations.
     after: int
     revision: int
     first_ms: int
@@ -32,37 +36,39 @@ class Spooled:
     size_bytes: int
 
 
-def next_piece(sent: Sent, pieces: Iterable[Spooled]) -> Spooled | None:
-    """The piece that a destination gets after what it has; `pieces` ascend."""
-    return next((piece for piece in pieces if piece.revision > sent.revision), None)
+def next_piece(sent: Sent, segments: Iterable[Spooled]) -> Spooled | None:
+    """Return the next segment to upload, or None. `segments` is in ascending order."""
+    return next((segment for segment in segments if segment.revision > sent.revision), None)
 
 
-def with_piece(sent: Sent, piece: Spooled) -> Sent:
-    """What the destination has once it has that piece, too."""
-    if piece.revision <= sent.revision:
+def with_piece(sent: Sent, segment: Spooled) -> Sent:
+    """Return a destination's upload progress after it has also received `segment`."""
+    if segment.revision <= sent.revision:
         return sent
-    after = sent.after if piece.after <= sent.revision else piece.after
-    return Sent(after, piece.revision, piece.time_ms)
+    after = sent.after if segment.after <= sent.revision else segment.after
+    return Sent(after, segment.revision, segment.time_ms)
 
 
-def reach(sent: Sent, pieces: Iterable[Spooled]) -> int:
-    """Up to which revision these pieces leave nothing out for a destination."""
+def reach(sent: Sent, segments: Iterable[Spooled]) -> int:
+    """Return the highest revision that a destination can reach without a gap from `segments`."""
     revision = sent.revision
-    for piece in pieces:
-        if piece.after <= revision:
-            revision = max(revision, piece.revision)
+    for segment in segments:
+        if segment.after <= revision:
+            revision = max(revision, segment.revision)
     return revision
 
 
-def begins_after(sent: Sent, pieces: Iterable[Spooled], cut: int) -> int:
-    """The revision from which on the destination needs a snapshot to make a state of all that it
-    will get: `pieces`, and what comes above `cut`."""
-    sent = reduce(with_piece, pieces, sent)
-    return sent.after if cut <= sent.revision else cut
+def begins_after(sent: Sent, segments: Iterable[Spooled], flushed_revision: int) -> int:
+    """Return the lowest snapshot revision from which a destination's changes will have no gap.
+
+    The destination will receive `segments` and all changes after `flushed_revision`.
+    """
+    sent = reduce(with_piece, segments, sent)
+    return sent.after if flushed_revision <= sent.revision else flushed_revision
 
 
 def newest_at(destination: str, archives: Iterable[Archive], generation: int) -> Archive | None:
-    """The newest snapshot of that generation there; `archives` has the newest first."""
+    """Return a generation's newest snapshot at a destination. `archives` is newest first."""
     return next(
         (
             archive
@@ -78,8 +84,11 @@ def newest_at(destination: str, archives: Iterable[Archive], generation: int) ->
 def needs_snapshot(
     destination: str, after: int, archives: Iterable[Archive], generation: int
 ) -> bool:
-    """Whether no snapshot of the revision `after` or later is there, nor on its way. One that was
-    refused there has an alert of its own, and the next would be refused as well."""
+    """Check whether a destination has no stored or pending snapshot at or above revision `after`.
+
+    A snapshot whose upload failed also counts as present: it has its own alert, and another upload
+    would fail too.
+    """
     return not any(
         archive.generation == generation
         and archive.revision >= after
@@ -90,8 +99,10 @@ def needs_snapshot(
 
 
 def may_ask(runs: Sequence[Run], now_ms: int) -> bool:
-    """Whether a run can be asked for now; `runs` has the newest first. The schedule begins the
-    first one of a cluster, and tries again what failed of its own."""
+    """Check whether continuous backup may request a backup run now. `runs` is newest first.
+
+    The scheduler starts a cluster's first run and retries its own failed runs.
+    """
     if not runs or runs[0].state in (RunState.REQUESTED, RunState.RUNNING):
         return False
     last = runs[0]

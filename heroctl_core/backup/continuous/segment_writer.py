@@ -1,8 +1,11 @@
-"""What a node does for continuous backup beside sending: it cuts pieces while it leads, keeps on
-record how far each destination is, and asks for a snapshot where a chain has to begin anew.
+"""Write change segments on the leader and track the progress of each destination.
 
-A new leader goes on from the record, which is up to a minute old. What it sends twice does no harm:
-only committed rows are in pieces, and a restore takes of each only the revisions that it lacks.
+The writer also requests a snapshot when a destination needs a new chain. Uploads are done by
+`sender`.
+
+A new leader resumes from the replicated progress record, which is up to a minute old. Uploading
+changes twice is harmless: segments contain only committed rows, and a restore takes from each
+segment only the revisions that it is missing.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ from .spool import Spool
 
 T = TypeVar("T")
 
-_CALL_S: Final = 5.0
+_CALL_TIMEOUT_S: Final = 5.0
 _INTERVAL_S: Final = 1.0
 _RECORD_EVERY_S: Final = 60.0
 
@@ -44,8 +47,11 @@ log: Final = logging.getLogger("heroctl.backup")
 
 
 class Cutter:
-    """One thread calls `look`, `keep_up` and `expose`, each whatever became of the others;
-    `exposures` is for any."""
+    """A writer that turns the leader's change journal into spooled segments.
+
+    One thread calls `flush_if_due`, `run_maintenance` and `update_lag`, each regardless of whether
+    the others failed. Any thread may read `lags`.
+    """
 
     def __init__(
         self,
@@ -61,7 +67,7 @@ class Cutter:
         every_s: float,
     ) -> None:
         self.exposures: tuple[Exposure, ...] = ()
-        self.is_called = threading.Event()  # `look` is to be called at once
+        self.is_called = threading.Event()  # Set to have `flush_if_due` called immediately.
         self._replicator = replicator
         self._backups = backups
         self._keyring = keyring
@@ -72,120 +78,146 @@ class Cutter:
         self._node = node
         self._every_s = every_s
         self._since_ms = replicator.time_ms()
-        self._leads: tuple[object, ...] | None = None  # the term in which it began to cut
-        self._exposed: object = None  # what `exposures` was made of
-        self._is_full = False
-        self._cut = self._seen = 0  # revisions: of the newest piece, and looked at
-        self._rows_print = ""  # of the newest piece
-        self._segment_count = 0  # since the snapshot of the revision `_counted_from`
+        # The term and generation in which this node leads.
+        self._leadership: tuple[object, ...] | None = None
+        self._lag_inputs: object = None  # The inputs of the last `update_lag`.
+        self._is_journal_full = False
+        self._flushed_revision = self._examined_revision = (
+            0  # The last revision that was flushed, and the last one examined.
+        )
+        self._state_fingerprint = ""  # The state fingerprint at the newest segment.
+        self._segment_count = 0  # The segments written since the snapshot at `_counted_from`.
         self._counted_from = 0
-        self._next_cut_s = self._next_record_s = 0.0  # times of the monotonic clock
-        self._flush_until_s = 0.0  # until then another node may be waiting for the record
+        self._next_flush_s = self._next_record_s = 0.0  # These are monotonic times.
+        # Until then, another node may be waiting for the progress record.
+        self._flush_until_s = 0.0
 
-    def look(self, *, at_once: bool = False) -> bool:
-        """Cuts the piece that is due, `at_once` also before the interval is over; True when there
-        is something new to send. Nothing happens on a node that must not lead now."""
+    def look(self, *, force: bool = False) -> bool:
+        """Write pending changes to a new segment if the interval has elapsed or `force` is set.
+
+        Returns whether there may be something new to upload. Does nothing unless this node is the
+        active leader.
+        """
         if not may_lead(self._replicator):
-            self._leads = None
+            self._leadership = None
             return False
         status = self._replicator.status()
         term, is_new = (status.term, status.lineage[-1]), False
-        if self._leads != term:
-            self._take_over(status)
-            self._leads, is_new = term, True
+        if self._leadership != term:
+            self._resume_as_leader(status)
+            self._leadership, is_new = term, True
         request = self._backups.record(FLUSH)
         is_flush = request is not None and request["revision"] is None
-        if at_once or is_flush or self._is_full or self._clock.monotonic_s() >= self._next_cut_s:
-            is_new |= self._cut_due()
+        if (
+            force
+            or is_flush
+            or self._is_journal_full
+            or self._clock.monotonic_s() >= self._next_flush_s
+        ):
+            is_new |= self._flush_changes()
         if is_flush:
-            self._answer_flush(request)
+            self._confirm_flush_request(request)
         return is_new
 
-    def _answer_flush(self, request: object) -> None:
+    def _confirm_flush_request(self, request: object) -> None:
         """Record the flushed revision, unless a newer request has replaced this one."""
         self._flush_until_s = self._clock.monotonic_s() + FLUSH_TIMEOUT_S
         self._backups.change(
-            FLUSH, lambda kept: kept and kept | ({"revision": self._cut} if kept == request else {})
+            FLUSH,
+            lambda kept: (
+                kept and kept | ({"revision": self._flushed_revision} if kept == request else {})
+            ),
         )
 
     @property
     def wait_s(self) -> float:
-        """After how long `look` is to be called again."""
-        until_cut_s = self._next_cut_s - self._clock.monotonic_s()
-        return min(until_cut_s, _INTERVAL_S) if until_cut_s > 0 else _INTERVAL_S
+        """The number of seconds until `flush_if_due` should be called again."""
+        until_flush_s = self._next_flush_s - self._clock.monotonic_s()
+        return min(until_flush_s, _INTERVAL_S) if until_flush_s > 0 else _INTERVAL_S
 
-    def _call(self, function: Callable[[Journal], T]) -> T:
-        """The result of `function`, which gets the journal on the engine's thread."""
+    def _call_with_journal(self, function: Callable[[Journal], T]) -> T:
+        """Call `function` with the journal on the engine's thread, and return its result."""
         call = self._replicator.call
-        return call(lambda: function(self._replicator.machine.keep_journal())).result(_CALL_S)
+        return call(lambda: function(self._replicator.machine.keep_journal())).result(
+            _CALL_TIMEOUT_S
+        )
 
-    def _fill(self) -> None:
-        self._is_full = True
+    def _on_journal_full(self) -> None:
+        self._is_journal_full = True
         self.is_called.set()
 
-    def _kept(self) -> dict[str, Sent]:
-        """What is on record of each destination; up to a minute old while changes are sent."""
+    def _read_recorded_progress(self) -> dict[str, Sent]:
+        """Return each destination's replicated progress, which may be up to a minute old."""
         names = [sender.name for sender in self._senders]
-        found = {name: self._backups.record(CHANGES + name) for name in names}
-        return {name: sent_of(record) for name, record in found.items() if record is not None}
+        records = {name: self._backups.record(CHANGES + name) for name in names}
+        return {name: sent_of(record) for name, record in records.items() if record is not None}
 
-    def _take_over(self, status: RaftStatus) -> None:
-        """Goes on where the last leader was, by its record and by what this node's spool has."""
-        generation, kept = status.lineage[-1], self._kept()
+    def _resume_as_leader(self, status: RaftStatus) -> None:
+        """Resume after the previous leader, using its progress records and this node's spool."""
+        generation, recorded = status.lineage[-1], self._read_recorded_progress()
 
-        def begin(journal: Journal) -> int:
-            journal.on_full = self._fill
-            for sent in kept.values():
+        def prepare_journal(journal: Journal) -> int:
+            journal.on_full = self._on_journal_full
+            for sent in recorded.values():
                 journal.reach_back(sent.revision, sent.rows_print)
             return journal.floor
 
-        floor = self._call(begin)
+        floor = self._call_with_journal(prepare_journal)
         newest = max(
             (a.revision for a in self._backups.archives() if a.generation == generation.number),
             default=floor,
         )
-        counts = [(sent.counted_from, sent.segment_count) for sent in kept.values()]
+        counts = [(sent.counted_from, sent.segment_count) for sent in recorded.values()]
         self._counted_from, self._segment_count = max(counts, default=(0, 0))
-        self._trim()
+        self._delete_uploaded_segments()
         ends = []
         for sender in self._senders:
-            sent = kept.get(sender.name, Sent(newest, newest, 0))
+            sent = recorded.get(sender.name, Sent(newest, newest, 0))
             sender.go_on(sent)
             ends.append(reach(sent, self._spool.pieces))
-        self._cut = self._seen = min((end for end in ends if end >= floor), default=floor)
-        self._rows_print = ""
-        # What comes above it is cut anew: pieces of one node never overlap.
-        self._spool.drop(lambda piece: piece.revision > self._cut)
+        self._flushed_revision = self._examined_revision = min(
+            (end for end in ends if end >= floor), default=floor
+        )
+        self._state_fingerprint = ""
+        # Later changes are written again, because the segments of one node must not overlap.
+        self._spool.drop(lambda piece: piece.revision > self._flushed_revision)
 
-    def _cut_due(self) -> bool:
-        if self._seen == self._replicator.machine.revision:
+    def _flush_changes(self) -> bool:
+        if self._examined_revision == self._replicator.machine.revision:
             return False
-        self._next_cut_s = self._clock.monotonic_s() + self._every_s
-        self._is_full = False
-        taken = self._call(lambda journal: cut(self._replicator, journal, self._cut))
-        if taken.after > self._cut:
+        self._next_flush_s = self._clock.monotonic_s() + self._every_s
+        self._is_journal_full = False
+        captured = self._call_with_journal(
+            lambda journal: cut(self._replicator, journal, self._flushed_revision)
+        )
+        if captured.after > self._flushed_revision:
             log.warning(
-                "changes between revision %d and %d are in no piece: a snapshot has to come",
-                self._cut,
-                taken.after,
+                "changes between revisions %d and %d are not in any change segment, so a new "
+                "snapshot is needed",
+                self._flushed_revision,
+                captured.after,
             )
-            self._cut = taken.after
-        if taken.noted.events:
+            self._flushed_revision = captured.after
+        if captured.noted.events:
             try:
-                self._write(taken)
-            except (WrongKey, UsageError) as error:  # as the next time, too
-                log.warning("a snapshot has to come, changes are in no piece: %s", error)
-            self._cut = taken.revision
-        self._seen = taken.revision
-        self._rows_print = rows_print(taken.epoch, taken.fingerprints)
-        return bool(taken.noted.events)
+                self._write_segment(captured)
+            except (WrongKey, UsageError) as error:  # A retry would fail in the same way.
+                log.warning("cannot write a change segment, so a new snapshot is needed: %s", error)
+            self._flushed_revision = captured.revision
+        self._examined_revision = captured.revision
+        self._state_fingerprint = rows_print(captured.epoch, captured.fingerprints)
+        return bool(captured.noted.events)
 
-    def _write(self, taken: Cut) -> None:
-        piece, opened = piece_of(taken), self._keyring.opened
-        data = write_piece(piece, opened(taken.keyring), self._wrappers, opened)
-        name = piece_name(piece.head, sha256(data).hexdigest())
-        first_ms = taken.noted.times[0]
-        spooled = Spooled(name, taken.after, taken.revision, first_ms, taken.time_ms, len(data))
+    def _write_segment(self, captured: Cut) -> None:
+        segment, unwrap_keyring = piece_of(captured), self._keyring.opened
+        data = write_piece(
+            segment, unwrap_keyring(captured.keyring), self._wrappers, unwrap_keyring
+        )
+        name = piece_name(segment.head, sha256(data).hexdigest())
+        first_ms = captured.noted.times[0]
+        spooled = Spooled(
+            name, captured.after, captured.revision, first_ms, captured.time_ms, len(data)
+        )
         self._spool.add(spooled, data)
         self._reset_count_after_snapshot()
         self._segment_count += 1
@@ -197,106 +229,127 @@ class Cutter:
             self._counted_from, self._segment_count = newest, 0
 
     def keep_up(self) -> None:
-        """Puts on record how far each destination is, at most once a minute, and asks for a
-        snapshot where changes were lost before a destination had them, or the chain is long."""
-        self._trim()
-        if self._leads is None:
+        """Trim the spool, record upload progress, and request a snapshot if one is needed.
+
+        Progress is recorded at most once a minute, except during a flush. A snapshot is needed if
+        changes were lost before a destination received them, or if the chain of segments is long.
+        """
+        self._delete_uploaded_segments()
+        if self._leadership is None:
             return
         if not self._flush_until_s <= self._clock.monotonic_s() < self._next_record_s:
-            self._note()
+            self._record_progress()
         reason, now_ms = self._find_snapshot_reason(), self._replicator.clock_ms()
         if reason is not None and may_ask(self._backups.runs(), now_ms):
-            log.info("a snapshot is made: %s", reason)
+            log.info("requesting a snapshot: %s", reason)
             member_id = self._replicator.status().member_id
             run = Run(now_ms, now_ms, self._node, member_id, by_hand=True, by=ASKED_BY)
             self._backups.put_run(replace(run, state=RunState.REQUESTED))
 
     def _find_snapshot_reason(self) -> str | None:
-        if lacking := next(filter(self._needs_snapshot, self._senders), None):
-            return f"{lacking.name} has none that its changes follow"
+        if sender := next(filter(self._needs_snapshot, self._senders), None):
+            return f"{sender.name} has no base snapshot for its change segments"
         self._reset_count_after_snapshot()
         if self._segment_count >= limits.SEGMENTS_PER_SNAPSHOT:
-            return f"{self._segment_count} change segments follow the last one"
+            return f"{self._segment_count} change segments follow the last snapshot"
         return None
 
-    def _note(self) -> None:
-        kept, sent = self._kept(), self._sent()
-        for name, now in sent.items():
-            if self._rows_print and now.revision == self._cut:
-                now = replace(now, rows_print=self._rows_print)
-            if kept.get(name) != now:
-                now = replace(
-                    now, segment_count=self._segment_count, counted_from=self._counted_from
+    def _record_progress(self) -> None:
+        recorded, sent = self._read_recorded_progress(), self._current_progress()
+        for name, progress in sent.items():
+            if self._state_fingerprint and progress.revision == self._flushed_revision:
+                progress = replace(progress, rows_print=self._state_fingerprint)
+            if recorded.get(name) != progress:
+                progress = replace(
+                    progress, segment_count=self._segment_count, counted_from=self._counted_from
                 )
-                self._backups.change(CHANGES + name, _always(now))
+                self._backups.change(CHANGES + name, _make_constant_update(progress))
                 self._next_record_s = self._clock.monotonic_s() + _RECORD_EVERY_S
 
-    def _trim(self) -> None:
-        """Gives the disk of any node free of pieces that all destinations have by the record, and
-        of those from before a restore."""
-        lineage, pieces, kept = self._replicator.status().lineage, self._spool.pieces, self._kept()
-        if not pieces or not lineage:
+    def _delete_uploaded_segments(self) -> None:
+        """Delete spooled segments that every destination has or that predate a restore.
+
+        This runs on every node, and relies on the replicated progress records.
+        """
+        lineage, segments, recorded = (
+            self._replicator.status().lineage,
+            self._spool.pieces,
+            self._read_recorded_progress(),
+        )
+        if not segments or not lineage:
             return
-        behind = min(kept[s.name].revision if s.name in kept else 0 for s in self._senders)
+        confirmed_revision = min(
+            recorded[s.name].revision if s.name in recorded else 0 for s in self._senders
+        )
 
-        def is_done(piece: Spooled) -> bool:
-            says = parse_piece_name(piece.name)
-            is_ours = says is not None and says.restore_id == lineage[-1].restore_id
-            return piece.revision <= behind or not is_ours
+        def is_obsolete(segment: Spooled) -> bool:
+            parsed = parse_piece_name(segment.name)
+            is_ours = parsed is not None and parsed.restore_id == lineage[-1].restore_id
+            return segment.revision <= confirmed_revision or not is_ours
 
-        if is_done(pieces[0]):  # the oldest
-            self._spool.drop(is_done)
+        if is_obsolete(segments[0]):  # This is the oldest segment.
+            self._spool.drop(is_obsolete)
 
     def _needs_snapshot(self, sender: Sender) -> bool:
-        """After an outage not before the destination answers: it would be old by then."""
+        """Check whether a reachable destination needs a snapshot to start a new chain.
+
+        During an outage no snapshot is requested, because it would be old by the time it is
+        uploaded.
+        """
         if sender.sent is None or not sender.answers:
             return False
-        after = begins_after(sender.sent, self._spool.pieces, self._cut)
+        after = begins_after(sender.sent, self._spool.pieces, self._flushed_revision)
         generation = self._replicator.status().lineage[-1].number
         return needs_snapshot(sender.name, after, self._backups.archives(), generation)
 
     def expose(self) -> None:
-        """Publishes what each destination lacks."""
-        lineage, sent = self._replicator.status().lineage, self._sent()
+        """Recompute how far each backup destination is behind, and publish it in `lags`."""
+        lineage, sent = self._replicator.status().lineage, self._current_progress()
         problems = [sender.problem for sender in self._senders]
-        seen = self._replicator.machine.revision, sent, problems
-        if seen == self._exposed or not lineage:
+        inputs = self._replicator.machine.revision, sent, problems
+        if inputs == self._lag_inputs or not lineage:
             return
         archives, generation = self._backups.archives(), lineage[-1].number
-        there = {
+        restorable = {
             sender.name: stored(sent.get(sender.name), newest_at(sender.name, archives, generation))
             for sender in self._senders
         }
 
-        def waiting(journal: Journal) -> list[int | None]:
-            """Where the journal does not reach back, something may have changed at once."""
+        def find_oldest_missing_times(journal: Journal) -> list[int | None]:
+            """Return the time of the oldest change that each destination is missing.
+
+            If the journal does not reach back far enough, assume a change right after the stored
+            state.
+            """
             return [
                 journal.time_after(revision)
                 if time_ms and revision >= journal.floor
                 else time_ms or self._since_ms
-                for revision, time_ms in there.values()
+                for revision, time_ms in restorable.values()
             ]
 
         self.exposures = tuple(
-            Exposure(sender.name, since_ms, *there[sender.name], sender.problem)
-            for sender, since_ms in zip(self._senders, self._call(waiting), strict=True)
+            Exposure(sender.name, since_ms, *restorable[sender.name], sender.problem)
+            for sender, since_ms in zip(
+                self._senders, self._call_with_journal(find_oldest_missing_times), strict=True
+            )
         )
-        self._exposed = seen
+        self._lag_inputs = inputs
 
-    def _sent(self) -> dict[str, Sent]:
-        """What each destination has, as far as this node knows."""
-        if self._leads is None:
-            return self._kept()
-        return {each.name: each.sent for each in self._senders if each.sent is not None}
+    def _current_progress(self) -> dict[str, Sent]:
+        """Return each destination's progress: live on the leader, and as recorded elsewhere."""
+        if self._leadership is None:
+            return self._read_recorded_progress()
+        return {sender.name: sender.sent for sender in self._senders if sender.sent is not None}
 
 
-def _always(value: Sent) -> Callable[[object], Sent]:
+def _make_constant_update(value: Sent) -> Callable[[object], Sent]:
     return lambda _: value
 
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """The state at one moment, without its rows, and what came above the revision `after`."""
+    """The changes after revision `after`, with a summary of the state when they were captured."""
 
     status: RaftStatus
     after: int
@@ -307,15 +360,17 @@ class Cut:
     versions: Mapping[str, int]
     fingerprints: Mapping[str, int]
     audit: Audit
-    keyring: bytes | None  # its row
+    keyring: bytes | None  # The raw row of the keyring table.
     noted: Noted
 
 
 def cut(replicator: Replicator, journal: Journal, after: int) -> Cut:
-    """What came above `after`, or above the revision where the journal begins, if that is later. On
-    the engine's thread."""
+    """Capture the changes after revision `after`. Call this on the engine's thread.
+
+    If the journal starts later than `after`, the capture starts there.
+    """
     machine = replicator.machine
-    age_ms = replicator.time_ms() - machine.time_ms  # of the newest entry
+    age_ms = replicator.time_ms() - machine.time_ms  # This is the age of the newest entry.
     return Cut(
         replicator.status(),
         max(after, journal.floor),
@@ -331,25 +386,29 @@ def cut(replicator: Replicator, journal: Journal, after: int) -> Cut:
     )
 
 
-def piece_of(taken: Cut) -> Piece:
-    """The same as it is stored; for any thread."""
-    lineage = tuple((each.number, each.restore_id) for each in taken.status.lineage)
+def piece_of(captured: Cut) -> Piece:
+    """Build a change segment from captured changes. Any thread may call this."""
+    lineage = tuple(
+        (generation.number, generation.restore_id) for generation in captured.status.lineage
+    )
     return Piece(
-        PieceHead(taken.status.cluster_id, lineage, taken.epoch, taken.after, taken.revision),
-        taken.time_ms,
-        taken.real_ms,
-        taken.versions,
-        taken.audit.head(),
-        taken.fingerprints,
-        steps_of(taken.noted),
+        PieceHead(
+            captured.status.cluster_id, lineage, captured.epoch, captured.after, captured.revision
+        ),
+        captured.time_ms,
+        captured.real_ms,
+        captured.versions,
+        captured.audit.head(),
+        captured.fingerprints,
+        steps_of(captured.noted),
     )
 
 
 def steps_of(noted: Noted) -> tuple[Step, ...]:
-    """The changes of each revision, as a piece has them."""
+    """Group journal events by revision into the steps of a change segment."""
     steps: list[Step] = []
-    for (revision, kind, key, row, is_gone), time_ms in zip(*noted, strict=True):
-        changes: tuple[RowChange, ...] = ((kind, key, None if is_gone else row),)
+    for (revision, kind, key, row, is_deleted), time_ms in zip(*noted, strict=True):
+        changes: tuple[RowChange, ...] = ((kind, key, None if is_deleted else row),)
         if steps and steps[-1].revision == revision:
             changes = steps.pop().changes + changes
         steps.append(Step(revision, time_ms, changes))

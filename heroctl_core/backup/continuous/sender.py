@@ -1,4 +1,4 @@
-"""One destination of continuous backup: gets the pieces of the spool, one after the other."""
+"""Upload spooled change segments to one destination, in order."""
 
 from __future__ import annotations
 
@@ -19,14 +19,18 @@ from .inspection import EVERY_S, Inspection
 from .progress import Spooled, next_piece, with_piece
 from .spool import Spool
 
-_RETRY_S: Final = (1.0, 60.0)  # the first wait, doubled with each failure, and the longest
-_CHECK_EVERY_S: Final = 60.0  # providers charge for each request
+# The first retry delay, which doubles with each failure, and the maximum.
+_RETRY_S: Final = (1.0, 60.0)
+_CHECK_EVERY_S: Final = 60.0  # Providers charge for each request.
 
 log: Final = logging.getLogger("heroctl.backup")
 
 
 class Sender:
-    """Sends while this node may lead. One thread calls `send_due`."""
+    """An uploader of change segments to one destination, active while this node leads.
+
+    Only one thread may call `send_due`.
+    """
 
     def __init__(
         self,
@@ -36,85 +40,92 @@ class Sender:
         spool: Spool,
         clock: Clock,
     ) -> None:
-        """`storage` is the place for changes at a destination."""
+        """Set up uploads to `storage`, the destination's location for change segments."""
         self._replicator = replicator
         self._storage = storage
         self._spool = spool
         self._clock = clock
         self._lock = threading.Lock()
         self._sent: Sent | None = None
-        self._ahead: set[str] = set()  # pieces that were stored before their turn
-        self._newest = ""  # the piece that was stored last
-        self._to_check = ""  # the segment that the next check asks for
-        self._next_check_s = 0.0  # a time of the monotonic clock
-        self._denial = ""  # why the last check was denied, so that it is logged once
+        self._uploaded_early: set[str] = set()  # The segments that were uploaded out of order.
+        self._newest = ""  # The name of the segment that was uploaded last.
+        self._to_check = ""  # The segment that the next check will request.
+        self._next_check_s = 0.0  # This is a monotonic time.
+        self._denial = ""  # The reason why the last check was denied, so that it is logged once.
         self._inspection = Inspection(storage, replicator, backups, clock)
-        self._failure: str | None = None  # of the last try
+        self._failure: str | None = None  # The error of the last attempt.
         self._failures = 0
-        self._retry_s = 0.0  # a time of the monotonic clock
+        self._retry_at_s = 0.0  # This is a monotonic time.
 
     @property
     def name(self) -> str:
-        """Of the destination."""
+        """The name of the destination."""
         return self._storage.name
 
     @property
     def answers(self) -> bool:
-        """Whether the last try went well."""
+        """Whether the last upload or check succeeded."""
         return self._failure is None
 
     @property
     def problem(self) -> str | None:
-        """What somebody has to hear of: why the destination gets nothing, or what it has lost."""
+        """The reason why uploads fail, or the problem with the stored segments, or None."""
         return self._failure or self._inspection.trouble
 
     @property
     def sent(self) -> Sent | None:
-        """What the destination has; None before `go_on`."""
+        """The destination's upload progress, or None before `set_progress` is called."""
         return self._sent
 
     def go_on(self, sent: Sent | None) -> None:
-        """From now on the destination is taken to have that. After None nothing more is sent."""
+        """Set the progress from which uploads continue. None stops all uploads."""
         with self._lock:
             self._sent = sent
 
     def send_due(self) -> float | None:
-        """Sends what there is, and looks at what is there. After how many seconds it is to be
-        called again, unless there is a new piece before that; None: not before that."""
+        """Upload pending segments, and check the destination if that is due.
+
+        Returns the seconds until the next call, or None to wait indefinitely. In both cases, call
+        it again as soon as there is a new segment.
+        """
         is_first = True
-        while (before := self._sent) is not None:
-            piece = next_piece(before, self._spool.pieces)
-            if not may_lead(self._replicator):  # for a moment, perhaps
-                return _RETRY_S[0] if piece else EVERY_S
+        while (previous := self._sent) is not None:
+            segment = next_piece(previous, self._spool.pieces)
+            if not may_lead(self._replicator):  # This may be only temporary.
+                return _RETRY_S[0] if segment else EVERY_S
             now_s = self._clock.monotonic_s()
-            if now_s < self._retry_s:
-                return self._retry_s - now_s
+            if now_s < self._retry_at_s:
+                return self._retry_at_s - now_s
             try:
-                if piece and is_first and self._is_emptied():
+                if segment and is_first and self._is_stored_segment_missing():
                     self._inspection.look_again()
                 is_first = False
-                after = self._inspection.whole_after(before.after, before.revision)
-                if after != before.after:
-                    self._advance(before, replace(before, after=after))
+                after = self._inspection.whole_after(previous.after, previous.revision)
+                if after != previous.after:
+                    self._advance_progress(previous, replace(previous, after=after))
                     continue
-                if piece and piece.name not in self._ahead and not self._store(piece):
+                if (
+                    segment
+                    and segment.name not in self._uploaded_early
+                    and not self._upload_segment(segment)
+                ):
                     continue
             except HeroctlError as error:
-                self._failed(error)
+                self._record_failure(error)
                 continue
-            self._succeeded()
-            if piece is None:
+            self._record_success()
+            if segment is None:
                 return EVERY_S
-            self._newest = piece.name
-            self._ahead.discard(piece.name)
-            self._advance(before, with_piece(before, piece))
+            self._newest = segment.name
+            self._uploaded_early.discard(segment.name)
+            self._advance_progress(previous, with_piece(previous, segment))
         return None
 
-    def _is_emptied(self) -> bool:
+    def _is_stored_segment_missing(self) -> bool:
         """Return whether a stored segment is gone, using at most one request a minute.
 
-        This asks for the segment that was the newest at the previous check. The newest one of now
-        would miss a deletion that happened before its upload.
+        This requests the segment that was the newest at the previous check. Requesting the current
+        newest one would miss a deletion that happened before its upload.
         """
         now_s, name = self._clock.monotonic_s(), self._to_check or self._newest
         if not name or now_s < self._next_check_s:
@@ -131,40 +142,41 @@ class Sender:
         self._to_check, self._next_check_s = self._newest, now_s + _CHECK_EVERY_S
         return is_missing
 
-    def _store(self, piece: Spooled) -> bool:
-        """False when this node does not have the bytes any more.
+    def _upload_segment(self, segment: Spooled) -> bool:
+        """Upload a segment. Return False if the spool no longer has it.
 
-        A store that takes nothing twice refuses a piece whose first answer was lost, and who may
-        only write cannot look. It is there when the newest one is taken, and it is refused again.
+        A store that forbids overwrites denies the retry of an upload whose response was lost, and
+        write-only credentials cannot check for the object. The segment is therefore considered
+        stored if the store accepts the newest segment and then denies this one again.
         """
-        if (data := self._spool.read(piece)) is None:
+        if (data := self._spool.read(segment)) is None:
             return False
         try:
-            self._storage.put_bytes(piece.name, data)
+            self._storage.put_bytes(segment.name, data)
         except StorageDenied:
             newest = self._spool.pieces[-1]
-            if newest == piece or (later := self._spool.read(newest)) is None:
+            if newest == segment or (newest_data := self._spool.read(newest)) is None:
                 raise
-            self._storage.put_bytes(newest.name, later)
-            self._ahead.add(newest.name)
+            self._storage.put_bytes(newest.name, newest_data)
+            self._uploaded_early.add(newest.name)
             with suppress(StorageDenied):
-                self._storage.put_bytes(piece.name, data)
+                self._storage.put_bytes(segment.name, data)
         return True
 
-    def _advance(self, before: Sent, now: Sent) -> None:
+    def _advance_progress(self, previous: Sent, progress: Sent) -> None:
         with self._lock:
-            if self._sent is before:  # else somebody began anew meanwhile
-                self._sent = now
+            if self._sent is previous:  # Otherwise `set_progress` was called in the meantime.
+                self._sent = progress
 
-    def _failed(self, error: HeroctlError) -> None:
-        told = str(error).removeprefix(f"{self.name}: ")
-        if told != self._failure:  # not with each try of an outage
-            log.warning("%s gets no changes: %s", self.name, told)
+    def _record_failure(self, error: HeroctlError) -> None:
+        message = str(error).removeprefix(f"{self.name}: ")
+        if message != self._failure:  # Log each error once, not on every retry during an outage.
+            log.warning("cannot upload changes to %s: %s", self.name, message)
         first, longest = _RETRY_S
-        self._retry_s = self._clock.monotonic_s() + min(first * 2**self._failures, longest)
-        self._failures, self._failure = min(self._failures + 1, 16), told
+        self._retry_at_s = self._clock.monotonic_s() + min(first * 2**self._failures, longest)
+        self._failures, self._failure = min(self._failures + 1, 16), message
 
-    def _succeeded(self) -> None:
+    def _record_success(self) -> None:
         if self._failure is not None:
-            log.info("%s gets changes again", self.name)
+            log.info("uploading changes to %s works again", self.name)
         self._failures, self._failure = 0, None

@@ -1,5 +1,7 @@
-"""The threads of continuous backup: one that cuts pieces, one for each destination. They are beside
-those of snapshots, whose uploads may take an hour."""
+"""The threads of continuous backup: one writes segments, and one per destination uploads them.
+
+They are separate from the snapshot threads, whose uploads may take an hour.
+"""
 
 from __future__ import annotations
 
@@ -17,22 +19,22 @@ from .sender import Sender
 
 T = TypeVar("T")
 
-_RETRY_S: Final[float | None] = 30.0  # after a defect
-_CLOSE_TIMEOUT_S: Final = 2.0  # a destination that is silent must not hold the node
+_RETRY_S: Final[float | None] = 30.0  # The delay after an unexpected error.
+_CLOSE_TIMEOUT_S: Final = 2.0  # An unresponsive destination must not delay shutdown.
 
 log: Final = logging.getLogger("heroctl.backup")
 
 
 class Continuous:
-    """Sends the changes of one node's cluster while it leads, until it is closed."""
+    """The background service that uploads the cluster's changes while this node leads."""
 
-    def __init__(self, cutter: Cutter, senders: Sequence[Sender]) -> None:
-        self._cutter = cutter
+    def __init__(self, writer: Cutter, senders: Sequence[Sender]) -> None:
+        self._writer = writer
         self._senders = senders
-        self._closing, self._cut_all = threading.Event(), threading.Event()
+        self._closing, self._final_flush_done = threading.Event(), threading.Event()
         self._changed = {sender.name: threading.Event() for sender in senders}
-        jobs: dict[str, Callable[[], None]] = {"changes": self._cut}
-        jobs |= {f"changes-{each.name}": partial(self._send, each) for each in senders}
+        jobs: dict[str, Callable[[], None]] = {"changes": self._run_writer}
+        jobs |= {f"changes-{sender.name}": partial(self._run_sender, sender) for sender in senders}
         self._threads = [
             threading.Thread(target=job, name=f"heroctl-{name}", daemon=True)
             for name, job in jobs.items()
@@ -40,64 +42,66 @@ class Continuous:
 
     @property
     def exposures(self) -> tuple[Exposure, ...]:
-        """What each destination lacks, as of the last second."""
-        return self._cutter.exposures
+        """The backup lag of each destination, at most a second old."""
+        return self._writer.exposures
 
     def wake(self) -> None:
-        """Check for a flush request and refresh `exposures` now."""
-        self._cutter.is_called.set()
+        """Check for a flush request and refresh `lags` now."""
+        self._writer.is_called.set()
 
     def start(self) -> None:
-        """Begins to work."""
+        """Start the writer and uploader threads."""
         for thread in self._threads:
             thread.start()
 
     def close(self) -> None:
-        """Sends what there is, unless another node leads: that one does it. Returns when it is
-        done, or soon."""
+        """Upload pending changes if this node leads, and stop. Waits two seconds at most."""
         self._closing.set()
-        self._cutter.is_called.set()
-        until_s = time.monotonic() + _CLOSE_TIMEOUT_S
+        self._writer.is_called.set()
+        deadline_s = time.monotonic() + _CLOSE_TIMEOUT_S
         for thread in self._threads:
             if thread.is_alive():
-                thread.join(max(0.0, until_s - time.monotonic()))
-        for sender in self._senders:  # who comes next does what is left
+                thread.join(max(0.0, deadline_s - time.monotonic()))
+        for sender in self._senders:  # The next leader uploads whatever is left.
             sender.go_on(None)
 
-    def _cut(self) -> None:
+    def _run_writer(self) -> None:
         while not self._closing.is_set():
-            if _guarded(self._cutter.look, True):
+            if _call_logging_errors(self._writer.look, True):
                 self._wake_senders()
-            _guarded(self._cutter.keep_up, None)
-            _guarded(self._cutter.expose, None)
-            self._cutter.is_called.wait(self._cutter.wait_s)
-            self._cutter.is_called.clear()
-        _guarded(partial(self._cutter.look, at_once=True), False)
-        self._cut_all.set()
+            _call_logging_errors(self._writer.keep_up, None)
+            _call_logging_errors(self._writer.expose, None)
+            self._writer.is_called.wait(self._writer.wait_s)
+            self._writer.is_called.clear()
+        _call_logging_errors(partial(self._writer.look, force=True), False)
+        self._final_flush_done.set()
         self._wake_senders()
 
     def _wake_senders(self) -> None:
         for changed in self._changed.values():
             changed.set()
 
-    def _send(self, sender: Sender) -> None:
+    def _run_sender(self, sender: Sender) -> None:
         is_last, changed = False, self._changed[sender.name]
         while not is_last:
-            changed.clear()  # first: whoever sets it later than this is heard
-            is_last, before = self._cut_all.is_set(), sender.sent
-            wait_s = _guarded(sender.send_due, _RETRY_S)
+            changed.clear()  # Clear the event first, so that no later wake-up is missed.
+            is_last, before = self._final_flush_done.is_set(), sender.sent
+            wait_s = _call_logging_errors(sender.send_due, _RETRY_S)
             if sender.sent is not before:
-                self._cutter.is_called.set()  # it tells how far the destination is
+                self._writer.is_called.set()  # The writer recomputes the destination's lag.
             if not is_last:
                 changed.wait(wait_s)
 
 
-def _guarded(duty: Callable[[], T], failed: T) -> T:
-    """What it returns, `failed` after an error. A defect must not end continuous backup here."""
+def _call_logging_errors(task: Callable[[], T], fallback: T) -> T:
+    """Call `task` and return its result, or log the error and return `fallback`.
+
+    Even a bug must not stop continuous backup on this node.
+    """
     try:
-        return duty()
+        return task()
     except (HeroctlError, TimeoutError) as error:
-        log.warning("changes have to wait: %s", str(error) or "this node is too busy")
+        log.warning("continuous backup is delayed: %s", str(error) or "this node is too busy")
     except Exception:
-        log.exception("changes have to wait")
-    return failed
+        log.exception("continuous backup is delayed by an unexpected error")
+    return fallback

@@ -1,5 +1,7 @@
-"""Pieces on this node's disk that some destination still lacks: after a restart of the leader it
-goes on with them."""
+"""The on-disk queue of change segments that some destination has not received yet.
+
+A leader that restarts continues to upload from it.
+"""
 
 from __future__ import annotations
 
@@ -21,73 +23,77 @@ log: Final = logging.getLogger("heroctl.backup")
 
 
 class Spool:
-    """A folder with at most limits.SPOOL_BYTES. Any thread."""
+    """A directory of pending change segments, limited to `limits.SPOOL_BYTES`. Thread-safe."""
 
-    def __init__(self, folder: Path) -> None:
-        """Takes in what is there. FileFault."""
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        """Load the segments that are already in `directory`. Raises FileFault."""
+        self._directory = directory
         self._lock = threading.Lock()
-        with faults(folder):
-            folder.mkdir(mode=0o700, exist_ok=True)
-            files = {path: _spooled(path) for path in folder.iterdir()}
-            for path, piece in files.items():
-                if piece is None:  # a kill left it half written
+        with faults(directory):
+            directory.mkdir(mode=0o700, exist_ok=True)
+            files = {path: _parse_spool_file(path) for path in directory.iterdir()}
+            for path, segment in files.items():
+                if segment is None:  # The process was killed while writing this file.
                     path.unlink()
-        there = filter(None, files.values())
-        in_order = sorted(there, key=lambda piece: (piece.time_ms, piece.revision))
-        self.pieces = tuple(in_order)  # the newest last
+        complete = filter(None, files.values())
+        in_order = sorted(complete, key=lambda piece: (piece.time_ms, piece.revision))
+        self.pieces = tuple(in_order)  # The newest segment is last.
 
-    def add(self, piece: Spooled, data: bytes) -> None:
-        """Keeps one more, durably, after dropping the oldest beyond the limit. FileFault."""
-        self._make_room(piece.size_bytes)
-        write_atomic(self._path(piece), data)
+    def add(self, segment: Spooled, data: bytes) -> None:
+        """Store a segment durably, dropping the oldest ones to make room. Raises FileFault."""
+        self._make_room(segment.size_bytes)
+        write_atomic(self._segment_path(segment), data)
         with self._lock:
-            self.pieces = (*self.pieces, piece)
+            self.pieces = (*self.pieces, segment)
 
     def _make_room(self, size_bytes: int) -> None:
-        """Also leaves as much of the disk free as the pieces take: the node's log needs it."""
-        with faults(self._folder):
-            self._folder.mkdir(mode=0o700, exist_ok=True)  # somebody may have made room, too
-            most = min(limits.SPOOL_BYTES, disk_usage(self._folder).free) - size_bytes
-        sizes = accumulate(each.size_bytes for each in reversed(self.pieces))
-        if too_many := sum(size > most for size in sizes):
-            log.error("%d pieces of continuous backup were given up: no room is left", too_many)
-            self.drop(set(self.pieces[:too_many]).__contains__)
+        """Drop the oldest segments until `size_bytes` more fit.
 
-    def drop(self, is_done: Callable[[Spooled], bool]) -> None:
-        """Forgets those that nobody needs any more."""
+        The spool also leaves at least as much disk space free as it uses, because the Raft log
+        needs it.
+        """
+        with faults(self._directory):
+            # An operator may have deleted it to free up space.
+            self._directory.mkdir(mode=0o700, exist_ok=True)
+            budget_bytes = min(limits.SPOOL_BYTES, disk_usage(self._directory).free) - size_bytes
+        sizes = accumulate(spooled.size_bytes for spooled in reversed(self.pieces))
+        if excess := sum(size > budget_bytes for size in sizes):
+            log.error("dropped %d change segments because the spool is full", excess)
+            self.drop(set(self.pieces[:excess]).__contains__)
+
+    def drop(self, is_obsolete: Callable[[Spooled], bool]) -> None:
+        """Delete the spooled segments for which `is_obsolete` returns true."""
         with self._lock:
-            done = dict.fromkeys(filter(is_done, self.pieces))  # there may be 100 000
-            if done:
-                self.pieces = tuple(piece for piece in self.pieces if piece not in done)
-        for piece in done:
-            with faults(self._folder):
-                self._path(piece).unlink(missing_ok=True)
+            obsolete = dict.fromkeys(filter(is_obsolete, self.pieces))  # There may be 100,000.
+            if obsolete:
+                self.pieces = tuple(segment for segment in self.pieces if segment not in obsolete)
+        for segment in obsolete:
+            with faults(self._directory):
+                self._segment_path(segment).unlink(missing_ok=True)
 
-    def read(self, piece: Spooled) -> bytes | None:
-        """Its bytes; None when they are not there any more, or not what they were: it is dropped
-        then."""
-        says = parse_piece_name(piece.name)
+    def read(self, segment: Spooled) -> bytes | None:
+        """Return a segment's bytes. If its file is missing or damaged, drop it and return None."""
+        parsed = parse_piece_name(segment.name)
         try:
-            data = self._path(piece).read_bytes()
+            data = self._segment_path(segment).read_bytes()
         except OSError as error:
-            log.warning("%s cannot be read: %s", self._path(piece), error.strerror)
+            log.warning("%s cannot be read: %s", self._segment_path(segment), error.strerror)
         else:
-            if says is not None and sha256(data).hexdigest().startswith(says.sha256):
+            if parsed is not None and sha256(data).hexdigest().startswith(parsed.sha256):
                 return data
-            log.error("%s is damaged", self._path(piece))
-        self.drop(lambda each: each is piece)
+            log.error("%s is damaged", self._segment_path(segment))
+        self.drop(lambda each: each is segment)
         return None
 
-    def _path(self, piece: Spooled) -> Path:
-        return self._folder / f"{piece.first_ms}-{piece.time_ms}-{piece.name}"
+    def _segment_path(self, segment: Spooled) -> Path:
+        return self._directory / f"{segment.first_ms}-{segment.time_ms}-{segment.name}"
 
 
-def _spooled(path: Path) -> Spooled | None:
-    """What the name of a file says; None when it is no whole piece."""
+def _parse_spool_file(path: Path) -> Spooled | None:
+    """Describe a spool file from its name, or return None if it is not a complete segment."""
     first, _, rest = path.name.partition("-")
     last, _, name = rest.partition("-")
-    says = parse_piece_name(name)
-    if says is None:
+    parsed = parse_piece_name(name)
+    if parsed is None:
         return None
-    return Spooled(name, says.after, says.revision, int(first), int(last), path.stat().st_size)
+    return Spooled(name, parsed.after, parsed.revision, int(first), int(last), path.stat().st_size)

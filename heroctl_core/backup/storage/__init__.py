@@ -1,1 +1,1 @@
-"""Destinations for copies of snapshots: one interface, one adapter for each kind."""
+"""Backup destinations: the `Storage` interface and an adapter for each storage type."""

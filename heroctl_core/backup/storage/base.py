@@ -1,4 +1,4 @@
-"""What a destination for copies of snapshots can do, whatever it is made of."""
+"""The interface that every backup destination implements."""
 
 from __future__ import annotations
 
@@ -13,41 +13,43 @@ from ...state.names import has_hidden
 
 NAME_BYTES: Final = 200
 
-# Is told how many bytes more have gone through, perhaps on other threads but never on two at once.
-# What it raises ends the transfer.
+# A callback that receives the number of newly transferred bytes. It may be called from other
+# threads, but never concurrently. An exception from it aborts the transfer.
 Progress = Callable[[int], None]
 
 
-FULL_HINT: Final = "make room there, or keep less: heroctl snapshot prune shows what may go"
+FULL_HINT: Final = (
+    "free up space there, or keep fewer backups: heroctl snapshot prune shows what can be deleted"
+)
 
 
 def no_progress(_bytes: int) -> None:
-    """For callers that nobody watches."""
+    """Ignore a progress update. This is the default progress callback."""
 
 
 def is_object_name(name: str) -> bool:
-    """Whether an object may be called so at every destination."""
+    """Check whether `name` is a valid object name at every type of destination."""
     try:
         size_bytes = len(name.encode())
-    except UnicodeEncodeError:  # a file whose name is no UTF-8
+    except UnicodeEncodeError:  # The file name is not valid UTF-8.
         return False
     plain = "/" not in name and not has_hidden(name) and name not in ("", ".", "..")
     return plain and size_bytes <= NAME_BYTES and not name.endswith(PARTIAL)
 
 
 def check_object_name(name: str) -> str:
-    """`name`, when an object may be called so; UsageError otherwise."""
+    """Return `name` if it is a valid object name, or raise UsageError."""
     if not is_object_name(name):
         raise UsageError(
-            f"{name!r} is no name of an object",
-            hint=f"a name has no '/', at most {NAME_BYTES} bytes, and does not end in {PARTIAL}",
+            f"{name!r} is not a valid object name",
+            hint=f"a name must not contain '/', exceed {NAME_BYTES} bytes, or end in {PARTIAL}",
         )
     return name
 
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """One object as a listing shows it. `name` is without the destination's prefix."""
+    """An entry in a destination's listing. `name` excludes the destination's prefix."""
 
     name: str
     size_bytes: int
@@ -56,8 +58,11 @@ class Listed:
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """One object with what was stored beside it. `locked_until_ms`: nobody can delete it before, as
-    far as these credentials see it. `version`: its id where versions are kept."""
+    """The size, modification time and metadata of a stored object.
+
+    `locked_until_ms` is the end of its object lock, if these credentials can see one. `version` is
+    its version id, if the destination keeps versions.
+    """
 
     size_bytes: int
     modified_ms: int
@@ -67,16 +72,18 @@ class Head:
 
 
 class Storage(Protocol):
-    """One destination, for any thread. `head`, `get` and `delete` take the name of an object, or of
-    a version as `former` tells it.
+    """A backup destination. Implementations are thread-safe.
 
-    Every call may raise StorageDenied (credentials or rights) and StorageUnavailable (no or no
-    useful answer, after retries), and UsageError for a name that is_object_name() refuses.
+    `head`, `get` and `delete` take the name of an object, or that of a version from
+    `list_versions`.
+
+    Every call may raise StorageDenied (bad credentials or missing permissions), StorageUnavailable
+    (no usable response after retries), or UsageError (a name that `is_object_name` rejects).
     """
 
     @property
     def name(self) -> str:
-        """As configured, `near` for example."""
+        """The name of the destination in the configuration."""
 
     def put(
         self,
@@ -85,39 +92,49 @@ class Storage(Protocol):
         metadata: Mapping[str, str],
         progress: Progress = no_progress,
     ) -> None:
-        """Stores a whole file or nothing; an object of that name is replaced. Keys of `metadata`
-        are lower case, keys and values ASCII, 2 KB together. FileFault: `source` is unreadable."""
+        """Upload a file atomically, replacing any object with that name.
+
+        `metadata` must be ASCII with lowercase keys, and at most 2 KB in total. Raises FileFault if
+        `source` cannot be read.
+        """
 
     def put_bytes(self, name: str, data: bytes) -> None:
-        """Stores a small object whole or not at all, with one request whose digest the destination
-        compares. The same bytes may come twice, as after an answer that was lost."""
+        """Upload a small object atomically, in one request whose digest the destination checks.
+
+        The same bytes may be uploaded twice, for example after a lost response.
+        """
 
     def get(self, name: str, sink: BinaryIO, progress: Progress = no_progress) -> None:
-        """Writes the object's bytes, as they are stored. ObjectMissing."""
+        """Download an object's bytes unchanged into `sink`. Raises ObjectMissing."""
 
     def read_start(self, name: str, size_bytes: int) -> bytes:
         """Return the first bytes of an object, or all of a shorter one. Raises ObjectMissing."""
 
     def head(self, name: str) -> Head:
-        """Size, time and metadata. ObjectMissing."""
+        """Return an object's size, modification time and metadata. Raises ObjectMissing."""
 
     def has_versions(self) -> bool | None:
-        """Whether what is deleted or replaced can be brought back; None: it does not tell."""
+        """Return whether deleted or replaced objects are kept as versions, or None if unknown."""
 
     def sees_locks(self, name: str) -> bool | None:
-        """Whether head() tells of an object with versions until when it is locked; None: these
-        credentials do not even say whether the destination locks anything."""
+        """Return whether `head` can report the object lock of the versioned object `name`.
+
+        Returns None if these credentials cannot even tell whether the destination uses locks.
+        """
 
     def list(self, after: str = "") -> Iterator[Listed]:
-        """Every object right under the destination's prefix, ours or not, in the order of names;
-        only those behind `after`. Who stops early has asked for no more than a thousand too many.
+        """Yield the objects directly under the prefix whose names sort after `after`, in order.
 
-        Not what lies in a folder below, nor what has a name that no object of ours could have.
+        This includes objects that HeroCtl did not write, but not subdirectories or names that
+        `is_object_name` rejects. A caller that stops early has fetched at most 1,000 extra entries.
         """
 
     def former(self, after: str = "") -> Iterator[Listed]:
-        """The versions that are hidden, because the object was deleted or stored anew: its name,
-        VERSION and an id. Nothing where none are kept. Only names that sort after `after`."""
+        """Yield the noncurrent versions of deleted or replaced objects that sort after `after`.
+
+        Each name consists of the object's name, VERSION_SEPARATOR and the version id. Nothing is
+        yielded if the destination keeps no versions.
+        """
 
     def delete(self, name: str) -> None:
-        """Returns when there is no such object, also when there was none."""
+        """Delete an object. Deleting one that does not exist succeeds."""

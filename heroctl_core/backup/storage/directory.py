@@ -1,14 +1,14 @@
-"""A folder as a destination: on this machine, or where a disk or a share is mounted.
+"""A backup destination in a local directory or on a mounted disk or share.
 
-    FOLDER/NAME                 the object
-    FOLDER/metadata/NAME.json   what was stored beside it
-    FOLDER/changes/             the changes between two snapshots, in the same way
+    DIRECTORY/NAME                 an object
+    DIRECTORY/metadata/NAME.json   its metadata
+    DIRECTORY/changes/             the change segments, in the same layout
 
-Plain files, so that a folder that was copied with any tool is a destination again. The folder
-itself is never made: the one below a mount point is missing while nothing is mounted, and a copy
-that landed on the system's disk instead would be no copy.
+These are plain files, so a copy of the directory made with any tool is a valid destination.
+Metadata is not kept in extended attributes, because most copy tools lose them.
 
-What was stored beside an object is no extended attribute: most tools that copy a folder lose those.
+The top-level directory is never created. If it is missing, the disk may not be mounted, and a
+backup written to the system disk instead would give no protection.
 """
 
 from __future__ import annotations
@@ -42,13 +42,12 @@ _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
 class DirectoryStorage:
-    """The objects in `folder` below the destination's own folder `path`, or in that; see
-    base.Storage. The one below is made when it is needed."""
+    """A `Storage` in the directory `path`, or in a subdirectory that is created on demand."""
 
-    def __init__(self, name: str, path: Path, folder: str = "") -> None:
+    def __init__(self, name: str, path: Path, subdirectory: str = "") -> None:
         self.name = name
         self._root = path
-        self._path = path / folder
+        self._path = path / subdirectory
 
     def put(
         self,
@@ -57,34 +56,37 @@ class DirectoryStorage:
         metadata: Mapping[str, str],
         progress: Progress = no_progress,
     ) -> None:
-        """See base.Storage."""
-        target = self._file(name)
-        with faults(source), source.open("rb") as file, self._door():
-            self._make()
-            self._describe(name, metadata)  # first: no object is ever there without it
+        """Write the metadata file, then copy `source` into the directory atomically."""
+        target = self._object_path(name)
+        with faults(source), source.open("rb") as file, self._translate_errors():
+            self._ensure_subdirectory()
+            self._write_metadata(
+                name, metadata
+            )  # Write this first, so that no object lacks metadata.
             with AtomicFile(target) as copy:
-                give_to_owner(copy.partial, self._path)  # of the service, also when root puts it
+                # The service must own the file, even if root writes it.
+                give_to_owner(copy.partial, self._path)
                 while chunk := file.read(_CHUNK_BYTES):
                     copy.write(chunk)
                     progress(len(chunk))
 
     def put_bytes(self, name: str, data: bytes) -> None:
-        """See base.Storage."""
-        target = self._file(name)
-        with self._door():
-            self._make()
+        """Write a small object atomically, without a metadata file."""
+        target = self._object_path(name)
+        with self._translate_errors():
+            self._ensure_subdirectory()
             with AtomicFile(target) as copy:
                 give_to_owner(copy.partial, self._path)
                 copy.write(data)
 
     def get(self, name: str, sink: BinaryIO, progress: Progress = no_progress) -> None:
-        """See base.Storage."""
-        path = self._file(name)
-        with self._door(), faults(path):
+        """Copy an object's file into `sink`."""
+        path = self._object_path(name)
+        with self._translate_errors(), faults(path):
             file = path.open("rb")
         with file:
             while True:
-                with self._door(), faults(path):
+                with self._translate_errors(), faults(path):
                     chunk = file.read(_CHUNK_BYTES)
                 if not chunk:
                     return
@@ -92,60 +94,60 @@ class DirectoryStorage:
                 progress(len(chunk))
 
     def read_start(self, name: str, size_bytes: int) -> bytes:
-        """See base.Storage."""
-        path = self._file(name)
-        with self._door(), faults(path), path.open("rb") as file:
+        """Return up to `size_bytes` from the start of an object's file."""
+        path = self._object_path(name)
+        with self._translate_errors(), faults(path), path.open("rb") as file:
             return file.read(size_bytes)
 
     def head(self, name: str) -> Head:
-        """See base.Storage."""
-        path = self._file(name)
-        with self._door(), faults(path):
+        """Return the size, modification time and metadata of an object's file."""
+        path = self._object_path(name)
+        with self._translate_errors(), faults(path):
             status = path.stat()
-        return Head(status.st_size, status.st_mtime_ns // 1_000_000, self._metadata(name))
+        return Head(status.st_size, status.st_mtime_ns // 1_000_000, self._read_metadata(name))
 
     def has_versions(self) -> bool | None:
-        """See base.Storage."""
-        return None  # a file system that keeps old states is not asked
+        """Return None, because file system snapshots are not detected."""
+        return None
 
     def sees_locks(self, name: str) -> bool | None:
-        """See base.Storage."""
-        return True  # there are none
+        """Return True, because a directory has no object locks that could be hidden."""
+        return True
 
     def list(self, after: str = "") -> Iterator[Listed]:
-        """See base.Storage."""
+        """Yield the regular files whose names sort after `after`, in name order."""
         try:
-            with self._door(), faults(self._path):
+            with self._translate_errors(), faults(self._path):
                 # Path.iterdir would build an object for each of a week's segments.
                 names = [name for name in os.listdir(self._path) if name > after]  # noqa: PTH208
         except ObjectMissing:
-            return  # the folder below was not needed yet
+            return  # The subdirectory has not been created yet.
         for path in (self._path / name for name in sorted(filter(is_object_name, names))):
             try:
                 status = path.stat()
             except OSError as error:
                 if error.errno in _NO_FILE:
                     continue  # It was deleted meanwhile, or is a broken symbolic link.
-                raise self._unavailable(f"{path}: {error.strerror}") from error
+                raise self._unavailable_error(f"{path}: {error.strerror}") from error
             if path.is_file():
                 yield Listed(path.name, status.st_size, status.st_mtime_ns // 1_000_000)
 
     def former(self, after: str = "") -> Iterator[Listed]:
-        """See base.Storage."""
+        """Yield nothing, because a directory keeps no object versions."""
         return iter(())
 
     def delete(self, name: str) -> None:
-        """See base.Storage."""
-        path = self._file(name)
-        with self._door(), faults(path):
-            self._root.stat()  # fails while nothing is mounted there
-            # Nobody waits for the disk: retention deletes thousands, and finds anew what is back
-            # after a power cut.
+        """Delete an object's file and its metadata file, if they exist."""
+        path = self._object_path(name)
+        with self._translate_errors(), faults(path):
+            self._root.stat()  # This fails if the disk is not mounted.
+            # There is no fsync: retention deletes thousands of files, and deletes again any that
+            # reappear after a power failure.
             path.unlink(missing_ok=True)
-            self._beside(name).unlink(missing_ok=True)
+            self._metadata_path(name).unlink(missing_ok=True)
 
-    def _make(self) -> None:
-        """The folder below is there for good."""
+    def _ensure_subdirectory(self) -> None:
+        """Create the subdirectory durably, if this storage uses one."""
         if self._path == self._root:
             return
         with faults(self._path):
@@ -155,52 +157,59 @@ class DirectoryStorage:
                 pass
             else:
                 give_to_owner(self._path, self._root)
-        fsync_dir(self._root)  # each time: who made it may have been killed before this
+        # Always sync, because the creator may have been killed before it did.
+        fsync_dir(self._root)
 
-    def _file(self, name: str) -> Path:
+    def _object_path(self, name: str) -> Path:
         return self._path / check_object_name(name)
 
-    def _beside(self, name: str) -> Path:
+    def _metadata_path(self, name: str) -> Path:
         return self._path / METADATA_DIR / f"{name}.json"
 
-    def _describe(self, name: str, metadata: Mapping[str, str]) -> None:
-        path = self._beside(name)
+    def _write_metadata(self, name: str, metadata: Mapping[str, str]) -> None:
+        path = self._metadata_path(name)
         is_first = not path.parent.exists()
         with faults(path.parent):
             path.parent.mkdir(mode=0o700, exist_ok=True)
         write_atomic(path, dump_json(metadata))
         give_to_owner(path.parent if is_first else path, self._path)
 
-    def _metadata(self, name: str) -> dict[str, str]:
-        """What was stored beside an object; nothing when that is gone or no longer readable, as
-        if somebody had copied the object alone: its own manifest tells the same."""
+    def _read_metadata(self, name: str) -> dict[str, str]:
+        """Return an object's metadata, or an empty dict if its file is missing or unreadable.
+
+        The object is then treated as if it had been copied alone. Its manifest has the same
+        information.
+        """
         try:
-            data = read_private(self._beside(name), max_bytes=_METADATA_BYTES, any_mode=True)
+            data = read_private(self._metadata_path(name), max_bytes=_METADATA_BYTES, any_mode=True)
             return {key: str(value) for key, value in load_json(data).items()}
         except (FileFault, ValueError):
             return {}
 
     @contextmanager
-    def _door(self) -> Iterator[None]:
-        """Turns what the disk refuses into what a destination refuses."""
+    def _translate_errors(self) -> Iterator[None]:
+        """Convert file system errors raised inside the block into storage errors."""
         try:
             yield
         except (FileFault, Busy, UsageError) as error:
-            raise self._refusal(error) from error
+            raise self._to_storage_error(error) from error
 
-    def _refusal(self, error: FileFault | Busy | UsageError) -> StorageError:
+    def _to_storage_error(self, error: FileFault | Busy | UsageError) -> StorageError:
         code = error.__cause__.errno if isinstance(error.__cause__, OSError) else None
         if code == errno.ENOENT and self._root.is_dir():
-            return ObjectMissing(f"{self.name}: {error}", hint="look at what is there")
+            return ObjectMissing(
+                f"{self.name}: {error}",
+                hint="list the destination's backups: heroctl snapshot list",
+            )
         if code == errno.ENOENT:
-            return self._unavailable(f"there is no folder {self._root}")
+            return self._unavailable_error(f"directory {self._root} does not exist")
         if code in _FULL:
             text = f"{self.name}: the destination is full: {error}"
             return StorageUnavailable(text, hint=FULL_HINT)
         kind = StorageDenied if code in _DENIED else StorageUnavailable
         return kind(f"{self.name}: {error}", hint=error.hint)
 
-    def _unavailable(self, what: str) -> StorageUnavailable:
+    def _unavailable_error(self, problem: str) -> StorageUnavailable:
         return StorageUnavailable(
-            f"{self.name}: {what}", hint="mount the disk that it is on, or make the folder"
+            f"{self.name}: {problem}", hint="mount its disk, or create the directory"
         )

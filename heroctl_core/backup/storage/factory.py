@@ -1,4 +1,4 @@
-"""The adapter for each kind of destination that server.yaml can name."""
+"""Create the storage adapter for a destination configured in server.yaml."""
 
 from __future__ import annotations
 
@@ -16,24 +16,28 @@ from .s3_errors import Patience
 CHANGES: Final = "changes/"
 
 
-def open_storage(config: StorageConfig, patience: Patience = PATIENCE) -> Storage:
-    """The destination that `config` describes. Nobody is called before it is used."""
-    return _open(config, "", patience)
+def open_storage(config: StorageConfig, retry_policy: Patience = PATIENCE) -> Storage:
+    """Return the snapshot storage that `config` describes. No request is made until it is used."""
+    return _create_adapter(config, "", retry_policy)
 
 
-def open_changes(config: StorageConfig, patience: Patience = PATIENCE) -> Storage:
-    """Where the same destination keeps the changes between two snapshots: one folder below, which
-    no listing of the snapshots enters."""
-    return _open(config, CHANGES, patience)
+def open_changes(config: StorageConfig, retry_policy: Patience = PATIENCE) -> Storage:
+    """Return a destination's storage for change segments.
+
+    It is a subdirectory of the snapshot storage, so snapshot listings do not include it.
+    """
+    return _create_adapter(config, CHANGES, retry_policy)
 
 
-def _open(config: StorageConfig, folder: str, patience: Patience) -> Storage:
+def _create_adapter(config: StorageConfig, subdirectory: str, retry_policy: Patience) -> Storage:
     if config.type == "local" and config.path is not None:
-        return DirectoryStorage(config.name, config.path, folder)
+        return DirectoryStorage(config.name, config.path, subdirectory)
     if config.type == "s3" and config.bucket:
         try:
             check_bucket(config.bucket)
         except ValueError as error:
             raise ConfigError(f"backup.storage: {config.name}: {error}") from error
-        return S3Storage(replace(config, prefix=config.prefix + folder), patience)
-    raise ConfigError(f"backup.storage: {config.name} has the type {config.type}")
+        return S3Storage(replace(config, prefix=config.prefix + subdirectory), retry_policy)
+    raise ConfigError(
+        f"backup.storage: {config.name} is not a valid destination of type {config.type}"
+    )

@@ -1,5 +1,4 @@
-"""A bucket, or the part of one below a prefix, as a destination. boto3 is loaded when the first
-call is made."""
+"""A backup destination in an S3-compatible bucket. boto3 is imported on the first request."""
 
 from __future__ import annotations
 
@@ -23,27 +22,28 @@ if TYPE_CHECKING:
 
 PATIENCE: Final = Patience()
 _CHUNK_BYTES: Final = 1 << 20
-_FOREVER_MS: Final = 253_402_300_799_000  # the end of the year 9999: a legal hold has no end
+# A legal hold has no end, so use the end of the year 9999.
+_FOREVER_MS: Final = 253_402_300_799_000
 
 
 class S3Storage:
-    """The objects below `prefix` in a bucket; see base.Storage."""
+    """A `Storage` for the objects under a prefix in an S3-compatible bucket."""
 
-    def __init__(self, config: Storage, patience: Patience = PATIENCE) -> None:
+    def __init__(self, config: Storage, retry_policy: Patience = PATIENCE) -> None:
         self.name = config.name
         self._config = config
-        self._patience = patience
+        self._retry_policy = retry_policy
         self._lock = threading.Lock()
-        self._made: Client | None = None
+        self._cached_client: Client | None = None
 
     @property
     def _client(self) -> Client:
         from .s3_client import Client
 
         with self._lock:
-            if self._made is None:
-                self._made = Client(self._config, self._patience)
-            return self._made
+            if self._cached_client is None:
+                self._cached_client = Client(self._config, self._retry_policy)
+            return self._cached_client
 
     def put(
         self,
@@ -52,25 +52,25 @@ class S3Storage:
         metadata: Mapping[str, str],
         progress: Progress = no_progress,
     ) -> None:
-        """See base.Storage. An upload of that name that was cut off goes on."""
+        """Upload a file, resuming an interrupted multipart upload of the same name."""
         from .s3_upload import Upload
 
         check_object_name(name)
-        options = self._options(metadata)
-        with self._understood():
+        options = self._build_put_options(metadata)
+        with self._translate_invalid_responses():
             Upload(self._client, self._config.prefix, name, options, progress).run(source)
 
     def put_bytes(self, name: str, data: bytes) -> None:
-        """See base.Storage."""
+        """Upload a small object in one request, with its SHA-256 as metadata."""
         from .s3_upload import Upload
 
         check_object_name(name)
-        options = self._options({DIGEST: hashlib.sha256(data).hexdigest()})
-        with self._understood():
+        options = self._build_put_options({DIGEST: hashlib.sha256(data).hexdigest()})
+        with self._translate_invalid_responses():
             Upload(self._client, self._config.prefix, name, options, no_progress).run_once(data)
 
-    def _options(self, metadata: Mapping[str, str]) -> dict[str, object]:
-        """What is said with each new object, in the words of put_object."""
+    def _build_put_options(self, metadata: Mapping[str, str]) -> dict[str, object]:
+        """Return the `put_object` parameters for metadata and server-side encryption."""
         options: dict[str, object] = {"Metadata": dict(metadata)}
         if self._config.server_side_encryption:
             options["ServerSideEncryption"] = self._config.server_side_encryption
@@ -79,34 +79,34 @@ class S3Storage:
         return options
 
     def get(self, name: str, sink: BinaryIO, progress: Progress = no_progress) -> None:
-        """See base.Storage. After a cut it goes on behind the last byte that came."""
-        key = self._key(name)
-        done, tag = 0, ""
+        """Download an object into `sink`, resuming after the last byte if the connection breaks."""
+        key = self._key_parameters(name)
+        received_bytes, etag = 0, ""
 
-        def fetch(client: Any) -> None:
-            nonlocal done, tag
-            rest = {"Range": f"bytes={done}-", "IfMatch": tag} if done else {}
-            answer = client.get_object(Bucket=self._config.bucket, **key, **rest)
-            tag = answer["ETag"]
-            for chunk in answer["Body"].iter_chunks(_CHUNK_BYTES):
+        def download_remainder(client: Any) -> None:
+            nonlocal received_bytes, etag
+            rest = {"Range": f"bytes={received_bytes}-", "IfMatch": etag} if received_bytes else {}
+            response = client.get_object(Bucket=self._config.bucket, **key, **rest)
+            etag = response["ETag"]
+            for chunk in response["Body"].iter_chunks(_CHUNK_BYTES):
                 sink.write(chunk)
-                done += len(chunk)
+                received_bytes += len(chunk)
                 progress(len(chunk))
 
-        with self._understood():
-            self._client.attempt("get_object", key, fetch)
+        with self._translate_invalid_responses():
+            self._client.attempt("get_object", key, download_remainder)
 
     def read_start(self, name: str, size_bytes: int) -> bytes:
-        """See base.Storage. A server that ignores the range is cut off after those bytes."""
-        key = self._key(name)
+        """Return the first bytes of an object, stopping early if the server ignores the range."""
+        key = self._key_parameters(name)
 
-        def fetch(client: Any) -> bytes:
+        def download_range(client: Any) -> bytes:
             wanted = f"bytes=0-{size_bytes - 1}"
             try:
                 body = client.get_object(Bucket=self._config.bucket, Range=wanted, **key)["Body"]
             except client.exceptions.ClientError as error:
                 if error.response.get("Error", {}).get("Code") == "InvalidRange":
-                    return b""  # an empty object has no first byte
+                    return b""  # An empty object has no first byte.
                 raise
             data = b""
             with closing(body):
@@ -116,34 +116,36 @@ class S3Storage:
                         break
             return data[:size_bytes]
 
-        with self._understood():
-            return self._client.attempt("get_object", key, fetch)
+        with self._translate_invalid_responses():
+            return self._client.attempt("get_object", key, download_range)
 
     def head(self, name: str) -> Head:
-        """See base.Storage."""
-        key = self._key(name)
-        with self._understood():
+        """Return an object's size, modification time, metadata, lock and version id."""
+        key = self._key_parameters(name)
+        with self._translate_invalid_responses():
             try:
-                answer = self._client.call("head_object", **key)
+                response = self._client.call("head_object", **key)
             except ObjectMissing:
-                # A HEAD does not say whether the bucket is missing. Not by head_bucket: a key that
-                # is limited to the prefix may not ask for the bucket.
+                # A HEAD response does not say whether the bucket is missing, so check with a
+                # listing. A key that is limited to the prefix may not call head_bucket.
                 self._client.call("list_objects_v2", Prefix=self._config.prefix, MaxKeys=1)
                 raise
             except StorageDenied as denied:
                 raise self._explain_denial(key) or denied from None
-            version = answer.get("VersionId", "null")
+            version = response.get("VersionId", "null")
             return Head(
-                answer["ContentLength"],
-                _ms(answer["LastModified"]),
-                {key.lower(): value for key, value in answer["Metadata"].items()},
-                _locked_until_ms(answer),
+                response["ContentLength"],
+                _to_unix_ms(response["LastModified"]),
+                {key.lower(): value for key, value in response["Metadata"].items()},
+                _locked_until_ms(response),
                 None if version == "null" else version,
             )
 
     def _explain_denial(self, key: Mapping[str, str]) -> StorageDenied | None:
-        """Return the error for a GET of the object, if it is denied too. The response to a HEAD has
-        no body, so only a GET can say that the cause is a spending cap, for example."""
+        """Return the error for a GET of the object, if that is denied too.
+
+        A HEAD response has no body, so only a GET can reveal a cause such as a spending cap.
+        """
         try:
             self._client.call("get_object", Range="bytes=0-0", **key)["Body"].close()
         except StorageDenied as denied:
@@ -153,23 +155,26 @@ class S3Storage:
         return None
 
     def has_versions(self) -> bool | None:
-        """See base.Storage. Many servers do not know the question, or do not let everybody ask."""
+        """Return whether bucket versioning is enabled, or None if the server will not say."""
         try:
-            with self._understood():
+            with self._translate_invalid_responses():
                 return bool(self._client.call("get_bucket_versioning").get("Status") == "Enabled")
         except StorageError:
             return None
 
     def sees_locks(self, name: str) -> bool | None:
-        """See base.Storage. Without the rights to see them a HEAD says nothing of locks, and a
-        deletion hides what is locked."""
-        key, sees_all = self._key(name), True
-        with self._understood():
+        """Return whether the credentials can read object locks, or None if that is unknown.
+
+        Without those permissions, a HEAD response omits the lock, and deleting a locked object
+        hides it behind a delete marker.
+        """
+        key, sees_all = self._key_parameters(name), True
+        with self._translate_invalid_responses():
             for operation in ("get_object_retention", "get_object_legal_hold"):
                 try:
                     self._client.call(operation, **key)
                 except ObjectMissing:
-                    continue  # it is not locked so
+                    continue  # The object has no lock of this type.
                 except StorageDenied:
                     sees_all = False
             if sees_all:
@@ -177,112 +182,120 @@ class S3Storage:
             try:
                 self._client.call("get_object_lock_configuration")
             except ObjectMissing:
-                return True  # the bucket locks nothing
+                return True  # The bucket does not use object locks.
             except StorageDenied:
                 return None
         return False
 
     def list(self, after: str = "") -> Iterator[Listed]:
-        """See base.Storage. Not every store knows StartAfter."""
-        listed = self._below(self._listed_prefix(), after)
-        return (each for each in listed if each.name > after)
+        """Yield the objects after `after`, filtering locally for stores that ignore StartAfter."""
+        listed = self._list_prefix(self._find_listing_prefix(), after)
+        return (entry for entry in listed if entry.name > after)
 
-    def _listed_prefix(self) -> str:
-        """The prefix by which listings know what is stored. MinIO drops slashes at the start of a
-        key when it stores, reads and deletes, and not when it lists: below `/x/` it has nothing."""
-        typed = self._config.prefix
-        bare = typed.lstrip("/")
-        if bare == typed:
-            return typed
+    def _find_listing_prefix(self) -> str:
+        """Return the prefix under which listings show the stored objects.
+
+        MinIO strips leading slashes from a key when it stores, reads or deletes an object, but not
+        when it lists, so a listing of `/x/` is empty.
+        """
+        configured = self._config.prefix
+        bare = configured.lstrip("/")
+        if bare == configured:
+            return configured
         try:
-            if any(self._below(typed)):
-                return typed
-        except StorageDenied:  # it refuses to list two slashes
+            if any(self._list_prefix(configured)):
+                return configured
+        except StorageDenied:  # The store refuses to list a prefix with two slashes.
             return bare
-        found = next(self._below(bare), None)
+        first = next(self._list_prefix(bare), None)
         try:
-            if found is not None and self.head(found.name):
+            if first is not None and self.head(first.name):
                 return bare
-        except ObjectMissing:  # another store, where the two prefixes are two places
+        except ObjectMissing:  # In this store, the two prefixes are separate locations.
             pass
-        return typed
+        return configured
 
-    def _below(self, prefix: str, after: str = "") -> Iterator[Listed]:
+    def _list_prefix(self, prefix: str, after: str = "") -> Iterator[Listed]:
         page = {"Prefix": prefix, "Delimiter": "/"}
         if after:
             page["StartAfter"] = prefix + after
-        more = True
-        while more:
-            with self._understood():
-                answer = self._client.call("list_objects_v2", **page)
-                found = [
-                    Listed(o["Key"].removeprefix(prefix), o["Size"], _ms(o["LastModified"]))
-                    for o in answer.get("Contents", [])
+        is_truncated = True
+        while is_truncated:
+            with self._translate_invalid_responses():
+                response = self._client.call("list_objects_v2", **page)
+                entries = [
+                    Listed(o["Key"].removeprefix(prefix), o["Size"], _to_unix_ms(o["LastModified"]))
+                    for o in response.get("Contents", [])
                 ]
-                if more := answer["IsTruncated"]:
-                    last, following = page.get("ContinuationToken"), answer["NextContinuationToken"]
-                    if following == last:
-                        raise ValueError("the listing has no end")
-                    page["ContinuationToken"] = following
-            yield from (listed for listed in found if is_object_name(listed.name))
+                if is_truncated := response["IsTruncated"]:
+                    last, next_token = (
+                        page.get("ContinuationToken"),
+                        response["NextContinuationToken"],
+                    )
+                    if next_token == last:
+                        raise ValueError("the listing repeats the same page")
+                    page["ContinuationToken"] = next_token
+            yield from (listed for listed in entries if is_object_name(listed.name))
 
     def former(self, after: str = "") -> Iterator[Listed]:
-        """See base.Storage."""
-        prefix, more = self._listed_prefix(), True
+        """Yield the noncurrent object versions whose names sort after `after`."""
+        prefix, is_truncated = self._find_listing_prefix(), True
         page = {"KeyMarker": prefix + after} if after else {}
-        while more:
-            with self._understood():
-                asked = {"Prefix": prefix, "Delimiter": "/", **page}
+        while is_truncated:
+            with self._translate_invalid_responses():
+                parameters = {"Prefix": prefix, "Delimiter": "/", **page}
                 try:
-                    answer = self._client.call("list_object_versions", **asked)
+                    response = self._client.call("list_object_versions", **parameters)
                 except ObjectMissing:
-                    return  # the store does not know versions
-                found = [
+                    return  # The store does not support versions.
+                entries = [
                     Listed(
-                        each["Key"].removeprefix(prefix) + VERSION + each["VersionId"],
-                        each["Size"],
-                        _ms(each["LastModified"]),
+                        entry["Key"].removeprefix(prefix) + VERSION + entry["VersionId"],
+                        entry["Size"],
+                        _to_unix_ms(entry["LastModified"]),
                     )
-                    for each in answer.get("Versions", [])
-                    if not each["IsLatest"] and is_object_name(each["Key"].removeprefix(prefix))
+                    for entry in response.get("Versions", [])
+                    if not entry["IsLatest"] and is_object_name(entry["Key"].removeprefix(prefix))
                 ]
-                if more := answer["IsTruncated"]:
+                if is_truncated := response["IsTruncated"]:
                     last, markers = page, ("KeyMarker", "VersionIdMarker")
-                    page = {n: answer[f"Next{n}"] for n in markers if answer.get(f"Next{n}")}
+                    page = {n: response[f"Next{n}"] for n in markers if response.get(f"Next{n}")}
                     if page == last:
-                        raise ValueError("the listing has no end")
-            yield from (listed for listed in found if listed.name > after)
+                        raise ValueError("the listing repeats the same page")
+            yield from (listed for listed in entries if listed.name > after)
 
     def delete(self, name: str) -> None:
-        """See base.Storage. In a bucket with versions it hides the object, as S3 does; a version is
-        gone for good."""
-        key = self._key(name)
-        with self._understood():
+        """Delete an object or version.
+
+        In a versioned bucket, deleting an object only hides it. Deleting a version is permanent.
+        """
+        key = self._key_parameters(name)
+        with self._translate_invalid_responses():
             self._client.call("delete_object", **key)
 
     @contextmanager
-    def _understood(self) -> Iterator[None]:
-        """Turns an answer that boto3 or we cannot read into a refusal: other destinations may be
-        well."""
+    def _translate_invalid_responses(self) -> Iterator[None]:
+        """Convert a malformed response into StorageUnavailable for this destination alone."""
         try:
             yield
-        except (KeyError, ValueError, RecursionError) as error:  # the last: it redirects for ever
-            text = f"{self.name}: the server does not answer as S3 does: {error!r:.200}"
+        # An endless redirect causes the RecursionError.
+        except (KeyError, ValueError, RecursionError) as error:
+            text = f"{self.name}: the server sent an invalid S3 response: {error!r:.200}"
             raise StorageUnavailable(text, hint="check endpoint_url and the proxy") from error
 
-    def _key(self, name: str) -> dict[str, str]:
-        """How requests name an object, or a version of it."""
+    def _key_parameters(self, name: str) -> dict[str, str]:
+        """Return the request parameters that identify an object or one of its versions."""
         bare, _, version = name.partition(VERSION)
         key = {"Key": self._config.prefix + check_object_name(bare)}
         return {**key, "VersionId": version} if version else key
 
 
-def _ms(time: datetime) -> int:
+def _to_unix_ms(time: datetime) -> int:
     return int(time.timestamp() * 1000)
 
 
-def _locked_until_ms(answer: Mapping[str, Any]) -> int | None:
-    if answer.get("ObjectLockLegalHoldStatus") == "ON":
+def _locked_until_ms(response: Mapping[str, Any]) -> int | None:
+    if response.get("ObjectLockLegalHoldStatus") == "ON":
         return _FOREVER_MS
-    until = answer.get("ObjectLockRetainUntilDate")
-    return None if until is None else _ms(until)
+    until = response.get("ObjectLockRetainUntilDate")
+    return None if until is None else _to_unix_ms(until)

@@ -1,15 +1,16 @@
-"""One bucket as boto3 sees it: credentials, retries, and errors in our words. The door of boto3.
+"""The boto3 adapter: credentials, retries and error translation for one bucket.
 
-boto3's own checksums are off: over TLS they fail on most stores that are not AWS. In their place
-each body travels with Content-MD5, which the server compares, and a signature over its SHA-256.
+boto3's own checksums are disabled, because over TLS they fail on most stores other than AWS.
+Instead, each body is sent with Content-MD5, which the server checks, and with a signature over its
+SHA-256. AWS accepts this too, so all providers work the same way and there is no checksum setting
+to get wrong.
 
-AWS takes this older way as well. So there is one way for all providers, and no key for a checksum
-mode that somebody could set wrongly. Retries are ours, so that each try is signed anew, with
-credentials that may have changed, and so that silence and not duration ends a transfer.
+Retries are implemented here, so that each attempt is signed again with the current credentials, and
+so that a transfer times out on inactivity rather than on total duration.
 
-What the store compared when the bytes came is a better proof than a HEAD, which gives back the
-digest that we wrote beside the object; and it needs no right to read. So a copy counts that was
-stored with a key that may only write.
+The server's check on upload is better evidence than a HEAD request, which only echoes the digest
+that was stored as metadata, and it needs no read permission. A copy that was uploaded with a
+write-only key therefore counts as stored.
 """
 
 from __future__ import annotations
@@ -39,14 +40,14 @@ from .base import Progress
 from .s3_errors import KEY_HINT, Answer, Patience, Refusal, Then, refusal
 
 CONNECT_S: Final = 10
-_LOOK_AGAIN_S: Final = 60
+_CREDENTIAL_RELOAD_S: Final = 60
 _NO_CREDENTIALS: Final = (
     boto.NoCredentialsError,
     boto.PartialCredentialsError,
     boto.CredentialRetrievalError,
     boto.TokenRetrievalError,
 )
-_NO_ANSWER: Final = (
+_NO_RESPONSE: Final = (
     boto.ConnectionError,
     boto.HTTPClientError,
     boto.ResponseStreamingError,
@@ -57,32 +58,34 @@ T = TypeVar("T")
 
 
 class Body(io.BytesIO):
-    """The bytes of one request, which tell how far they were sent: each once, also when the
-    request is made again. What is read for the signature does not count."""
+    """A request body that reports upload progress.
+
+    Each byte is reported once, even if the request is retried. Reads for signing are not reported.
+    """
 
     def __init__(self, data: bytes, progress: Progress) -> None:
         super().__init__(data)
         self._progress = progress
-        self._told = 0
+        self._reported_bytes = 0
         self._is_signed = False
-        self.stopped: BaseException | None = None  # boto3 would hide this error
+        self.stopped: BaseException | None = None  # The callback's error, which boto3 would hide.
 
     def start(self) -> None:
-        """The request is made, once more perhaps."""
+        """Rewind the body for a new attempt at the request."""
         self.seek(0)
         self._is_signed = False
 
     def signed(self) -> None:
-        """From here on the bytes are read to be sent."""
+        """Mark the request as signed, so that further reads count as upload progress."""
         self._is_signed = True
 
     def read(self, size: int | None = -1, /) -> bytes:
         data = super().read(size)
-        new = self.tell() - self._told
-        if self._is_signed and new > 0:
-            self._told += new
+        new_bytes = self.tell() - self._reported_bytes
+        if self._is_signed and new_bytes > 0:
+            self._reported_bytes += new_bytes
             try:
-                self._progress(new)
+                self._progress(new_bytes)
             except BaseException as error:
                 self.stopped = error
                 raise
@@ -90,74 +93,81 @@ class Body(io.BytesIO):
 
 
 class Client:
-    """The bucket of one storage, for any thread."""
+    """A client for the bucket of one destination. Thread-safe."""
 
-    def __init__(self, config: Storage, patience: Patience) -> None:
+    def __init__(self, config: Storage, retry_policy: Patience) -> None:
         self._config = config
-        self._patience = patience
+        self._retry_policy = retry_policy
         self._lock = threading.Lock()
-        self._made: Any = None
-        self._made_s = 0.0
+        self._cached_client: Any = None
+        self._created_s = 0.0
         self._keys: tuple[str | None, str | None] = (None, None)
         provider = provider_of(config.provider, config.endpoint_url)
         self.connections = config.connections or provider.connections
 
     def call(self, operation: str, **parameters: object) -> dict[str, Any]:
-        """The server's answer to one operation of boto3's client; raises a StorageError."""
+        """Call a boto3 operation with retries and return its response. Raises StorageError."""
 
-        def ask(client: Any) -> dict[str, Any]:
+        def send_request(client: Any) -> dict[str, Any]:
             body = parameters.get("Body")
             if isinstance(body, Body):
                 body.start()
             try:
                 call = getattr(client, operation)
-                answer: dict[str, Any] = call(Bucket=self._config.bucket, **parameters)
+                response: dict[str, Any] = call(Bucket=self._config.bucket, **parameters)
             except boto.HTTPClientError as error:
                 if isinstance(body, Body) and body.stopped:
                     raise body.stopped from error
                 raise
-            return answer
+            return response
 
-        return self.attempt(operation, parameters, ask)
+        return self.attempt(operation, parameters, send_request)
 
-    def attempt(self, operation: str, about: Mapping[str, object], ask: Callable[[Any], T]) -> T:
-        """What `ask` gives for boto3's client, called again while `operation` may yet succeed; it
-        is `about` a Key, perhaps with a VersionId."""
-        key = str(about.get("Key", ""))
-        operation += "_version" if "VersionId" in about else ""
-        waits = list(self._patience.waits_s)
+    def attempt(
+        self, operation: str, target: Mapping[str, object], request: Callable[[Any], T]
+    ) -> T:
+        """Call `request` with the boto3 client, retrying errors that may be temporary.
+
+        `operation` and `target`, which may hold a Key and a VersionId, are used to classify errors.
+        """
+        key = str(target.get("Key", ""))
+        operation += "_version" if "VersionId" in target else ""
+        waits = list(self._retry_policy.waits_s)
         while True:
-            client = self._client()
+            client = self._get_client()
             try:
-                return ask(client)
+                return request(client)
             except (boto.BotoCoreError, boto.ClientError) as error:
-                refused = self._refusal(operation, key, error)
-                if refused.then is Then.RENEW and self._has_news(client):
+                failure = self._classify_exception(operation, key, error)
+                if failure.then is Then.RENEW and self._refresh_credentials(client):
                     continue
-                if refused.then is not Then.RETRY or not waits:
-                    raise refused.error from error
+                if failure.then is not Then.RETRY or not waits:
+                    raise failure.error from error
                 time.sleep(waits.pop(0) * random.uniform(0.5, 1.0))
 
-    def _client(self) -> Any:
+    def _get_client(self) -> Any:
         with self._lock:
-            if self._made is None:
-                self._keys, self._made_s = _credentials(self._config), time.monotonic()
-                self._made = self._make(*self._keys)
-            return self._made
+            if self._cached_client is None:
+                self._keys, self._created_s = _load_credentials(self._config), time.monotonic()
+                self._cached_client = self._create_client(*self._keys)
+            return self._cached_client
 
-    def _has_news(self, client: Any) -> bool:
-        """Whether the next call has other credentials than `client`. Those that the AWS tools find
-        are looked for once a minute: that takes 0.3 s, and many refusals may come in a row."""
-        keys = _credentials(self._config)
+    def _refresh_credentials(self, client: Any) -> bool:
+        """Discard `client` if the credentials have changed, and return whether they have.
+
+        Credentials from the default AWS chain are reloaded at most once a minute, because that
+        takes 0.3 seconds and many requests may be denied in a row.
+        """
+        keys = _load_credentials(self._config)
         with self._lock:
-            if self._made is client:
-                is_old = time.monotonic() - self._made_s > _LOOK_AGAIN_S
+            if self._cached_client is client:
+                is_old = time.monotonic() - self._created_s > _CREDENTIAL_RELOAD_S
                 if keys == self._keys and not (keys == (None, None) and is_old):
                     return False
-                self._made = None
+                self._cached_client = None
             return True
 
-    def _make(self, key_id: str | None, secret: str | None) -> Any:
+    def _create_client(self, key_id: str | None, secret: str | None) -> Any:
         config = self._config
         provider = provider_of(config.provider, config.endpoint_url)
         proxies = {"http": config.proxy_url, "https": config.proxy_url}
@@ -166,15 +176,16 @@ class Client:
             request_checksum_calculation="when_required",
             response_checksum_validation="when_required",
             s3={"addressing_style": config.addressing_style, "payload_signing_enabled": True},
-            retries={"mode": "standard", "total_max_attempts": 1},  # ours are in attempt()
+            # This class does its own retries.
+            retries={"mode": "standard", "total_max_attempts": 1},
             connect_timeout=CONNECT_S,
-            read_timeout=self._patience.silence_s or config.timeout_s,
+            read_timeout=self._retry_policy.silence_s or config.timeout_s,
             max_pool_connections=2 * self.connections,
             tcp_keepalive=True,
             proxies=proxies if config.proxy_url else None,
             user_agent_extra=f"heroctl/{__version__}",
         )
-        self._check_authority()
+        self._check_ca_file()
         try:
             client = boto3.Session().client(
                 "s3",
@@ -187,102 +198,109 @@ class Client:
             )
         except (boto.BotoCoreError, ValueError, OSError) as error:
             raise StorageDenied(
-                f"{config.name}: {error}", hint="check the keys of this storage"
+                f"{config.name}: {error}", hint="check this destination's settings in server.yaml"
             ) from error
-        client.meta.events.register_last("request-created.s3", _is_signed)
+        client.meta.events.register_last("request-created.s3", _mark_body_signed)
         return client
 
-    def _check_authority(self) -> None:
-        """StorageDenied for a ca_file that is none: the library would say that nobody answers."""
+    def _check_ca_file(self) -> None:
+        """Raise StorageDenied for a bad `ca_file`, which boto3 would report as no response."""
         path = self._config.ca_file
         try:
             if path is not None:
                 ssl.create_default_context(cafile=path)
         except OSError as error:
-            why = "has no certificate" if isinstance(error, ssl.SSLError) else error.strerror
-            text = f"{self._config.name}: ca_file {path}: {why}"
+            reason = "has no certificate" if isinstance(error, ssl.SSLError) else error.strerror
+            text = f"{self._config.name}: ca_file {path}: {reason}"
             raise StorageDenied(
-                text, hint="name the certificate of the store's authority"
+                text, hint="set ca_file to the certificate of the store's CA"
             ) from error
 
-    def _refusal(self, operation: str, key: str, error: Exception) -> Refusal:
+    def _classify_exception(self, operation: str, key: str, error: Exception) -> Refusal:
         name, url = self._config.name, f"s3://{self._config.bucket}/{key}"
         if isinstance(error, boto.ClientError):
-            return refusal(name, url, operation, _answer(error.response))
+            return refusal(name, url, operation, _parse_error_response(error.response))
         if isinstance(error, _NO_CREDENTIALS):
-            hint = "set access_key_id and secret_access_key, or what the AWS tools read"
+            hint = (
+                "set access_key_id and secret_access_key, or configure the standard AWS credentials"
+            )
             return Refusal(StorageDenied(f"{name}: there are no credentials for {url}", hint=hint))
         if isinstance(getattr(error, "kwargs", {}).get("error"), ValueError):
-            text = f"{name}: a key of this storage has a character that no key has"
-            return Refusal(StorageDenied(text, hint=KEY_HINT))  # and is not repeated
-        cause = _system_error(error)
+            text = f"{name}: the access key or its secret contains an invalid character"
+            # The message must not repeat the key.
+            return Refusal(StorageDenied(text, hint=KEY_HINT))
+        cause = _find_system_error(error)
         if isinstance(cause, ssl.SSLCertVerificationError):
             text = f"{name}: the certificate of the server is not valid: {cause.verify_message}"
-            why = cause.verify_message
-            whose = (
-                "its owner has to renew it"
-                if is_by_date(why)
-                else "name its authority with ca_file"
+            reason = cause.verify_message
+            advice = (
+                "the server's operator must renew it"
+                if is_by_date(reason)
+                else "set ca_file to the certificate of its CA"
             )
-            return Refusal(StorageUnavailable(text, hint=clock_first(why, whose)))
-        if isinstance(error, _NO_ANSWER):
-            words = str((cause and cause.strerror) or cause or error).lower()
-            text = f"{name}: no answer for {url} at {self._tried(error)}: {words}"
+            return Refusal(StorageUnavailable(text, hint=clock_first(reason, advice)))
+        if isinstance(error, _NO_RESPONSE):
+            detail = str((cause and cause.strerror) or cause or error).lower()
+            text = f"{name}: no response for {url} at {self._describe_endpoint(error)}: {detail}"
             hint = "check endpoint_url, the network and the proxy"
             return Refusal(StorageUnavailable(text, hint=hint), Then.RETRY)
-        return Refusal(StorageDenied(f"{name}: {error}", hint="check the keys of this storage"))
+        hint = "check this destination's settings in server.yaml"
+        return Refusal(StorageDenied(f"{name}: {error}", hint=hint))
 
-    def _tried(self, error: Exception) -> str:
-        """The address that did not answer: of the proxy, of the request, or of the client, without
-        what else stands in it."""
-        told = getattr(error, "kwargs", {})
-        known = (told.get("proxy_url"), told.get("endpoint_url"), self._client().meta.endpoint_url)
-        url = next(url for url in map(urlsplit, filter(None, known)) if url.netloc)
+    def _describe_endpoint(self, error: Exception) -> str:
+        """Return the scheme and host of the proxy or endpoint that failed, without credentials."""
+        details = getattr(error, "kwargs", {})
+        candidates = (
+            details.get("proxy_url"),
+            details.get("endpoint_url"),
+            self._get_client().meta.endpoint_url,
+        )
+        url = next(url for url in map(urlsplit, filter(None, candidates)) if url.netloc)
         return f"{url.scheme}://{url.netloc.rpartition('@')[2]}"
 
 
-def _is_signed(request: Any, **_: object) -> None:
-    """Hears of every request, last of all."""
+def _mark_body_signed(request: Any, **_: object) -> None:
+    """Mark a request's body as signed. This is the last `request-created` event handler."""
     if isinstance(request.body, Body):
         request.body.signed()
 
 
-def _credentials(config: Storage) -> tuple[str | None, str | None]:
-    """Access key and secret as configured; None twice: boto3 looks where the AWS tools do."""
+def _load_credentials(config: Storage) -> tuple[str | None, str | None]:
+    """Return the configured access key and secret. Two Nones select the default AWS chain."""
     key_id, secret = config.access_key_id, None
     if config.secret_access_key is not None:
-        secret = config.secret_access_key.value.strip()  # a block of YAML ends with a line break
+        secret = config.secret_access_key.value.strip()  # A YAML block scalar ends with a newline.
     if key_id is not None:
         key_id = key_id.strip()
     if config.access_key_id_file is not None:
-        key_id = _line(config, config.access_key_id_file)
+        key_id = _read_credential_file(config, config.access_key_id_file)
     if config.secret_access_key_file is not None:
-        secret = _line(config, config.secret_access_key_file)
+        secret = _read_credential_file(config, config.secret_access_key_file)
     return key_id, secret
 
 
-def _line(config: Storage, path: Path) -> str:
-    """What a file of one line says."""
+def _read_credential_file(config: Storage, path: Path) -> str:
+    """Read a credential from a one-line file, or raise StorageDenied."""
     try:
         return read_secret(path)
     except FileFault as error:
         raise StorageDenied(f"{config.name}: {error}", hint=error.hint or KEY_HINT) from error
 
 
-def _answer(response: Mapping[str, Any]) -> Answer:
-    """The facts of a refusal."""
-    told, facts = response.get("Error", {}), response.get("ResponseMetadata", {})
+def _parse_error_response(response: Mapping[str, Any]) -> Answer:
+    """Extract the status, code, message and clock skew from a boto3 error response."""
+    details, metadata = response.get("Error", {}), response.get("ResponseMetadata", {})
     try:
-        date = parsedate_to_datetime(facts["HTTPHeaders"]["date"])
+        date = parsedate_to_datetime(metadata["HTTPHeaders"]["date"])
         skew_s = time.time() - date.timestamp()
     except (KeyError, ValueError, TypeError):
         skew_s = 0.0
-    status = int(facts.get("HTTPStatusCode", 0))
-    return Answer(status, str(told.get("Code", status)), str(told.get("Message", "")), skew_s)
+    status = int(metadata.get("HTTPStatusCode", 0))
+    return Answer(status, str(details.get("Code", status)), str(details.get("Message", "")), skew_s)
 
 
-def _system_error(error: BaseException | None) -> OSError | None:
-    """What the system or TLS said, somewhere below the errors of the libraries."""
+def _find_system_error(error: BaseException | None) -> OSError | None:
+    """Return the OS or TLS error in an exception's chain of causes, or None."""
     while error is not None:
         if isinstance(error, OSError) and not isinstance(error, boto.BotoCoreError):
             return error

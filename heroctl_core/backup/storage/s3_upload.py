@@ -1,10 +1,11 @@
-"""Uploads to S3 that go on where they were cut off, also in another process.
+"""S3 uploads that resume after an interruption, even in another process.
 
-A file above PART_BYTES travels in parts of equal size. What arrived stays at the server until the
-upload is complete or dropped; a part counts as arrived when the server has the MD5 of our bytes.
+A file larger than PART_BYTES is uploaded in parts of equal size. The server keeps received parts
+until the upload is completed or aborted, so no local state is needed. A part is reused if the
+server reports the MD5 of the local bytes.
 
-boto3's own uploads cannot do that, have no Content-MD5 for a part, and choose how many travel at
-once. Nothing is written down here: the server knows its parts.
+boto3's managed uploads are not used, because they cannot resume, send no Content-MD5 for parts, and
+choose their own concurrency.
 """
 
 from __future__ import annotations
@@ -34,15 +35,15 @@ from ..object_metadata import DIGEST
 from .base import Progress
 from .s3_client import Body, Client
 
-PART_BYTES: Final = 8 << 20  # S3 wants 5 MiB or more
-_PARTS: Final = 10_000
-_STARTS_MAX: Final = 3  # a server may forget an upload while it is under way
-_ABANDONED: Final = timedelta(days=7)
+PART_BYTES: Final = 8 << 20  # S3 requires at least 5 MiB.
+_PARTS_MAX: Final = 10_000
+_STARTS_MAX: Final = 3  # A server may discard an upload that is in progress.
+_ABANDONED_AFTER: Final = timedelta(days=7)
 
 
 @dataclass(frozen=True, slots=True)
-class _File:
-    """The open file that is sent, and the size of its parts; read by many threads."""
+class _UploadFile:
+    """An open file that is uploaded in parts. Several threads read it concurrently."""
 
     path: Path
     fd: int
@@ -50,22 +51,25 @@ class _File:
 
     @property
     def part_bytes(self) -> int:
-        """Equal for all parts but the last: some stores refuse anything else."""
-        return max(PART_BYTES, -(-self.size_bytes // _PARTS))
+        """The size of every part except the last. Some stores reject unequal parts."""
+        return max(PART_BYTES, -(-self.size_bytes // _PARTS_MAX))
 
     def part(self, number: int) -> bytes:
-        """The bytes of a part, from 1."""
+        """Read the part with the given number, starting at 1."""
         offset = (number - 1) * self.part_bytes
-        wanted = min(self.part_bytes, self.size_bytes - offset)
-        data = os.pread(self.fd, wanted, offset)
-        if len(data) < wanted:
+        length = min(self.part_bytes, self.size_bytes - offset)
+        data = os.pread(self.fd, length, offset)
+        if len(data) < length:
             raise FileFault(f"{self.path} became shorter while it was sent")
         return data
 
 
 class Upload:
-    """One upload to the object PREFIX + NAME. `options`: metadata and encryption, in the words of
-    put_object. `progress` hears of each byte once, from one thread at a time."""
+    """An upload to the object `prefix + name`.
+
+    `options` holds the `put_object` parameters for metadata and encryption. `progress` is called
+    from one thread at a time, and counts each byte once.
+    """
 
     def __init__(
         self,
@@ -81,161 +85,191 @@ class Upload:
         self._options = options
         self._progress = progress
         self._lock = threading.Lock()
-        self._left_bytes = 0
-        self._errors: list[BaseException] = []  # the first one ends the other parts
+        self._remaining_bytes = 0
+        self._errors: list[BaseException] = []  # The first error aborts the other parts.
 
     def run(self, source: Path) -> None:
-        """Returns when the object is there."""
+        """Upload the file `source`, blocking until the object is stored."""
         with faults(source), source.open("rb") as opened:
-            file = _File(source, opened.fileno(), os.fstat(opened.fileno()).st_size)
-            self._left_bytes = file.size_bytes
-            self._drop_abandoned()
-            with self._unless_arrived(file.size_bytes):
-                self._send(file)
+            file = _UploadFile(source, opened.fileno(), os.fstat(opened.fileno()).st_size)
+            self._remaining_bytes = file.size_bytes
+            self._abort_abandoned_uploads()
+            with self._ignore_denial_if_stored(file.size_bytes):
+                self._upload_file(file)
 
     def run_once(self, data: bytes) -> None:
-        """The same for a small object, with one request."""
-        self._left_bytes = len(data)
-        with self._unless_arrived(len(data)):
-            self._put(data)
+        """Upload a small object in a single request."""
+        self._remaining_bytes = len(data)
+        with self._ignore_denial_if_stored(len(data)):
+            self._put_object(data)
 
-    def _send(self, file: _File) -> None:
+    def _upload_file(self, file: _UploadFile) -> None:
         if file.size_bytes <= PART_BYTES:
-            self._put(file.part(1))
+            self._put_object(file.part(1))
             return
-        upload_id, stored = self._cut_off()
+        upload_id, stored = self._find_interrupted_upload()
         for _ in range(_STARTS_MAX):
             try:
-                self._in_parts(file, upload_id or self._new(), stored)
+                self._upload_in_parts(file, upload_id or self._create_multipart_upload(), stored)
                 return
-            except ObjectMissing:  # the upload ended, or the server dropped it with all its parts
-                if self._has_arrived(file.size_bytes):
+            # The upload was completed, or the server discarded it with its parts.
+            except ObjectMissing:
+                if self._is_already_stored(file.size_bytes):
                     return
                 upload_id, stored = None, {}
-        raise StorageUnavailable(f"{self._name}: the upload was dropped {_STARTS_MAX} times")
+        raise StorageUnavailable(
+            f"{self._name}: the server discarded the upload {_STARTS_MAX} times"
+        )
 
-    def _put(self, data: bytes) -> None:
-        self._call("put_object", **self._body(data), **self._options)
+    def _put_object(self, data: bytes) -> None:
+        self._call_for_object("put_object", **self._build_body_parameters(data), **self._options)
 
     @contextmanager
-    def _unless_arrived(self, size_bytes: int) -> Iterator[None]:
-        """A refusal is none when the object is there: the store takes nothing twice, and its
-        answer was lost."""
+    def _ignore_denial_if_stored(self, size_bytes: int) -> Iterator[None]:
+        """Suppress StorageDenied inside the block if the object is already stored.
+
+        A store that forbids overwrites denies the retry of an upload whose response was lost.
+        """
         try:
             yield
         except StorageDenied:
-            if not self._has_arrived(size_bytes):
+            if not self._is_already_stored(size_bytes):
                 raise
 
-    def _has_arrived(self, size_bytes: int) -> bool:
-        """Whether the object is there as it is sent now, by its size and digest."""
+    def _is_already_stored(self, size_bytes: int) -> bool:
+        """Check whether the object is already stored with the expected size and digest."""
         metadata = cast("Mapping[str, str]", self._options["Metadata"])
         try:
-            head = self._call("head_object")
+            head = self._call_for_object("head_object")
         except StorageError:
             return False
-        found = {key.lower(): value for key, value in head["Metadata"].items()}
+        stored_metadata = {key.lower(): value for key, value in head["Metadata"].items()}
         return (
             DIGEST in metadata
-            and found.get(DIGEST) == metadata[DIGEST]
+            and stored_metadata.get(DIGEST) == metadata[DIGEST]
             and head["ContentLength"] == size_bytes
         )
 
-    def _new(self) -> str:
-        return str(self._call("create_multipart_upload", **self._options)["UploadId"])
+    def _create_multipart_upload(self) -> str:
+        return str(self._call_for_object("create_multipart_upload", **self._options)["UploadId"])
 
-    def _in_parts(self, file: _File, upload_id: str, stored: Mapping[int, str]) -> None:
-        def send(number: int) -> dict[str, object]:
+    def _upload_in_parts(
+        self, file: _UploadFile, upload_id: str, stored: Mapping[int, str]
+    ) -> None:
+        def upload_part(number: int) -> dict[str, object]:
             data = file.part(number)
             tag = stored.get(number)
             if tag is not None and tag.strip('"') == md5(data, usedforsecurity=False).hexdigest():
-                self._tell(len(data))
+                self._report_progress(len(data))
             else:
-                part = {"UploadId": upload_id, "PartNumber": number, **self._body(data)}
-                tag = self._call("upload_part", **part)["ETag"]
+                part = {
+                    "UploadId": upload_id,
+                    "PartNumber": number,
+                    **self._build_body_parameters(data),
+                }
+                tag = self._call_for_object("upload_part", **part)["ETag"]
             return {"PartNumber": number, "ETag": tag}
 
         count = -(-file.size_bytes // file.part_bytes)
         self._errors = []
-        parts = _sent(send, count, self._client.connections, self._errors)
-        self._call(
+        parts = _send_parts_in_parallel(upload_part, count, self._client.connections, self._errors)
+        self._call_for_object(
             "complete_multipart_upload", UploadId=upload_id, MultipartUpload={"Parts": parts}
         )
 
-    def _cut_off(self) -> tuple[str | None, dict[int, str]]:
-        """An upload of this object that did not end, and the tags of its parts by number."""
+    def _find_interrupted_upload(self) -> tuple[str | None, dict[int, str]]:
+        """Return the id and part ETags of an unfinished upload of this object, if there is one."""
         key = self._prefix + self._name
         try:
-            # By its full key: MinIO lists an upload for no other prefix.
-            found = [u["UploadId"] for u in self._unfinished(key) if u["Key"] == key]
-            return (found[-1], self._stored(found[-1])) if found else (None, {})
+            # Use the full key, because MinIO lists an upload under no shorter prefix.
+            upload_ids = [
+                u["UploadId"] for u in self._list_unfinished_uploads(key) if u["Key"] == key
+            ]
+            return (
+                (upload_ids[-1], self._list_uploaded_parts(upload_ids[-1]))
+                if upload_ids
+                else (None, {})
+            )
         except (StorageDenied, ObjectMissing):
-            return None, {}  # who may only write starts anew
+            return None, {}  # With write-only credentials, the upload starts from the beginning.
 
-    def _drop_abandoned(self) -> None:
-        """Drops uploads of this cluster that nobody went on with. Where that is not allowed, and at
-        stores that do not show them, the bucket's own rules tidy up."""
+    def _abort_abandoned_uploads(self) -> None:
+        """Abort this cluster's multipart uploads that were started more than a week ago.
+
+        If that is denied, or the store does not list them, the bucket's lifecycle rules must do it.
+        """
         try:
-            for upload in self._unfinished(self._prefix):
+            for upload in self._list_unfinished_uploads(self._prefix):
                 if self._is_abandoned(upload):
                     key, upload_id = upload["Key"], upload["UploadId"]
                     self._client.call("abort_multipart_upload", Key=key, UploadId=upload_id)
         except (StorageDenied, ObjectMissing):
             return
 
-    def _unfinished(self, prefix: str) -> Iterator[Mapping[str, Any]]:
-        """Every upload below a prefix that did not end, also of others."""
-        after, more = None, dict[str, object]()
-        while more != after:  # a store that does not know the markers gives its first page for ever
-            after = more
+    def _list_unfinished_uploads(self, prefix: str) -> Iterator[Mapping[str, Any]]:
+        """Yield the unfinished multipart uploads of all clients under a prefix."""
+        after, next_page = None, dict[str, object]()
+        while (
+            next_page != after
+        ):  # A store that ignores the markers returns its first page forever.
+            after = next_page
             listed = self._client.call("list_multipart_uploads", Prefix=prefix, **after)
             yield from listed.get("Uploads", [])
             if listed.get("IsTruncated"):
                 names = ("KeyMarker", "UploadIdMarker")
-                more = {name: listed[f"Next{name}"] for name in names if listed.get(f"Next{name}")}
+                next_page = {
+                    name: listed[f"Next{name}"] for name in names if listed.get(f"Next{name}")
+                }
 
-    def _stored(self, upload_id: str) -> dict[int, str]:
+    def _list_uploaded_parts(self, upload_id: str) -> dict[int, str]:
         stored: dict[int, str] = {}
         while True:
             after = max(stored, default=0)
-            listed = self._call("list_parts", UploadId=upload_id, PartNumberMarker=after)
+            listed = self._call_for_object("list_parts", UploadId=upload_id, PartNumberMarker=after)
             stored |= {part["PartNumber"]: part["ETag"] for part in listed.get("Parts", [])}
             if not listed.get("IsTruncated"):
                 return stored
 
     def _is_abandoned(self, upload: Mapping[str, Any]) -> bool:
-        ours, other = parse_name(self._name), parse_name(upload["Key"].removeprefix(self._prefix))
-        same_cluster = ours and other and ours.cluster_id == other.cluster_id
-        return bool(same_cluster) and datetime.now(UTC) - upload["Initiated"] > _ABANDONED
+        own_name, other = (
+            parse_name(self._name),
+            parse_name(upload["Key"].removeprefix(self._prefix)),
+        )
+        same_cluster = own_name and other and own_name.cluster_id == other.cluster_id
+        return bool(same_cluster) and datetime.now(UTC) - upload["Initiated"] > _ABANDONED_AFTER
 
-    def _call(self, operation: str, **parameters: object) -> dict[str, Any]:
+    def _call_for_object(self, operation: str, **parameters: object) -> dict[str, Any]:
         return self._client.call(operation, Key=self._prefix + self._name, **parameters)
 
-    def _body(self, data: bytes) -> dict[str, object]:
+    def _build_body_parameters(self, data: bytes) -> dict[str, object]:
         digest = md5(data, usedforsecurity=False).digest()
-        return {"Body": Body(data, self._tell), "ContentMD5": b64encode(digest).decode()}
+        return {"Body": Body(data, self._report_progress), "ContentMD5": b64encode(digest).decode()}
 
-    def _tell(self, sent_bytes: int) -> None:
+    def _report_progress(self, sent_bytes: int) -> None:
         if self._errors:
             raise Interrupted("another part of the upload failed")
-        with self._lock:  # a part that was sent twice counts once
-            new = min(sent_bytes, self._left_bytes)
-            self._left_bytes -= new
-            self._progress(new)
+        with self._lock:  # A part that is sent twice is counted once.
+            new_bytes = min(sent_bytes, self._remaining_bytes)
+            self._remaining_bytes -= new_bytes
+            self._progress(new_bytes)
 
 
-def _sent(
-    send: Callable[[int], dict[str, object]], count: int, at_once: int, errors: list[BaseException]
+def _send_parts_in_parallel(
+    send: Callable[[int], dict[str, object]],
+    count: int,
+    concurrency: int,
+    errors: list[BaseException],
 ) -> list[object]:
-    """What `send` gives for each part from 1 to `count`; the first of `errors` ends it.
+    """Call `send` in parallel for parts 1 to `count` and return the results in order.
 
-    In daemon threads: Python waits for those of concurrent.futures when a process ends, and a
-    server that is silent for a minute would hold a node's shutdown for as long.
+    The first entry in `errors` stops the remaining parts and is raised. Daemon threads are used
+    because Python waits for `concurrent.futures` threads at exit, so an unresponsive server would
+    delay the node's shutdown.
     """
     numbers, lock = iter(range(1, count + 1)), threading.Lock()
     parts: dict[int, dict[str, object]] = {}
 
-    def work() -> None:
+    def upload_remaining_parts() -> None:
         while not errors:
             with lock:
                 number = next(numbers, None)
@@ -243,17 +277,20 @@ def _sent(
                 return
             try:
                 parts[number] = send(number)
-            except BaseException as error:  # noqa: BLE001 – raised below, for the caller
+            except BaseException as error:  # noqa: BLE001 – re-raised below in the calling thread
                 errors.append(error)
 
-    threads = [threading.Thread(target=work, name="upload", daemon=True) for _ in range(at_once)]
+    threads = [
+        threading.Thread(target=upload_remaining_parts, name="upload", daemon=True)
+        for _ in range(concurrency)
+    ]
     for thread in threads:
         thread.start()
     try:
         for thread in threads:
             thread.join()
     except KeyboardInterrupt as error:
-        errors.append(error)  # the file is closed now: nobody may read on
+        errors.append(error)  # The file is about to be closed, so the threads must stop reading.
     if errors:
         raise errors[0]
     return [parts[number] for number in sorted(parts)]

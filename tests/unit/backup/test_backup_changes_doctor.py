@@ -23,7 +23,7 @@ WEEKLY = Backup(schedule="0 3 * * 0", continuous=Continuous(keep_days=3))
         ((), "ok", "changes can be stored, listed and deleted", ""),
         (("put",), "fail", "no put", "allow put"),
         (("list",), "warn", "changes can be stored; no list", "a second cluster"),
-        (("delete",), "warn", "no delete", "what is in changes/ after 10 days, no earlier"),
+        (("delete",), "warn", "no delete", "objects in changes/ after 10 days, no earlier"),
         (("list", "delete"), "ok", "nothing else is allowed", "after 10 days, no earlier"),
     ],
 )

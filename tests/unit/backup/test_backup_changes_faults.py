@@ -263,7 +263,7 @@ def test_a_node_that_is_too_busy_says_so(
     running = service.Continuous(node.cutter, [*node.senders.values()])
     running.start()
     running.close()
-    assert caplog.messages[0] == "changes have to wait: this node is too busy"
+    assert caplog.messages[0] == "continuous backup is delayed: this node is too busy"
 
 
 def test_stored_segments_are_checked_at_most_once_a_minute(

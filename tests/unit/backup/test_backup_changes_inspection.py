@@ -74,7 +74,7 @@ def test_it_looks_before_the_first_piece_and_every_hour(
     storage.delete(piece(shop, 5, 10))
     shop.clock.advance(EVERY_S)
     assert inspection.whole_after(0, 20) == 10
-    assert inspection.trouble == "changes up to revision 10 were there, and some are gone"
+    assert inspection.trouble == "some of the stored changes up to revision 10 have disappeared"
     shop.clock.advance(EVERY_S)
     assert inspection.whole_after(10, 20) == 10
     assert (storage.listings, inspection.trouble) == (3, None)
@@ -103,7 +103,7 @@ def test_a_cluster_that_went_back_sends_nothing_until_somebody_decides(
         with pytest.raises(RecoveryError, match=r"far: changes up to revision 50 .* 2026-12-16T03"):
             inspection.whole_after(0, 20)
     assert storage.listings == 1
-    assert inspection.trouble is not None and "a copy of it runs elsewhere" in inspection.trouble
+    assert inspection.trouble is not None and "a clone of it runs elsewhere" in inspection.trouble
     grow(shop, 60)
     inspection = Inspection(storage, shop.replicator, shop.backups, shop.clock)
     with pytest.raises(RecoveryError, match="revision 50"):

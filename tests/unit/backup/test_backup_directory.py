@@ -30,9 +30,11 @@ def test_a_folder_that_is_gone_is_no_empty_destination(tmp_path: Path, source: P
         lambda: list(storage.list()),
         lambda: storage.delete("a"),
     ):
-        with pytest.raises(StorageUnavailable, match=r"usb: there is no folder .*backups") as told:
+        with pytest.raises(
+            StorageUnavailable, match=r"usb: directory .*backups does not exist"
+        ) as told:
             call()
-        assert told.value.hint == "mount the disk that it is on, or make the folder"
+        assert told.value.hint == "mount its disk, or create the directory"
     assert not (tmp_path / "mnt").exists()
 
 
@@ -68,7 +70,7 @@ def test_changes_need_the_folder_of_the_destination(tmp_path: Path) -> None:
     disk = tmp_path / "backups"
     storage = DirectoryStorage("usb", disk, "changes/")
     for call in (lambda: storage.put_bytes("a", b"1"), lambda: list(storage.list())):
-        with pytest.raises(StorageUnavailable, match=r"usb: there is no folder .*/backups\n"):
+        with pytest.raises(StorageUnavailable, match=r"usb: directory .*/backups does not exist\n"):
             call()
     assert not disk.exists()
     disk.mkdir()

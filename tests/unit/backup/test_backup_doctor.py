@@ -62,7 +62,7 @@ def test_a_missing_right_to_delete_is_a_warning(tmp_path: Path) -> None:
     storage = MemoryStorage()
     storage.failures["delete"] = DENIED
     [text] = levels(check_destination(storage, [], SystemClock()), "warn")
-    assert "s3:DeleteObject" in text and "old backups stay" in text
+    assert "s3:DeleteObject" in text and "old backups and the probe object" in text
 
 
 @pytest.mark.parametrize("right", ["put", "head", "get", "list"])
@@ -94,21 +94,21 @@ def test_a_destination_that_changes_bytes_fails() -> None:
 
     class Changing(MemoryStorage):
         def get(self, name: str, sink: BinaryIO, progress: Progress = no_progress) -> None:
-            sink.write(b"something else")
+            sink.write(b"differs from the uploaded one")
 
     [text] = levels(check_destination(Changing(), [], SystemClock()), "fail")
-    assert "something else" in text
+    assert "differs from the uploaded one" in text
 
 
 def test_the_newest_is_not_one_of_a_clock_that_was_ahead(tmp_path: Path) -> None:
     """It would be the newest for a year; where there is no other it is."""
     storage, clock = MemoryStorage(), ManualClock(time_ms=10**12 - 365 * 86_400_000)
     archive(storage, tmp_path, "a" * 16)
-    assert "the newest of 2001-" in levels(check_destination(storage, [], clock), "ok")[0]
+    assert "the newest from 2001-" in levels(check_destination(storage, [], clock), "ok")[0]
     name = archive_name("prod", "c" * 32, 1, 9, clock.time_ms(), "cd" * 32)
     storage.put(name, tmp_path / "archive", {})
     assert (
-        "2 backups, the newest of 2000-" in levels(check_destination(storage, [], clock), "ok")[0]
+        "2 backups, the newest from 2000-" in levels(check_destination(storage, [], clock), "ok")[0]
     )
 
 
@@ -137,7 +137,7 @@ def test_what_is_stored_must_be_listed() -> None:
             return iter(())
 
     [text] = levels(check_destination(Unlisted(), [], SystemClock()), "fail")
-    assert "in no listing" in text
+    assert "do not appear in listings" in text
 
 
 @pytest.mark.parametrize(("ahead_s", "side"), [(90, "ahead of"), (-90, "behind")])
@@ -162,7 +162,7 @@ def test_a_schedule_that_retention_overtakes() -> None:
     found = check_schedule(Backup(enabled=True, storage=(near, far)), "n1", 0)
     assert not levels(found, "warn")
     lacks = " ".join(levels(check_schedule(Backup(storage=(near,)), "n1", 0), "warn"))
-    assert "automatic backups are off" in lacks and "no backup is made" in lacks
+    assert "automatic backups are off" in lacks and "no scheduled backups are made" in lacks
     assert "no copy offsite" in lacks
 
 
@@ -194,10 +194,10 @@ def test_the_disk_has_to_take_every_run(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("own", "elsewhere", "copied", "level", "words"),
     [
-        ([], [], {}, "fail", "there is none"),
-        (["a"], [], {}, "warn", "a encrypts and may exist on the nodes only"),
+        ([], [], {}, "fail", "no backup key is configured"),
+        (["a"], [], {}, "warn", "a encrypts backups and may exist on the nodes only"),
         (["a"], [], {"b": "then"}, "warn", "a encrypts"),
-        (["a"], [], {"a": "then"}, "ok", "a copy was shown at then"),
+        (["a"], [], {"a": "then"}, "ok", "a copy was confirmed at then"),
         (["a"], ["v"], {}, "ok", "v is elsewhere"),
         ([], ["v"], {}, "ok", "v is elsewhere"),
         (["a"], [], None, "ok", "a encrypts"),
@@ -254,4 +254,4 @@ def test_everything_is_examined_without_a_node(tmp_path: Path) -> None:
     found = examine(Config(node=Node(data_dir=tmp_path), backup=backup))
     failed = {finding.subject: finding for finding in found if finding.level == "fail"}
     assert set(failed) == {"key", "near"}
-    assert "chmod 600" in failed["key"].action and "mount the disk" in failed["near"].action
+    assert "chmod 600" in failed["key"].action and "mount its disk" in failed["near"].action

@@ -103,4 +103,4 @@ def test_a_destination_that_does_not_answer_stops_no_first_start(
     (tmp_path / "far").rename(tmp_path / "unplugged")
     with caplog.at_level(logging.WARNING, "heroctl"):
         assert checked(config) == ""
-    assert "could not ask far" in caplog.text and "backups of cluster prod" in caplog.text
+    assert "could not query far" in caplog.text and "backups of cluster prod" in caplog.text

@@ -38,7 +38,7 @@ def test_status_warns_until_somebody_shows_a_copy(tmp_path: Path) -> None:
         plane.doctor.confirm(key.key_id, actor=OPERATOR)
         assert not is_warned(plane)
         [finding] = [f for f in plane.doctor.examine(actor=OPERATOR) if f.subject == "key"]
-        assert "a copy was shown at" in finding.text
+        assert "a copy was confirmed at" in finding.text
         (tmp_path / "key").unlink()
         generate_key_file(tmp_path / "key")
         found = [f for f in plane.doctor.examine(actor=OPERATOR) if f.subject == "key"]

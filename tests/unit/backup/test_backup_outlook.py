@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.backup.continuous.lag import Exposure
-from heroctl_core.backup.continuous.lag_summary import Outlook
+from heroctl_core.backup.continuous.lag import Exposure, Outlook
 
 NOW_MS = 1_790_000_000_000
 STORED = "2026-09-21T14:13:10Z"  # ten seconds before
@@ -26,7 +25,7 @@ def outlook(
 def test_the_headline_is_of_the_best_offsite_destination() -> None:
     """A disk beside the nodes burns with them, however much it has."""
     told = outlook(lacking("disk", None), lacking("far", 7_200), lacking("slow", 60_000))
-    assert told.text == "if everything burned now, you would lose 8 s"
+    assert told.text == "if the site were lost now, you would lose 8 s"
     expected = {"lacks_s": 7.2, "stored_until": STORED, "revision": 100, "offsite": True}
     assert told.to_json()["destinations"]["far"] == {**expected, "problem": None}
 
@@ -55,7 +54,7 @@ def test_without_an_offsite_destination_it_says_so() -> None:
 def test_how_much_would_be_lost(age_ms: int | None, leads: bool, lost: str) -> None:
     """Rounded up. A node that does not lead knows what was stored a minute ago."""
     told = outlook(lacking("far", age_ms), leads=leads).text
-    assert told == f"if everything burned now, you would lose {lost}"
+    assert told == f"if the site were lost now, you would lose {lost}"
 
 
 def test_without_a_leader_it_says_what_is_stored() -> None:

@@ -39,7 +39,7 @@ def test_only_one_run_is_asked_for_at_a_time(node: BackedUp) -> None:
     request_id = node.clock.time_ms().to_bytes(6) + bytes(10)
     asked = planned(node).ask(request_id=request_id, actor=replace(OPERATOR, name="alice"))
     assert planned(node).ask(request_id=request_id) == asked
-    with pytest.raises(Busy, match="was asked for already"):
+    with pytest.raises(Busy, match="is already requested"):
         planned(node).ask()
     node.planner.run_due()
     done = planned(node).progress(asked.run.name)

@@ -81,13 +81,13 @@ def test_only_old_pieces_of_this_cluster_go(shop: Shop, changes: MemoryStorage) 
     plan = plan_pieces(listed, base, since_ms, OURS)
     assert (plan.deletes, plan.reason) == (
         tuple(going),
-        "the backup of 2026-12-13T03:00:00Z has them",
+        "the backup from 2026-12-13T03:00:00Z contains their changes",
     )
     young = [Listed(name, 1, since_ms + 1) for name in sorted(going)]
     plan = plan_pieces(young, base, since_ms, OURS)
     assert (plan.deletes, plan.reason) == (
         (),
-        "the backup of 2026-12-13T03:00:00Z has none of them",
+        "the backup from 2026-12-13T03:00:00Z covers no stored change segments",
     )
 
 

@@ -6,9 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from heroctl_core.backup.continuous.lag import Exposure
-from heroctl_core.backup.continuous.lag_summary import Outlook
-from heroctl_core.backup.recovery_point import find_conditions, recovery_point_of
+from heroctl_core.backup.continuous.lag import Exposure, Outlook, recovery_point_of
+from heroctl_core.backup.recovery_point import find_conditions
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState
 from heroctl_core.config.model import Storage
 
@@ -34,7 +33,7 @@ ARCHIVES = (archive(4, near=OK, far=PENDING), archive(28, near=OK, far=OK))
             ["near", "far"],
             ["far"],
             28 * HOUR_S,
-            "if everything burned now, you would lose 28 hours",
+            "if the site were lost now, you would lose 28 hours",
         ),
         (
             *(["near"], [], 4 * HOUR_S),
@@ -42,7 +41,7 @@ ARCHIVES = (archive(4, near=OK, far=PENDING), archive(28, near=OK, far=OK))
         ),
         (
             *(["new"], ["new"], None),
-            "if everything burned now, you would lose everything: no destination has a backup",
+            "if the site were lost now, you would lose everything: no destination has a backup",
         ),
         (
             *([], [], None),

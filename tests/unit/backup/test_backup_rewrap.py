@@ -169,4 +169,4 @@ def test_a_former_version_goes_once_the_new_one_was_opened(tmp_path: Path, held:
     done = StoredBackups(shop.replicator, shop.backups, [retention], {}).prune("far", [version])
     assert done.names == ((version,) if held == "our key" else ())
     assert [listed.name for listed in storage.former()] == ([] if done.names else [version])
-    assert all(f"{new}, which should have the same" in why for why in done.skipped.values())
+    assert all(f"{new}, which should hold the same state" in why for why in done.skipped.values())

@@ -144,7 +144,7 @@ def test_a_destination_that_cannot_be_examined_keeps_no_backup_waiting(
     scheduler.start()
     assert looked.wait(10)
     scheduler.close()
-    assert "far cannot be examined: no answer" in caplog.messages
+    assert "a backup task failed for far: no answer" in caplog.messages
 
 
 def test_nothing_begins_without_a_quorum(node: BackedUp) -> None:
@@ -166,7 +166,9 @@ def test_a_new_leader_gives_up_what_the_old_one_began(node: BackedUp) -> None:
     again = node.planner.run_due()
     assert again is not None and (again.attempt, again.state) == (2, RunState.DONE)
     given_up = node.backups.runs()[1]
-    assert given_up.state is RunState.ABANDONED and given_up.error == "node n2 did not end it"
+    assert (
+        given_up.state is RunState.ABANDONED and given_up.error == "node n2 did not finish the run"
+    )
 
 
 def test_a_state_that_went_back_replaces_no_good_backup(node: BackedUp) -> None:
@@ -185,7 +187,7 @@ def test_a_state_that_went_back_replaces_no_good_backup(node: BackedUp) -> None:
     node.planner.run_due()
     node.store()
     assert node.copies() == {"local@memory": "ok", "near": "failed", "far": "ok"}
-    assert "the cluster went back; " in str(node.copy("near").error)
+    assert "the cluster was rolled back; " in str(node.copy("near").error)
     assert "--accept-older" in str(node.copy("near").error)
     now_ms = node.clock.time_ms() + 5000
     node.clock.advance(5)
@@ -207,7 +209,7 @@ def test_a_secret_that_does_not_open_stops_backups_until_it_is_put_again(node: B
     node.clock.advance(DAY_MS / 1000)
     run = node.planner.run_due()
     assert run is not None and run.state is RunState.DONE
-    assert run.error is not None and "do not open: db version 2;" in run.error
+    assert run.error is not None and "cannot be decrypted: db version 2;" in run.error
     with open_archive(node.folder / node.newest.name, [KEY]) as archive:
         found = read_content(archive, [KEY])
     fields = unpack(found.view.get("secrets", "db") or b"")

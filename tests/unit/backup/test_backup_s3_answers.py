@@ -13,18 +13,26 @@ USER = "User: arn:aws:iam::123456789012:user/backup is not authorized to perform
 @pytest.mark.parametrize(
     ("answer", "words", "hint"),
     [
-        (Answer(403, "ObjectLockedByBucketPolicy"), "it is locked there", "lock"),  # R2
-        (Answer(400, "InvalidRequest", "Object is WORM protected"), "it is locked there", "lock"),
-        (Answer(403, "AccessDenied", "object protected by object lock."), "it is locked", "lock"),
-        (Answer(403, "InvalidObjectState"), "an archive class", "bring it back"),  # Glacier
-        (Answer(403, "AccountProblem"), "wrong with the account", "at the provider"),
-        (Answer(403, "NotSignedUp"), "wrong with the account", "at the provider"),
-        (Answer(403, "AccessDenied", "Download cap exceeded"), "a cap of the account", "raise it"),
-        (Answer(403, "KMS.DisabledException"), "its encryption key cannot be used", "the key"),
+        (Answer(403, "ObjectLockedByBucketPolicy"), "the object is locked", "lock"),  # R2
+        (Answer(400, "InvalidRequest", "Object is WORM protected"), "the object is locked", "lock"),
+        (
+            Answer(403, "AccessDenied", "object protected by object lock."),
+            "the object is locked",
+            "lock",
+        ),
+        (Answer(403, "InvalidObjectState"), "an archive storage class", "restore it"),  # Glacier
+        (Answer(403, "AccountProblem"), "problem with the account", "at the provider"),
+        (Answer(403, "NotSignedUp"), "problem with the account", "at the provider"),
+        (
+            Answer(403, "AccessDenied", "Download cap exceeded"),
+            "a usage cap of the account",
+            "raise the cap",
+        ),
+        (Answer(403, "KMS.DisabledException"), "its encryption key cannot be used", "the KMS key"),
         (
             Answer(403, "AccessDenied", f"{USER}kms:GenerateDataKey on resource"),
             "its encryption key cannot be used",
-            "let this access key use it",
+            "allow this access key to use it",
         ),
         (Answer(403, "Surprise", "Never heard of"), "403 Surprise (Never heard of)", "provider"),
     ],

@@ -28,7 +28,7 @@ def test_a_hook_that_fails_before_the_save_is_named(
 
 def test_an_engine_that_hangs_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """As for a read: nothing was saved, and another node may do it."""
-    monkeypatch.setattr(save, "_CALL_S", 0.01)
+    monkeypatch.setattr(save, "_CALL_TIMEOUT_S", 0.01)
     node = MemoryNode(tmp_path)
 
     def hang(_: object) -> Future[Any]:

@@ -45,7 +45,7 @@ def test_an_address_in_s3_uses_what_is_configured_for_its_bucket() -> None:
 @pytest.mark.parametrize("text", ["s3://", "s3://backups", "s3://backups/", "s3://backups/prod/"])
 def test_an_address_without_an_object_is_refused(text: str) -> None:
     """It would be taken for a path otherwise."""
-    with pytest.raises(UsageError, match="names no object"):
+    with pytest.raises(UsageError, match="does not name an object"):
         source_of(text, [FAR])
 
 
@@ -65,7 +65,7 @@ def test_bytes_that_changed_in_the_store_are_found(tmp_path: Path) -> None:
     storage.put("a", source, {"sha256": sha256})
     storage.put(named, source, {})
     for name in ("a", named):
-        with pytest.raises(Damaged, match="at near has other bytes"):
+        with pytest.raises(Damaged, match="at near differs from the snapshot"):
             fetch(storage, name, storage.head(name), tmp_path / name)
 
 
@@ -80,7 +80,7 @@ def test_an_old_archive_under_a_newer_name_is_refused(tmp_path: Path) -> None:
     for name in (old.name, newer):
         storage.put(name, source, metadata_of(found))
     fetch(storage, old.name, storage.head(old.name), tmp_path / old.name)
-    with pytest.raises(Damaged, match=f"{newer} at near has other bytes"):
+    with pytest.raises(Damaged, match=f"{newer} at near differs from the snapshot"):
         fetch(storage, newer, storage.head(newer), tmp_path / newer)
 
 

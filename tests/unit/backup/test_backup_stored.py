@@ -26,11 +26,11 @@ from tests.harness.memory_storage import MemoryStorage
 def test_a_silent_destination_does_not_hide_the_others() -> None:
     """Who lists backups in an emergency does not wait for a datacenter that is gone."""
     end = threading.Event()
-    answers = ask_all({"near": lambda: True, "gone": end.wait}, silence_s=0.05)
+    answers = ask_all({"near": lambda: True, "gone": end.wait}, timeout_s=0.05)
     end.set()
     assert answers["near"] is True
     assert isinstance(answers["gone"], HeroctlError)
-    assert str(answers["gone"]) == "gone: no answer within 0.05 s"
+    assert str(answers["gone"]) == "gone: no response within 0.05 s"
 
 
 def test_a_defect_is_no_silence() -> None:
@@ -72,7 +72,7 @@ def test_a_deletion_ends_without_a_destination_that_is_silent(
 ) -> None:
     """Its thread is the server's, which could not stop before S3 had given up after ten minutes."""
     monkeypatch.setattr(
-        "heroctl_core.backup.stored_archives.ask_all", partial(ask_all, silence_s=0.5)
+        "heroctl_core.backup.stored_archives.ask_all", partial(ask_all, timeout_s=0.5)
     )
     shop, end = Shop(tmp_path), threading.Event()
 
@@ -87,7 +87,7 @@ def test_a_deletion_ends_without_a_destination_that_is_silent(
     done = stored.delete(old)
     end.set()
     assert done["near"].names == (old,)
-    assert done["gone"].skipped == {old: "gone: no answer within 0.5 s"}
+    assert done["gone"].skipped == {old: "gone: no response within 0.5 s"}
 
 
 def test_a_lost_copy_can_be_deleted(tmp_path: Path) -> None:

@@ -217,8 +217,8 @@ def test_a_copy_that_nobody_can_store_is_a_failure(
     assert again.archive == node.newest.name != lost.name
     [copy] = [a.copies["near"] for a in node.backups.archives() if a.name == lost.name]
     assert copy.state is CopyState.FAILED
-    assert copy.error == "damaged; no member has the file any more"
-    assert "no member has the file any more" in caplog.text
+    assert copy.error == "damaged; no member has the snapshot file any longer"
+    assert "no member has the snapshot file any longer" in caplog.text
 
 
 def test_a_backup_that_only_a_silent_node_has_is_made_anew(node: BackedUp) -> None:
@@ -242,7 +242,10 @@ def test_a_backup_that_only_a_silent_node_has_is_made_anew(node: BackedUp) -> No
     assert node.copies() == {"local@memory": "ok", "near": "pending", "far": "pending"}
     given_up = node.backups.runs()[1]
     assert given_up.state is RunState.ABANDONED
-    assert given_up.error == "node n2 is away, and not every destination has its copy"
+    assert (
+        given_up.error
+        == "node n2 is unreachable, and not every destination has a copy of its snapshot"
+    )
     node.clock.advance(10)
     assert node.planner.run_due() is None
 

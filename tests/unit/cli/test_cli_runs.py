@@ -68,7 +68,10 @@ def test_a_copy_that_nobody_stores_ends_the_wait(
     done = ran(cli, served, lambda node, run: saved(node, run, far=CopyState.PENDING))
     assert done.code == 10
     assert done.out.startswith("backup saved: a\n")
-    told = "error: the backup is saved, but not at far: node n1, which has the file, is away\n"
+    told = (
+        "error: the backup is saved, but not at far: node n1, which has the snapshot file, is "
+        "unreachable\n"
+    )
     assert told in done.err
 
 

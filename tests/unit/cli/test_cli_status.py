@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.backup.continuous.lag import Exposure
-from heroctl_core.backup.continuous.lag_summary import Outlook
+from heroctl_core.backup.continuous.lag import Exposure, Outlook
 from tests.harness.memory_node import ServedNode
 
 Cli = Callable[..., Any]
@@ -33,7 +32,7 @@ def test_the_cause_comes_before_what_follows_from_it(
 def test_what_would_be_lost_now_is_said_everywhere(cli: Cli, served: ServedNode) -> None:
     """In the status, the overview of backups, the API and the metrics. Without continuous backup
     it is what the newest snapshot lacks."""
-    lost = "if everything burned now, you would lose 8 s"
+    lost = "if the site were lost now, you would lose 8 s"
     assert "you would lose everything: no destination has a backup" in cli("status").out
     assert lost not in cli("status").out + cli("backup", "status").out
     assert "heroctl_backup_exposure" not in served.client().text("/metrics")

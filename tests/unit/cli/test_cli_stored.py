@@ -21,7 +21,7 @@ from heroctl_cli.backups import running, stored_commands
 from heroctl_cli.main import heroctl
 from heroctl_cli.terminal import output
 from heroctl_cli.terminal.output import Settings
-from heroctl_core.backup.continuous.lag_summary import Outlook
+from heroctl_core.backup.continuous.lag import Outlook
 from heroctl_core.backup.names import archive_name, parse_name, piece_name
 from heroctl_core.backup.object_metadata import archive_of, metadata_of
 from heroctl_core.backup.planned import Planned
@@ -151,13 +151,15 @@ def test_prune_has_one_line_for_all_changes(cli: Cli, served: ServedNode, names:
         head = PieceHead("00" * 16, ((1, "ab" * 8),), 1, revision - 1, revision)
         changes.put_bytes(piece_name(head, f"{number:016x}"), b"")
     done = cli("snapshot", "prune")
-    assert "far: delete 5 pieces of changes: the backup of " in done.out
+    assert "far: delete 5 pieces of changes: the backup from " in done.out
     assert done.err == "8 objects to delete: nothing was done without --yes\n"
     assert len([*changes.list()]) == 7
     done = cli("snapshot", "prune", "--yes")
     assert done.out == "far: 3 backups deleted\nfar: 5 pieces of changes deleted\n"
     assert len([*changes.list()]) == 2
-    with pytest.raises(Exception, match="the changes to keep do not begin with") as caught:
+    with pytest.raises(
+        Exception, match="is no longer the base snapshot for the changes to keep"
+    ) as caught:
         body = {"delete": [], "changes": names[1]}
         served.client().write("POST", "/v1/backup/retention/far", body)
     assert getattr(caught.value, "exit_code", None) == 14
@@ -189,7 +191,7 @@ def test_a_destination_that_does_not_answer_is_no_empty_one(
         assert done.err == "warning: far was not examined: no answer\n"
     listed = cli("snapshot", "list")
     assert listed.code == 10 and names[0] in listed.out
-    assert listed.err == "warning: could not ask far: no answer\n"
+    assert listed.err == "warning: could not query far: no answer\n"
 
 
 def test_prune_without_the_right_to_delete_says_so(
@@ -220,7 +222,10 @@ def test_delete_takes_one_backup(cli: Cli, served: ServedNode, names: list[str])
     assert cli("snapshot", "delete", names[1], "--yes").out.splitlines() == [
         "far: 1 backup deleted",
         "local@memory: 0 backups deleted",
-        f"local@memory: {names[1]} stays: it is in the folder of another node: run this there",
+        (
+            f"local@memory: {names[1]} stays: it is in another node's backup directory: run this "
+            "command on that node"
+        ),
     ]
     assert cli("snapshot", "delete", names[2], "--yes").code == 10
     refused = cli("snapshot", "delete", names[0], "--yes")
@@ -337,7 +342,7 @@ def test_list_works_on_a_machine_without_any_node(
     assert [line.split()[0] for line in done.out.splitlines()[1:]] == names[:2]
     assert "local@n1=unverified,near=unverified\n" in done.out
     assert "no node answers: asking the destinations of server.yaml" in done.err
-    assert "warning: could not ask usb: there is no folder" in done.err
+    assert "warning: could not query usb: directory" in done.err
     shutil.rmtree(own)
     near.rename(tmp_path / "away")
     done = cli("snapshot", "list")
