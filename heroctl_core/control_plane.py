@@ -468,7 +468,7 @@ class ControlPlane(Coordination):
             self._close_lock.release()
 
     def _close(self) -> None:
-        self._end_locks()
+        self._close_locks()
         self._serving.close()
         self.watches.close(self.fault)
         self._hooks.close()

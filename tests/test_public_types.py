@@ -98,7 +98,7 @@ def test_help_says_how_long_a_call_waits_and_how_it_fails(tmp_path: Path) -> Non
             continue
         if {"request_id", "consistency"} & {*arguments}:
             told += 1
-            assert "waits at most 5 s" in text or "waits, at most 5 s" in text, call
+            assert "waits at most 5 s" in text, call
             assert "CommandRejected" in text and "NotApplied" in text, call
             assert ("OutcomeUnknown" in text) == ("request_id" in arguments), call
     assert told > 30

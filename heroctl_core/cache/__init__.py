@@ -1,1 +1,1 @@
-"""Local copies: all rows of one kind, kept as the cluster has them. Source of the rows: anybody."""
+"""Local caches that mirror all rows of one resource type, fed by a node or over HTTP."""

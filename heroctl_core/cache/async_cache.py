@@ -1,4 +1,4 @@
-"""A local copy for programs with asyncio: read like any other, awaited where it may take time."""
+"""The local cache for asyncio programs. Reads are synchronous, and waiting is awaited."""
 
 from __future__ import annotations
 
@@ -12,12 +12,22 @@ T = TypeVar("T")
 
 
 class AsyncLocalCopy(CopiedRows[T]):
-    """A LocalCopy whose `wait` is awaited. A thread of its own keeps it right, also while the loop
-    is busy; a change that comes while a task reads is there at once."""
+    """A LocalCopy for asyncio, whose `wait` is a coroutine.
+
+    A background thread keeps it up to date, even while the event loop is busy, so a change can
+    become visible between two reads of the same task.
+    """
 
     async def wait(self, revision: int, timeout_s: float = 5.0) -> None:
-        """Returns when the copy has every change up to `revision`, such as that of a write of
-        yours. NotApplied when it has not come so far in time."""
+        """Wait until the cache contains every change up to a revision.
+
+        Args:
+            revision: The revision to wait for, such as that of your own write.
+            timeout_s: The longest time to wait.
+
+        Raises:
+            NotApplied: The cache did not reach the revision in time.
+        """
         for seconds in self._follower.reach(revision, timeout_s):
             await asyncio.sleep(seconds)
 
@@ -29,7 +39,7 @@ class AsyncLocalCopy(CopiedRows[T]):
 
 
 async def begin(noun: str, source: Source[T]) -> AsyncLocalCopy[T]:
-    """A copy with its first rows, or the reason why there are none."""
+    """Create a cache and wait for its initial rows, or raise the error that prevented that."""
     copy = AsyncLocalCopy(noun, source)
     try:
         for seconds in copy._follower.begin():

@@ -1,4 +1,4 @@
-"""A local copy for programs with threads."""
+"""The local cache for threaded programs."""
 
 from __future__ import annotations
 
@@ -12,17 +12,26 @@ T = TypeVar("T")
 
 
 class LocalCopy(CopiedRows[T]):
-    """All rows of one kind by name, in this process, and kept as the cluster has them.
+    """An in-process cache of all rows of one type by name, kept in sync with the cluster.
 
-    A read takes less than a microsecond and does not fail when nodes do: `age_s` then says how old
-    the rows may be. Only who loses the right to see them hears it at the next read, as
-    CommandRejected denied, until it is back. Any thread; that of a Client goes on in a fork by
-    itself. Ends with `close()` or its `with` block.
+    A read takes less than a microsecond and keeps working when nodes fail; `age_s` then says how
+    stale the rows may be. If the caller loses permission to see the rows, reads raise
+    CommandRejected (`denied`) until it is restored.
+
+    The cache is thread-safe, and one that a Client created resumes automatically after a fork. End
+    it with `close()` or a `with` block.
     """
 
     def wait(self, revision: int, timeout_s: float = 5.0) -> None:
-        """Returns when the copy has every change up to `revision`, such as that of a write of
-        yours. NotApplied when it has not come so far in time."""
+        """Block until the cache contains every change up to a revision.
+
+        Args:
+            revision: The revision to wait for, such as that of your own write.
+            timeout_s: The longest time to wait.
+
+        Raises:
+            NotApplied: The cache did not reach the revision in time.
+        """
         for seconds in self._follower.reach(revision, timeout_s):
             self._follower.pause(seconds)
 
@@ -39,7 +48,7 @@ class LocalCopy(CopiedRows[T]):
 
 
 def begin(noun: str, source: Source[T]) -> LocalCopy[T]:
-    """A copy with its first rows, or the reason why there are none."""
+    """Create a cache and wait for its initial rows, or raise the error that prevented that."""
     copy = LocalCopy(noun, source)
     try:
         for seconds in copy._follower.begin():

@@ -1,7 +1,7 @@
-"""What a local copy has, and how changes get into it.
+"""The contents of a local cache, and how a stream of changes updates them.
 
-Pure but for the clock of `age_s`: it knows no thread and no network. One thread or task tells it
-what a stream says, in that order; any thread reads `rows`.
+This module uses no threads and no network, only a clock for `age_s`. One thread or task applies the
+stream in order, and any thread may read `rows`.
 """
 
 from __future__ import annotations
@@ -16,86 +16,95 @@ T = TypeVar("T")
 
 
 class Contents(Generic[T]):
-    """All rows of one kind by name, complete up to `cursor`.
+    """All rows of one type by name, complete up to `cursor`.
 
-    Readers see all changes of one revision or none: a single change is one step of a dict, and
-    more than one are made in a copy, which then takes the place of the old rows.
+    Readers see all changes of a revision or none. A single change is one atomic dict operation;
+    several changes are applied to a copy, which then replaces the old dict.
     """
 
     def __init__(self) -> None:
-        self.rows: dict[str, T] = {}  # take it once for what belongs together; never write to it
-        self.cursor: str | None = None  # None: nothing is complete yet
-        self.refused: HeroctlError | None = None  # why nobody may see the rows
-        self.is_current = False  # the stream has told all that came before it
-        self._as_of_s = -math.inf  # what was committed by then is there
-        self._anew: dict[str, T] | None = None  # rows that come in place of all, not complete yet
-        self._changed: list[tuple[str, T | None]] = []  # of a revision that is not complete yet
-        self._changing = 0  # that revision
+        self.rows: dict[str, T] = {}  # Read-only. Fetch it once for related reads.
+        self.cursor: str | None = None  # None until the first load is complete.
+        self.refused: HeroctlError | None = None  # Why the rows may not be read.
+        self.is_current = False  # Whether the stream has caught up.
+        self._as_of_s = -math.inf  # Everything committed by this time is included.
+        self._reloading: dict[str, T] | None = None  # The rows of an unfinished full reload.
+        self._pending: list[tuple[str, T | None]] = []  # The changes of an incomplete revision.
+        self._pending_revision = 0  # The number of that revision.
 
     @property
     def revision(self) -> int:
-        """Every change up to there is in `rows`; 0 while nothing is complete."""
-        return 0 if self.cursor is None else _revision(self.cursor)
+        """The revision up to which `rows` is complete, or 0 before the first load."""
+        return 0 if self.cursor is None else _parse_revision(self.cursor)
 
     @property
     def coming(self) -> int:
-        """How many of the rows have come that will take the place of all."""
-        return len(self._anew or ())
+        """The number of rows received so far in the current full reload."""
+        return len(self._reloading or ())
 
     @property
     def age_s(self) -> float:
-        """What was written longer ago than so many seconds is in `rows`."""
+        """The maximum staleness: every write older than this many seconds is in `rows`."""
         return max(0.0, awake_s() - self._as_of_s)
 
     def refuse(self, error: HeroctlError) -> None:
-        """Nobody may see the rows, until all of them are told again. They stay for who was let in a
-        moment before: an empty copy would tell them that nothing is there."""
+        """Deny reads with `error` until the next full reload.
+
+        The rows are kept for readers that have just passed the check. An empty cache would wrongly
+        tell them that no rows exist.
+        """
         self.refused, self.cursor, self._as_of_s = error, None, -math.inf
 
     def begin_stream(self) -> None:
-        """Another stream goes on behind `cursor`: what the last one told half comes again."""
-        self._anew = None
-        self._changed.clear()
+        """Prepare for a new stream from `cursor`, discarding any partially received data."""
+        self._reloading = None
+        self._pending.clear()
         self.is_current = False
 
     def begin_rows(self) -> None:
-        """Every row of one revision follows, each as a change, and then `reach`: they take the
-        place of all."""
-        self._anew = {}
+        """Start a full reload. Each row follows as a change, and `advance_to` completes it."""
+        self._reloading = {}
 
     def change(self, cursor: str, revision: int, name: str, value: T | None) -> None:
-        """The row of that name is another one since `revision`, or gone when `value` is None. The
-        last change of a revision is the one whose cursor has reached it."""
-        if self._anew is not None:
+        """Apply a change to the row `name`, or delete the row if `value` is None.
+
+        A revision becomes visible with its last change, which is the one whose cursor has reached
+        it.
+        """
+        if self._reloading is not None:
             if value is not None:
-                self._anew[name] = value
+                self._reloading[name] = value
             return
-        self._changed.append((name, value))
-        self._changing = revision
-        self._complete(cursor)
+        self._pending.append((name, value))
+        self._pending_revision = revision
+        self._commit_pending(cursor)
 
     def reach(self, cursor: str, age_s: float) -> None:
-        """Everything up to there was told. With that the rows are at most `age_s` behind the
-        cluster; infinite: nobody can say, as while more is on its way."""
-        if self._anew is not None:
-            self.rows, self._anew, self.refused = self._anew, None, None
-        self._complete(cursor)
+        """Record that everything up to `cursor` has been received.
+
+        The rows are then at most `age_s` behind the cluster. It is infinite if the lag is unknown,
+        for example while more changes are on their way.
+        """
+        if self._reloading is not None:
+            self.rows, self._reloading, self.refused = self._reloading, None, None
+        self._commit_pending(cursor)
         self.is_current |= age_s < math.inf
         self._as_of_s = max(self._as_of_s, awake_s() - age_s)
 
-    def _complete(self, cursor: str) -> None:
-        if self._changed and _revision(cursor) >= self._changing:
-            rows = self.rows if len(self._changed) == 1 else self.rows.copy()
-            for name, value in self._changed:
+    def _commit_pending(self, cursor: str) -> None:
+        if self._pending and _parse_revision(cursor) >= self._pending_revision:
+            rows = self.rows if len(self._pending) == 1 else self.rows.copy()
+            for name, value in self._pending:
                 if value is None:
-                    rows.pop(name, None)  # a stream that was broken off may tell a deletion again
+                    rows.pop(name, None)  # A resumed stream may repeat a deletion.
                 else:
                     rows[name] = value
             self.rows = rows
-            self._changed.clear()
-        self.cursor = cursor  # last: who is cut off before it, as by a fork, is told all again
+            self._pending.clear()
+        # Set this last: if a fork interrupts the update, the changes are sent again.
+        self.cursor = cursor
 
 
-def _revision(cursor: str) -> int:
-    """EPOCH.REVISION, and more parts that only nodes read."""
+def _parse_revision(cursor: str) -> int:
+    """Return the revision of an `EPOCH.REVISION` cursor, ignoring any further parts."""
     return int(cursor.split(".", 2)[1])

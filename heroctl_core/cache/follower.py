@@ -1,4 +1,4 @@
-"""The thread that keeps one local copy right, also after a fork."""
+"""The background thread that keeps a local cache up to date, including after a fork."""
 
 from __future__ import annotations
 
@@ -15,146 +15,158 @@ from .contents import Contents
 
 T = TypeVar("T")
 
-FIRST_S: Final = 15.0  # the first rows come within this time, or who asks for them hears why not
-_NEWS_S: Final = 2.0  # so long the first read in a fork waits for news; then it takes what is there
-_PAUSES_S: Final = (0.1, 5.0)  # random, up to the first number, which doubles up to the second
-_LOOKS_S: Final = (0.002, 0.1)  # how often a stream is woken while somebody waits
+FIRST_S: Final = 15.0  # The initial load fails if no rows arrive for this long.
+# The first read after a fork waits this long to catch up, then uses the rows that it has.
+_FORK_CATCH_UP_S: Final = 2.0
+# Retry delays are random up to a bound, which doubles from the first value to the second.
+_RETRY_DELAYS_S: Final = (0.1, 5.0)
+_POLL_INTERVALS_S: Final = (
+    0.002,
+    0.1,
+)  # The range of intervals at which a waiting reader wakes the stream.
 
 log = logging.getLogger("heroctl.copies")
 
 
 class Source(Protocol[T]):
-    """Where the rows of a copy come from."""
+    """The source of a cache's rows and changes."""
 
-    def tell(self, contents: Contents[T], told: threading.Event) -> None:
-        """Tells the contents all that happens behind their cursor, or every row first, until the
-        stream breaks: a HeroctlError says why. `told` is set after each `reach`. Of no use to
-        ask again: CommandRejected, but for denied, and UsageError. Returns when nothing will ever
-        come any more, and the rows stay."""
+    def tell(self, contents: Contents[T], updated: threading.Event) -> None:
+        """Stream changes into `contents` from its cursor, reloading all rows first if needed.
+
+        `updated` is set after each `advance_to`. A broken stream raises a HeroctlError and is
+        retried, except after UsageError or a CommandRejected other than `denied`. A normal return
+        means that no more changes will ever come, and the rows stay readable.
+        """
 
     def wake(self) -> None:
-        """Somebody waits: `tell` says soon how far it is. Any thread."""
+        """Ask the stream to report its position soon, because a reader is waiting. Thread-safe."""
 
     def close(self) -> None:
-        """Has `tell` end soon. Any thread."""
+        """Make `stream_into` end soon. Thread-safe."""
 
 
 class Follower(Generic[T]):
-    """Has a source tell its changes, again whenever the stream breaks. Any thread.
+    """Streams a source into a cache, and reconnects whenever the stream breaks. Thread-safe.
 
-    Who waits does so between the steps of an iterator, which gives the seconds until the next look:
-    a thread and a task wait in different ways.
+    Threads and asyncio tasks sleep differently, so the waiting methods are generators that yield
+    the number of seconds for the caller to sleep.
     """
 
     def __init__(self, noun: str, source: Source[T]) -> None:
         self._noun = noun
         self._source = source
         self._contents: Contents[T] = Contents()
-        self._end: HeroctlError | None = None  # why nothing can be read here any more
-        self._trouble: HeroctlError | None = None  # why there is no stream at this moment
+        self._fatal_error: HeroctlError | None = None  # Why the cache can no longer be read.
+        self._stream_error: HeroctlError | None = None  # Why the stream last broke.
         self.leave_to_parent()
         tell_of_forks(self)
 
     def begin(self) -> Iterator[float]:
-        """Until the first rows are there; raises why there are none."""
+        """Start the stream and yield delays until the initial load succeeds or fails."""
         contents = self._contents
-        self._start()
-        self._is_followed = True
-        come = -1
-        while come < contents.coming:  # many rows take as long as they take
-            come = contents.coming
-            yield from self._looks(
-                lambda: contents.cursor or contents.refused or self._end, FIRST_S
+        self._start_thread()
+        self._is_started = True
+        received = -1
+        while received < contents.coming:  # Keep waiting for as long as rows keep arriving.
+            received = contents.coming
+            yield from self._poll_until(
+                lambda: contents.cursor or contents.refused or self._fatal_error, FIRST_S
             )
         if contents.cursor is None:
-            told = f"no {self._noun} was told within {FIRST_S:g} s"
-            raise contents.refused or self._end or self._trouble or NotApplied(told)
+            message = f"no {self._noun} rows were received within {FIRST_S:g} s"
+            raise contents.refused or self._fatal_error or self._stream_error or NotApplied(message)
 
     def reach(self, revision: int, timeout_s: float) -> Iterator[float]:
-        """Until the rows have every change up to there; NotApplied after that time."""
+        """Yield delays until the cache reaches `revision`. Raise NotApplied after `timeout_s`."""
         if type(revision) is not int or revision < 0:
-            raise UsageError(f"revision is {revision!r}, not a number from 0")
+            raise UsageError(f"revision is {revision!r}, not a non-negative integer")
         if type(timeout_s) not in (int, float) or not timeout_s >= 0:
             raise UsageError(f"timeout_s is {timeout_s!r}, not a number of seconds")
-        yield from self._looks(lambda: self.now().revision >= revision, timeout_s)
+        yield from self._poll_until(lambda: self.now().revision >= revision, timeout_s)
         if (reached := self.now().revision) < revision:
             raise NotApplied(
-                f"the copy of each {self._noun} is at revision {reached}, not yet at {revision}, "
+                f"the {self._noun} cache is at revision {reached}, not yet at {revision}, "
                 f"after {timeout_s:g} s",
-                hint="wait again, or read what is there: age_s says how old it may be",
+                hint="wait again, or read the cached rows; age_s says how stale they may be",
             )
 
     def pause(self, seconds: float) -> None:
-        """Waits so long, or until there is news; for a thread."""
-        self._told.wait(seconds)
+        """Block the calling thread for `seconds`, or until the cache is updated."""
+        self._updated.wait(seconds)
 
     def now(self) -> Contents[T]:
-        """What readers may see; else why they may not."""
-        if not self._is_followed:  # in a fork, which may be hours older than its parent
-            with self._beginning:
-                if not self._is_followed:
-                    self._start()
-                    for seconds in self._looks(lambda: self._contents.is_current, _NEWS_S):
+        """Return the contents of the cache, or raise the error that prevents reading them."""
+        if not self._is_started:  # After a fork, the rows may be hours behind the parent's.
+            with self._start_lock:
+                if not self._is_started:
+                    self._start_thread()
+                    for seconds in self._poll_until(
+                        lambda: self._contents.is_current, _FORK_CATCH_UP_S
+                    ):
                         self.pause(seconds)
-                    self._is_followed = True
-        if (error := self._end or self._contents.refused) is not None:
-            raise error.with_traceback(None)  # it would grow with every read
+                    self._is_started = True
+        if (error := self._fatal_error or self._contents.refused) is not None:
+            raise error.with_traceback(None)  # The traceback would otherwise grow with every read.
         return self._contents
 
     def end(self, error: HeroctlError) -> None:
-        """Nothing can be read any more, for this reason. Idempotent."""
-        self._end = self._end or error
+        """Stop the stream, and make all later reads raise `error`. Idempotent."""
+        self._fatal_error = self._fatal_error or error
         self._ended.set()
-        self._told.set()
+        self._updated.set()
         self._source.close()
 
     def leave_to_parent(self) -> None:
-        """In a fork, where no thread runs: the next read begins one, which goes on from here."""
+        """Reset the thread state after a fork. The next read resumes the stream."""
         self._contents.begin_stream()
-        self._is_followed = False
-        self._beginning = threading.Lock()
-        self._told = threading.Event()
+        self._is_started = False
+        self._start_lock = threading.Lock()
+        self._updated = threading.Event()
         self._ended = threading.Event()
 
-    def _looks(self, is_there: Callable[[], object], timeout_s: float) -> Iterator[float]:
-        until_s, look_s = awake_s() + timeout_s, _LOOKS_S[0]
-        while not is_there() and (left_s := until_s - awake_s()) > 0:
-            self._told.clear()
+    def _poll_until(self, is_ready: Callable[[], object], timeout_s: float) -> Iterator[float]:
+        until_s, delay_s = awake_s() + timeout_s, _POLL_INTERVALS_S[0]
+        while not is_ready() and (left_s := until_s - awake_s()) > 0:
+            self._updated.clear()
             self._source.wake()
-            yield min(left_s, look_s)
-            look_s = min(2 * look_s, _LOOKS_S[1])
+            yield min(left_s, delay_s)
+            delay_s = min(2 * delay_s, _POLL_INTERVALS_S[1])
 
-    def _start(self) -> None:
-        if self._end is None:
-            threading.Thread(target=self._run, name="heroctl-copy", daemon=True).start()
+    def _start_thread(self) -> None:
+        if self._fatal_error is None:
+            threading.Thread(target=self._run_stream, name="heroctl-copy", daemon=True).start()
 
-    def _run(self) -> None:
-        pause_s = _PAUSES_S[0]
-        while self._end is None:
+    def _run_stream(self) -> None:
+        pause_s = _RETRY_DELAYS_S[0]
+        while self._fatal_error is None:
             cursor = self._contents.cursor
             self._contents.begin_stream()
             try:
-                self._source.tell(self._contents, self._told)
+                self._source.tell(self._contents, self._updated)
                 return
             except HeroctlError as error:
-                self._fail(error)
-                if cursor != self._contents.cursor:  # it was well in between
-                    pause_s = _PAUSES_S[0]
+                self._handle_stream_error(error)
+                # The stream made progress, so reset the backoff.
+                if cursor != self._contents.cursor:
+                    pause_s = _RETRY_DELAYS_S[0]
                 self._ended.wait(random.uniform(0, pause_s))
-                if pause_s < _PAUSES_S[1] <= 2 * pause_s:  # once, when it is more than a moment
-                    log.warning("the copy of each %s gets no news: %s", self._noun, error)
-                pause_s = min(2 * pause_s, _PAUSES_S[1])
-            except Exception as error:  # or readers would take old rows for new ones
-                log.exception("the copy of each %s ended", self._noun)
-                self.end(NodeFault(f"the copy of each {self._noun} ended: {error!r}"))
+                # Warn once, when the outage is no longer brief.
+                if pause_s < _RETRY_DELAYS_S[1] <= 2 * pause_s:
+                    log.warning("the %s cache is not receiving updates: %s", self._noun, error)
+                pause_s = min(2 * pause_s, _RETRY_DELAYS_S[1])
+            # Fail all reads, or readers would mistake stale rows for current ones.
+            except Exception as error:
+                log.exception("the %s cache failed", self._noun)
+                self.end(NodeFault(f"the {self._noun} cache failed: {error!r}"))
 
-    def _fail(self, error: HeroctlError) -> None:
-        """The stream broke, for that reason."""
-        self._trouble = error
-        if error.reason == "denied":  # rights may come back
+    def _handle_stream_error(self, error: HeroctlError) -> None:
+        """Handle a broken stream: deny reads, end the cache or allow a retry."""
+        self._stream_error = error
+        if error.reason == "denied":  # The permission may be restored.
             self._contents.refuse(error)
-            self._told.set()
+            self._updated.set()
         elif isinstance(error, CommandRejected | UsageError):
             self.end(error)
         else:
-            log.info("the copy of each %s goes on soon: %s", self._noun, error)
+            log.info("the %s cache will reconnect: %s", self._noun, error)

@@ -1,4 +1,4 @@
-"""How a local copy is read: a mapping of names to rows, whoever keeps it right."""
+"""The read-only mapping interface that the blocking and asyncio caches share."""
 
 from __future__ import annotations
 
@@ -12,52 +12,57 @@ T = TypeVar("T")
 
 
 class CopiedRows(Mapping[str, T]):
-    """Rows by name. `items()`, `values()` and a loop over the names show one moment each, whatever
-    comes meanwhile; `dict(copy.items())` keeps it."""
+    """A read-only mapping of names to cached rows.
+
+    `items()`, `values()` and iteration each use a snapshot that later changes do not affect. Use
+    `dict(copy.items())` to keep one.
+    """
 
     def __init__(self, noun: str, source: Source[T]) -> None:
         self._noun = noun
         self._follower = Follower(noun, source)
-        self._now = self._follower.now
+        self._get_contents = self._follower.now
 
     def close(self) -> None:
-        """Ends the copy; nothing can be read from it any more. Idempotent."""
-        self._follower.end(UsageError(f"this copy of each {self._noun} is closed"))
+        """Stop updating the cache. Later reads raise UsageError. Idempotent."""
+        self._follower.end(UsageError(f"this {self._noun} cache is closed"))
 
     def __getitem__(self, name: str) -> T:
-        return self._now().rows[name]
+        return self._get_contents().rows[name]
 
     def __contains__(self, name: object) -> bool:
-        return name in self._now().rows
+        return name in self._get_contents().rows
 
     def __len__(self) -> int:
-        return len(self._now().rows)
+        return len(self._get_contents().rows)
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._now().rows.copy())
+        return iter(self._get_contents().rows.copy())
 
     def keys(self) -> KeysView[str]:
-        """The names of this moment."""
-        return self._now().rows.copy().keys()
+        """Return a snapshot of the names."""
+        return self._get_contents().rows.copy().keys()
 
     def items(self) -> ItemsView[str, T]:
-        """Names and rows of this moment."""
-        return self._now().rows.copy().items()
+        """Return a snapshot of the names and their rows."""
+        return self._get_contents().rows.copy().items()
 
     def values(self) -> ValuesView[T]:
-        """The rows of this moment."""
-        return self._now().rows.copy().values()
+        """Return a snapshot of the rows."""
+        return self._get_contents().rows.copy().values()
 
     @property
     def revision(self) -> int:
-        """Every change of the state up to there is in the copy."""
-        return self._now().revision
+        """The revision up to which the cache contains every change."""
+        return self._get_contents().revision
 
     @property
     def age_s(self) -> float:
-        """What was written longer ago than so many seconds is in the copy. Some seconds while all
-        is well; it grows while no node that has a quorum can be reached."""
-        return self._now().age_s
+        """The maximum staleness: every write older than this many seconds is in the cache.
+
+        It is normally a few seconds, and grows while no node with a quorum is reachable.
+        """
+        return self._get_contents().age_s
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} of each {self._noun}>"
+        return f"<{type(self).__name__} of {self._noun} rows>"

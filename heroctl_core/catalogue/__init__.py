@@ -1,4 +1,4 @@
-"""What users call: rights, validation and sealing around the replicated state.
+"""The service layer: permission checks, validation and encryption around the replicated state.
 
-Knows the replicator's port, never an adapter.
+This package depends only on the `Replicator` interface, never on a Raft implementation.
 """

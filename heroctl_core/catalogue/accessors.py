@@ -1,4 +1,4 @@
-"""What a node shows of its catalogue. Costs nothing until there is one."""
+"""The catalogue services that a node exposes as attributes. This module is cheap to import."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class CatalogueParts:
-    """Each part under the name that it has there."""
+    """A mixin that exposes each service of a catalogue under the same attribute name."""
 
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
@@ -40,13 +40,23 @@ class CatalogueParts:
     def submit(
         self, command: Command, actor: Actor = OPERATOR, request_id: bytes | str | None = None
     ) -> Future[Outcome]:
-        """Sends a command, as `jobs.put_command` and its like make them, without waiting for it:
-        for pipelines and asyncio.
+        """Submit a command without waiting for its outcome, for pipelining and asyncio.
 
-        The future ends within 5 s or so: with Applied or Rejected, or it fails with NotApplied,
-        which may be repeated, or OutcomeUnknown, to be repeated with the same `request_id`. Raises
-        CommandRejected at once for an actor who may not, or a command that cannot be sent, and
-        Overloaded when too many writes wait. Only a command about rights from somebody else than
-        the operator waits for a read first.
+        This is thread-safe. It blocks only for an access control command from an actor other than
+        the operator, which needs a linearizable read first.
+
+        Args:
+            command: A command from a builder such as `jobs.put_command`.
+            actor: The caller whose permissions are checked.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            A future that completes within about 5 s with Applied or Rejected. It can instead fail
+            with NotApplied, which is safe to retry, or with OutcomeUnknown, which must be retried
+            with the same `request_id`.
+
+        Raises:
+            CommandRejected: The actor lacks permission, or the command is malformed.
+            Overloaded: Too many writes are waiting.
         """
         return self._catalogue.submit(command, actor, request_id)

@@ -1,4 +1,4 @@
-"""The audit log for people: its records in words, and whether they are whole."""
+"""Read the audit log as readable records, and verify its hash chain."""
 
 from __future__ import annotations
 
@@ -14,28 +14,40 @@ from .access_control.authorization import OPERATOR, Actor, check_actor, check_ri
 from .reads import Consistency, Reader, check_limit, check_type, reading
 
 NEWEST: Final = 100
-_HINT: Final = "compare with other nodes (--addr) and keep the data folder of this one for a report"
+_DAMAGE_HINT: Final = (
+    "compare with other nodes (--addr), and keep this node's data directory as evidence"
+)
 
 
 @dataclass(frozen=True, slots=True)
 class AuditRecord:
-    """What somebody did. `result` is `applied`, or why the state refused it. `revision` is that
-    which it made; of what was refused, the one that the state had."""
+    """One entry of the audit log.
+
+    Attributes:
+        number: The position of the record in the log.
+        time_ms: The time of the operation in Unix milliseconds.
+        actor: The name of the token, or the local user on the node's machine.
+        source: The caller's address, or `local:<uid>`.
+        what: The operation, such as `put job web`. A transaction has several.
+        result: `applied`, or the reason why the operation was rejected.
+        revision: The revision that the operation created or, if it was rejected, the revision of
+            the state at that time.
+    """
 
     number: int
     time_ms: int
-    actor: str  # the name of a token, or who it was on the node's machine
-    source: str  # an address, or `local:<uid>`
-    what: tuple[str, ...]  # as in `put job web`; of a transaction several
+    actor: str
+    source: str
+    what: tuple[str, ...]
     result: str
     revision: int
 
     def has(self, text: str) -> bool:
-        """Whether it has that text in who it was, what was done, or the result."""
-        return any(text in each for each in (self.actor, *self.what, self.result))
+        """Return whether `text` occurs in the actor, the operations or the result."""
+        return any(text in field for field in (self.actor, *self.what, self.result))
 
     def to_json(self) -> dict[str, Any]:
-        """As the API and the command line show it."""
+        """Return the record in the JSON form of the API and the command line."""
         return {
             "number": self.number,
             "time": rfc3339(self.time_ms),
@@ -48,7 +60,7 @@ class AuditRecord:
 
 
 class AuditLog:
-    """Reads the audit log, for who may read `operator/audit`. Any thread."""
+    """Read access to the audit log. Requires read permission on `operator/audit`. Thread-safe."""
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
@@ -64,67 +76,103 @@ class AuditLog:
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
     ) -> list[AuditRecord]:
-        """The newest records, or the first ones behind the number `after`; oldest first. `rights`:
-        only restores, snapshots, members, policies, roles, tokens and the keyring. `contains`: only
-        those with this text in who it was, what was done, or the result."""
+        """Return the newest audit records, or the records that follow a given one.
+
+        Args:
+            limit: The maximum number of records.
+            after: Return the first records after this record number instead of the newest ones.
+            rights: Return only security-related records: restores, snapshots, members, policies,
+                roles, tokens and the keyring.
+            contains: Return only records with this text in the actor, the operations or the result.
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The records, oldest first.
+        """
         check_limit(limit)
         check_type("after", after, int | None)
         check_type("contains", contains, str)
-        audit = self._audit(consistency, actor)
+        audit = self._read_log(consistency, actor)
         newest = audit.rights.newest() if rights else audit.newest()
         if after is not None:
             newest = takewhile(lambda record: record[0] > after, newest)
         if contains:
-            newest = (record for record in newest if _of(*record).has(contains))
-        found = list(islice(newest, limit if after is None else None))[::-1][:limit]
-        return [_of(*record) for record in found]
+            newest = (record for record in newest if _build_record(*record).has(contains))
+        records = list(islice(newest, limit if after is None else None))[::-1][:limit]
+        return [_build_record(*record) for record in records]
 
     def authors(self, revisions: Collection[int], *, actor: Actor = OPERATOR) -> dict[int, str]:
-        """Who made each of these revisions: without those that are older than the log, and nothing
-        for who may not read it. This node's copy, at once."""
+        """Look up the actor who created each revision, in this node's copy of the log.
+
+        This does not need a quorum.
+
+        Args:
+            revisions: The revisions to look up.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The actor's name by revision. Revisions older than the log are omitted. The result is
+            empty if `actor` may not read the log.
+        """
         check_actor(actor)
-        wanted, found = set(revisions), dict[int, str]()
+        wanted, authors = set(revisions), dict[int, str]()
         if not wanted or not actor.may("read", "operator", "audit"):
-            return found
+            return authors
         oldest = min(wanted)
-        for _, _, revision, by, _, _, _, reason in self._reader.audit("stale").newest():
-            if revision < oldest or len(found) == len(wanted):
+        for _, _, revision, author, _, _, _, reason in self._reader.audit("stale").newest():
+            if revision < oldest or len(authors) == len(wanted):
                 break
             if reason is None and revision in wanted:
-                found[revision] = by
-        return found
+                authors[revision] = author
+        return authors
 
     @reading
     def chain(self, *, consistency: Consistency = "linearizable", actor: Actor = OPERATOR) -> bytes:
-        """All records as bytes, each bound to the one before: what `heroctl audit verify`
-        checks."""
-        return self._audit(consistency, actor).to_bytes()
+        """Export the audit log as the hash chain that `heroctl audit verify` checks.
 
-    def _audit(self, consistency: Consistency, actor: Actor) -> Audit:
+        Args:
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            All records, encoded, each linked to the previous one.
+        """
+        return self._read_log(consistency, actor).to_bytes()
+
+    def _read_log(self, consistency: Consistency, actor: Actor) -> Audit:
         check_right(actor, "read", "operator", "audit")
         return self._reader.audit(consistency)
 
 
 def verify(chain: bytes, head: bytes = b"") -> int:
-    """The number of the newest record. Damaged with the place where the records do not fit each
-    other, or `head`, which an archive has (snapshot.archive.Archive.audit_head); UsageError when
-    nothing from so long ago is kept."""
+    """Verify an audit hash chain and return the number of its newest record.
+
+    Args:
+        chain: The result of `AuditLog.chain`.
+        head: The audit head stored in an archive, which the chain must agree with.
+
+    Raises:
+        Damaged: The records are inconsistent with each other or with `head`. The message says
+            where.
+        UsageError: `head` is older than every retained record.
+    """
     try:
         audit = Audit.from_bytes(chain)
-        fault = audit.fault(head)
-        is_lost = bool(head) and not audit.reaches(head)
+        problem = audit.fault(head)
+        is_head_too_old = bool(head) and not audit.reaches(head)
     except (ValueError, TypeError, IndexError) as error:
-        fault = f"it cannot be read: {error}"
-    if fault is not None:
-        raise Damaged(f"the audit log is not whole: {fault}", hint=_HINT)
-    if is_lost:
+        problem = f"it cannot be read: {error}"
+    if problem is not None:
+        raise Damaged(f"the audit log is damaged: {problem}", hint=_DAMAGE_HINT)
+    if is_head_too_old:
         raise UsageError(
-            "the archive is older than all records that are kept", hint="take a newer archive"
+            "the archive is older than every retained audit record", hint="use a newer archive"
         )
     return audit.number
 
 
-def _of(
+def _build_record(
     number: int,
     time_ms: int,
     revision: int,

@@ -1,8 +1,8 @@
-"""What a cluster remembers of its backups, as values; kept in the table `backups`, which is
-replicated but in no archive. Pure.
+"""Value types for the cluster's backup history. This module does no I/O.
 
-The truth about an archive is its manifest, wherever it is stored; these records say what was tried,
-what came of it and when a copy was last seen whole. They can be lost and made again from any
+The records are stored in the `backups` table, which is replicated but not included in archives. An
+archive's manifest is the source of truth; the records only say what was attempted, what the result
+was and when each copy was last verified. If they are lost, they can be rebuilt from any
 destination.
 """
 
@@ -17,77 +17,119 @@ from ..base.quoting import escape_surrogates
 from ..config.retention_policy import Policy
 from ..values.value import record_of
 
-LOCAL = "local@"  # before the name of the node that keeps the archive in its data folder
+LOCAL = "local@"  # Followed by the name of the node that has the archive in its data directory.
 
 
 class RunState(StrEnum):
-    """Of one run. A run of a member that leads no more is abandoned by the next leader."""
+    """The state of a backup run. A new leader abandons the unfinished runs of the previous one."""
 
-    REQUESTED = "requested"  # by hand, at any node; the leader begins it
+    REQUESTED = "requested"  # Requested manually on any node; the leader will start it.
     RUNNING = "running"
-    DONE = "done"  # an archive exists; its copies have states of their own
+    DONE = "done"  # The archive exists. Each of its copies has its own state.
     FAILED = "failed"
     ABANDONED = "abandoned"
 
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One run of the schedule, or by hand. Times are milliseconds since 1970, UTC; `scheduled_ms`
-    of one by hand is when it was asked for. One that ended without an archive is followed by the
-    next attempt, with the same `scheduled_ms`."""
+    """One scheduled or manual backup run. Times are Unix milliseconds.
+
+    A run that ends without an archive is retried as a new attempt with the same `scheduled_ms`.
+
+    Attributes:
+        scheduled_ms: When the run was due or, for a manual run, when it was requested.
+        started_ms: When the run started.
+        node: The name of the node that performs the run.
+        member: The member id of that node.
+        by_hand: Whether the run was requested manually.
+        state: The state of the run.
+        ended_ms: When the run ended, or None if it has not.
+        archive: The name of the archive that the run created.
+        error: Why there is no archive, or what had to be omitted from it.
+        reason: The `HeroctlError.reason` of the failure, if there is no archive.
+        attempt: The number of the attempt, starting at 1.
+        accepts_older: Whether the state may be older than that of the newest backup.
+        by: The actor who requested a manual run.
+        key_ids: The comma-separated ids of the encryption keys, or "" if they are unknown.
+    """
 
     scheduled_ms: int
     started_ms: int
-    node: str  # its name
-    member: str  # the id of the member that does it
+    node: str
+    member: str
     by_hand: bool = False
     state: RunState = RunState.RUNNING
     ended_ms: int | None = None
-    archive: str | None = None  # the name of what it made
-    error: str | None = None  # why there is no archive, or what it had to leave out
-    reason: str | None = None  # of the error without an archive, see errors.py
+    archive: str | None = None
+    error: str | None = None
+    reason: str | None = None
     attempt: int = 1
-    accepts_older: bool = False  # the state may be older than that of the newest backup
-    by: str | None = None  # who asked for one by hand
-    key_ids: str = ""  # of the keys that it encrypts for, separated by commas; empty if unknown
+    accepts_older: bool = False
+    by: str | None = None
+    key_ids: str = ""
 
     @property
     def name(self) -> str:
-        """Its own among all runs; sorted by time."""
+        """The unique name of the run. Names sort chronologically."""
         return f"{self.scheduled_ms:015d}-{self.attempt:04d}"
 
 
 class CopyState(StrEnum):
-    """Of one copy of one archive."""
+    """The state of an archive's copy at one destination."""
 
-    PENDING = "pending"  # is still to be stored, by the node that has the file
-    UNVERIFIED = "unverified"  # stored, not confirmed yet
-    OK = "ok"  # size and digest were confirmed, or see Copy.is_unread
-    FAILED = "failed"  # nobody tries it any more
-    MISSING = "missing"  # was there, and is not now
+    PENDING = "pending"  # The node that has the file has yet to upload it.
+    UNVERIFIED = "unverified"  # Uploaded, but not verified yet.
+    OK = "ok"  # Size and digest were verified; see `is_unread` for the exception.
+    FAILED = "failed"  # The upload is no longer retried.
+    MISSING = "missing"  # The copy has disappeared from the destination.
 
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """One archive at one destination."""
+    """The copy of an archive at one destination. Times are Unix milliseconds.
+
+    Attributes:
+        state: The state of the copy.
+        tried_ms: The time of the last attempt.
+        verified_ms: When the destination last reported the correct size and digest.
+        opened_ms: When the copy was last downloaded, decrypted and checked record by record.
+        error: Why the last attempt failed.
+        failing_ms: Since when every attempt has failed.
+    """
 
     state: CopyState
     tried_ms: int
-    verified_ms: int | None = None  # size and digest, as the destination tells them
-    opened_ms: int | None = None  # downloaded, decrypted, every record checked
+    verified_ms: int | None = None
+    opened_ms: int | None = None
     error: str | None = None
-    failing_ms: int | None = None  # since when no try has helped
+    failing_ms: int | None = None
 
     @property
     def is_unread(self) -> bool:
-        """Whether the destination compared the digest of all that came, and nobody here may read it
-        back: as good as credentials that may only write can know it."""
+        """Whether the destination verified the upload, but the copy cannot be read back.
+
+        This is the strongest confirmation that write-only credentials allow.
+        """
         return self.state is CopyState.OK and self.verified_ms is None
 
 
 @dataclass(frozen=True, slots=True)
 class Archive:
-    """One archive and its copies, by destination; `name` is that of its object everywhere."""
+    """A backup archive and its copies.
+
+    Attributes:
+        name: The object name, which is the same at every destination.
+        cluster_id: The id of the cluster that was backed up.
+        generation: The generation of that cluster.
+        revision: The revision of the state in the archive.
+        created_ms: The creation time in Unix milliseconds.
+        size_bytes: The size of the archive.
+        sha256: The digest of the archive.
+        stale: Whether the snapshot was taken without confirmation by a quorum.
+        accepts_older: Whether the state may be older than that of the newest backup.
+        run: The name of the run that created it, or None if it was discovered in storage.
+        copies: The copies by destination.
+    """
 
     name: str
     cluster_id: str
@@ -97,14 +139,20 @@ class Archive:
     size_bytes: int
     sha256: str
     stale: bool = False
-    accepts_older: bool = False  # see Run
-    run: str | None = None  # the name of the one that made it; None: it was found somewhere
+    accepts_older: bool = False
+    run: str | None = None
     copies: Mapping[str, Copy] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
 class Pruned:
-    """What retention did last at one destination. `warning`: why old archives are still there."""
+    """The result of the latest retention pass at one destination.
+
+    Attributes:
+        time_ms: The time of the pass in Unix milliseconds.
+        deleted: The number of archives that it deleted.
+        warning: Why old archives could not be deleted, if any remain.
+    """
 
     time_ms: int
     deleted: int
@@ -113,12 +161,16 @@ class Pruned:
 
 @dataclass(frozen=True, slots=True)
 class RetentionHold:
-    """Protects the backups from before a restore into an empty directory, whose server.yaml may
-    lack the retention settings of the lost cluster.
+    """A hold that protects the backups taken before a restore into an empty directory.
 
-    The restored cluster began with `generation` and `revision` at `restored_ms`. `policy` was
-    stored in the restored snapshot; without one, all older backups are kept. `ended_at` names the
-    destinations where an operator has ended the hold.
+    The new server.yaml may lack the retention settings of the lost cluster.
+
+    Attributes:
+        generation: The first generation of the restored cluster.
+        revision: The first revision of the restored cluster.
+        restored_ms: The time of the restore in Unix milliseconds.
+        policy: The retention policy stored in the snapshot. If None, all older backups are kept.
+        ended_at: The destinations where an operator has ended the hold.
     """
 
     generation: int
@@ -134,12 +186,16 @@ class RetentionHold:
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """The changes that a destination has: all above the revision `after`, up to `revision`, when
-    the state's time was `time_ms`. A snapshot of `after` or later makes a state of them.
-    `rows_print` is that of state/journal.py at `revision`, where it is known.
+    """The range of changes that continuous backup has uploaded to one destination.
 
-    For the next leader: `segment_count` segments were written since the snapshot of the revision
-    `counted_from`. A change of these two alone is not worth a write, so they are not compared."""
+    The destination has every change after revision `after` up to `revision`, when the state's time
+    was `time_ms`. They can be replayed on a snapshot of revision `after` or later. `rows_print` is
+    the state fingerprint (see state/journal.py) at `revision`, if it is known.
+
+    `segment_count` tells the next leader how many segments were written since the snapshot of
+    revision `counted_from`. A change to only these two fields is not worth a write, so they are
+    excluded from comparison.
+    """
 
     after: int
     revision: int
@@ -150,17 +206,23 @@ class Sent:
 
 
 class Verdict(StrEnum):
-    """Of one restore test."""
+    """The result of a restore test."""
 
     PASSED = "passed"
-    FAILED = "failed"  # the backup is bad
-    ERROR = "error"  # nobody knows: the test did not get to its end
+    FAILED = "failed"  # The backup is bad.
+    ERROR = "error"  # The test did not finish, so the quality of the backup is unknown.
     CANNOT_TEST = "cannot_test"
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """One question about what was restored, and what was found."""
+    """One check that a restore test ran on the restored state.
+
+    Attributes:
+        name: What was checked.
+        passed: Whether the check passed.
+        told: A description of the result.
+    """
 
     name: str
     passed: bool
@@ -169,38 +231,62 @@ class Check:
 
 @dataclass(frozen=True, slots=True)
 class RestoreTest:
-    """One restore test that ended. `seconds` are those of each phase; together they are the
-    recovery time, from the first byte of the download to the first acknowledged write."""
+    """The record of a finished restore test. Times are Unix milliseconds.
+
+    Attributes:
+        started_ms: When the test started.
+        ended_ms: When the test ended.
+        verdict: The result of the test.
+        archive: The name of the restored archive.
+        sha256: The digest of that archive.
+        error: What went wrong, or None.
+        scheduled_ms: When the test was due, or None for a manual test.
+        by: The actor who requested a manual test.
+        node: The node that coordinated the test.
+        destination: The destination from which the archive was read.
+        target: Where the archive was restored.
+        checks: The checks that were run on the restored state.
+        seconds: The duration of each phase. The sum is the recovery time, from the first downloaded
+            byte to the first acknowledged write.
+    """
 
     started_ms: int
     ended_ms: int
     verdict: Verdict
-    archive: str | None = None  # the name of what was restored
-    sha256: str | None = None  # and its digest
-    error: str | None = None  # what was wrong, None: nothing
-    scheduled_ms: int | None = None  # None: by hand
-    by: str | None = None  # who asked for one by hand
-    node: str = ""  # that led it
-    destination: str | None = None  # of the copy
-    target: str | None = None  # where it was restored
+    archive: str | None = None
+    sha256: str | None = None
+    error: str | None = None
+    scheduled_ms: int | None = None
+    by: str | None = None
+    node: str = ""
+    destination: str | None = None
+    target: str | None = None
     checks: tuple[Check, ...] = ()
     seconds: Mapping[str, float] = field(default_factory=dict)
 
     @property
     def name(self) -> str:
-        """Its own among all tests; sorted by time."""
+        """The unique name of the test. Names sort chronologically."""
         return self.name_of(self.started_ms)
 
     @staticmethod
     def name_of(started_ms: int) -> str:
-        """The name of the test that began then."""
+        """Return the name of the restore test that started at `started_ms`."""
         return f"{started_ms:015d}"
 
 
 @dataclass(frozen=True, slots=True)
 class Acknowledgement:
-    """Who said that they are on an alert, and when. `node` is that which alone can know the alert,
-    "" for one that every node sees. It stays on record when the alert `is_over`."""
+    """The record that an operator has acknowledged an alert.
+
+    Attributes:
+        alert: The name of the alert.
+        subject: What the alert is about.
+        by: The actor who acknowledged it.
+        at_ms: The time of the acknowledgement in Unix milliseconds.
+        node: The only node that can observe the alert, or "" if every node can.
+        is_over: Whether the alert has been resolved. The record is kept afterwards.
+    """
 
     alert: str
     subject: str
@@ -210,33 +296,37 @@ class Acknowledgement:
     is_over: bool = False
 
 
-def with_copy(place: str, copy: Copy, archive: Archive | None) -> Archive | None:
-    """The archive with another state of one copy; None when it was forgotten meanwhile."""
-    return None if archive is None else replace(archive, copies={**archive.copies, place: copy})
+def with_copy(location: str, copy: Copy, archive: Archive | None) -> Archive | None:
+    """Return `archive` with its copy at `location` replaced, or None if `archive` is None."""
+    return None if archive is None else replace(archive, copies={**archive.copies, location: copy})
 
 
 def places_in_use(destinations: Iterable[str], nodes: Iterable[str]) -> frozenset[str]:
-    """Where somebody would look for a copy: at `destinations`, which are those of the
-    configuration, and in the folders of `nodes`, which are members."""
+    """Return the locations where copies are still looked for.
+
+    These are the configured `destinations` and the data directories of the member `nodes`.
+    """
     return frozenset({*destinations, *(LOCAL + node for node in nodes)})
 
 
-def within_reach(archives: Iterable[Archive], places: Container[str]) -> Iterator[Archive]:
-    """The archives with their copies at `places` alone. What is on record of others, as of a
-    destination that has a new name now, stays as it was for ever."""
+def within_reach(archives: Iterable[Archive], locations: Container[str]) -> Iterator[Archive]:
+    """Yield each archive with only its copies at `locations`.
+
+    The records of other locations, such as a renamed destination, are never updated again.
+    """
     for archive in archives:
-        copies = {name: copy for name, copy in archive.copies.items() if name in places}
+        copies = {name: copy for name, copy in archive.copies.items() if name in locations}
         yield replace(archive, copies=copies)
 
 
 def to_json(value: object) -> Any:
-    """A record as JSON has it, and as it is kept."""
+    """Convert a record to the JSON form in which it is stored and served."""
     if isinstance(value, StrEnum):
         return str(value)
     if isinstance(value, str):  # An error may quote a path that is not UTF-8.
         return escape_surrogates(value)
     if is_dataclass(value):
-        return {each.name: to_json(getattr(value, each.name)) for each in fields(value)}
+        return {spec.name: to_json(getattr(value, spec.name)) for spec in fields(value)}
     if isinstance(value, Mapping):
         return {key: to_json(item) for key, item in value.items()}
     if isinstance(value, tuple):
@@ -244,23 +334,23 @@ def to_json(value: object) -> Any:
     return value
 
 
-def run_of(kept: Mapping[str, Any]) -> Run:
-    """The run that `to_json` was given; KeyError, TypeError or ValueError for anything else."""
-    return record_of(Run, {**kept, "state": RunState(kept["state"])})
+def run_of(record: Mapping[str, Any]) -> Run:
+    """Parse a stored backup run. Raise KeyError, TypeError or ValueError if it is malformed."""
+    return record_of(Run, {**record, "state": RunState(record["state"])})
 
 
-def archive_of(kept: Mapping[str, Any]) -> Archive:
-    """The archive that `to_json` was given; errors as of `run_of`."""
+def archive_of(record: Mapping[str, Any]) -> Archive:
+    """Parse a stored archive record. Raise KeyError, TypeError or ValueError if malformed."""
     copies = {
         destination: record_of(Copy, {**copy, "state": CopyState(copy["state"])})
-        for destination, copy in kept["copies"].items()
+        for destination, copy in record["copies"].items()
     }
-    return record_of(Archive, {**kept, "copies": copies})
+    return record_of(Archive, {**record, "copies": copies})
 
 
-def pruned_of(kept: Mapping[str, Any]) -> Pruned:
-    """What retention did, of `to_json`; errors as of `run_of`."""
-    return record_of(Pruned, kept)
+def pruned_of(record: Mapping[str, Any]) -> Pruned:
+    """Parse a stored retention result. Raise KeyError, TypeError or ValueError if malformed."""
+    return record_of(Pruned, record)
 
 
 def parse_hold(record: Mapping[str, Any]) -> RetentionHold:
@@ -270,17 +360,19 @@ def parse_hold(record: Mapping[str, Any]) -> RetentionHold:
     return record_of(RetentionHold, {**record, "policy": policy, "ended_at": ended_at})
 
 
-def sent_of(kept: Mapping[str, Any]) -> Sent:
-    """The changes that a destination has, of `to_json`; errors as of `run_of`."""
-    return record_of(Sent, kept)
+def sent_of(record: Mapping[str, Any]) -> Sent:
+    """Parse a stored upload range. Raise KeyError, TypeError or ValueError if it is malformed."""
+    return record_of(Sent, record)
 
 
-def acknowledgement_of(kept: Mapping[str, Any]) -> Acknowledgement:
-    """Who is on an alert, of `to_json`; errors as of `run_of`."""
-    return record_of(Acknowledgement, kept)
+def acknowledgement_of(record: Mapping[str, Any]) -> Acknowledgement:
+    """Parse a stored acknowledgement. Raise KeyError, TypeError or ValueError if malformed."""
+    return record_of(Acknowledgement, record)
 
 
-def restore_test_of(kept: Mapping[str, Any]) -> RestoreTest:
-    """The restore test that `to_json` was given; errors as of `run_of`."""
-    checks = tuple(record_of(Check, check) for check in kept.get("checks", ()))
-    return record_of(RestoreTest, {**kept, "verdict": Verdict(kept["verdict"]), "checks": checks})
+def restore_test_of(record: Mapping[str, Any]) -> RestoreTest:
+    """Parse a stored restore test. Raise KeyError, TypeError or ValueError if it is malformed."""
+    checks = tuple(record_of(Check, check) for check in record.get("checks", ()))
+    return record_of(
+        RestoreTest, {**record, "verdict": Verdict(record["verdict"]), "checks": checks}
+    )

@@ -1,8 +1,7 @@
-"""What the cluster remembers of its backups, read and written as the values of
-catalogue/backup_records.py.
+"""Read and write the backup history, using the types in backup_records.py.
 
-Every node reads its own copy, also without a quorum: what the newest good backup is has to be known
-most of all when nothing else works.
+Every node reads its local state, even without a quorum, because the newest good backup matters most
+when nothing else works.
 """
 
 from __future__ import annotations
@@ -37,53 +36,58 @@ from .writes import Writer
 
 T = TypeVar("T")
 
-RUNS: Final = "run/"  # prefix of the names of records, as the others here
+# The names of records, and the prefixes of names.
+RUNS: Final = "run/"
 ARCHIVES: Final = "archive/"
 TESTS: Final = "test/"
 RETENTION: Final = "retention/"
-HOLD: Final = "hold"  # see RetentionHold
-CHANGES: Final = "changes/"  # followed by a destination: how far continuous backup is there
-FLUSH: Final = "flush"  # see backup/continuous/flush.py
-ORIGIN: Final = "origin"  # of the restore that starts `epoch`: `forced`, or the `source` cluster id
-REPLACES: Final = "replaces"  # the timelines that were given up: see backup/timeline_monitor.py
-CONFLICT: Final = "conflict"  # exists while `restore --latest` would not select this cluster
-TROUBLE: Final = "trouble/"  # the same: what is wrong with the changes that are there
-KEYS: Final = "key/"  # followed by the id of a backup key of which somebody has shown a copy
-ALERTS: Final = "alert/"  # who is on one
-TESTED: Final = "drill"  # which member restores the backup of another cluster here, for a test
-_TRIES_MAX: Final = 5  # others may write the same record
+HOLD: Final = "hold"  # See RetentionHold.
+CHANGES: Final = "changes/"  # Per destination: the progress of continuous backup.
+FLUSH: Final = "flush"  # See backup/continuous/flush.py.
+ORIGIN: Final = "origin"  # The restore that started `epoch`: `forced`, or the `source` cluster id.
+REPLACES: Final = "replaces"  # The abandoned timelines; see backup/timeline_monitor.py.
+CONFLICT: Final = "conflict"  # Exists while `restore --latest` would not select this cluster.
+TROUBLE: Final = "trouble/"  # Per destination: a problem with its change segments.
+KEYS: Final = "key/"  # Per backup key id: an operator has confirmed having a copy of the key.
+ALERTS: Final = "alert/"  # Acknowledgements of alerts.
+TESTED: Final = "drill"  # The member that is hosting a restore test for another cluster.
+_MAX_ATTEMPTS: Final = 5  # Concurrent writers may update the same record.
 
 
 class Backups:
-    """What the cluster remembers of its backups, as this node has it: each list comes at once, also
-    without a quorum. Any thread."""
+    """The cluster's backup history, read from this node's local state.
+
+    Reads do not wait for a quorum, so they also work without one. Thread-safe.
+    """
 
     def __init__(self, writer: Writer, reader: Reader) -> None:
         self._writer = writer
         self._reader = reader
-        # By sort: fingerprint and values. Alerts and metrics ask every few seconds, also while the
-        # engine hangs, so records are read again only when one has changed.
-        self._read: dict[str, tuple[int, dict[str, Any]]] = {}
-        self._unreadable: dict[str, tuple[str, ...]] = {}  # names of records, by sort
+        # The table's fingerprint and the parsed records, by prefix. Alerts and metrics poll every
+        # few seconds, even while the engine hangs, so records are reloaded only after a change.
+        self._cache: dict[str, tuple[int, dict[str, Any]]] = {}
+        self._unreadable: dict[str, tuple[str, ...]] = {}  # Record names, by prefix.
 
     def runs(self) -> list[Run]:
-        """The runs by schedule and by hand, the newest first, whatever the clocks said."""
-        return [*reversed(self._values(RUNS, run_of).values())]
+        """Return all backup runs, newest first by order of creation, not by timestamp."""
+        return [*reversed(self._load_records(RUNS, run_of).values())]
 
     def archives(self) -> list[Archive]:
-        """The archives with their copies, the newest first, and last what a wrong clock dated
-        ahead: nobody knows its age."""
+        """Return the archives with their copies, newest first.
+
+        Archives that a wrong clock dated in the future come last, because their age is unknown.
+        """
         now_ms = self._reader.clock_ms()
 
-        def age(archive: Archive) -> tuple[bool, int]:
+        def sort_key(archive: Archive) -> tuple[bool, int]:
             return is_misdated(archive.created_ms, now_ms), -archive.created_ms
 
-        return sorted(self._values(ARCHIVES, archive_of).values(), key=age)
+        return sorted(self._load_records(ARCHIVES, archive_of).values(), key=sort_key)
 
     def pruned(self) -> dict[str, Pruned]:
-        """What retention did last, by destination."""
-        found = self._values(RETENTION, pruned_of).items()
-        return {name.removeprefix(RETENTION): pruned for name, pruned in found}
+        """Return the result of the latest retention pass, by destination."""
+        results = self._load_records(RETENTION, pruned_of).items()
+        return {name.removeprefix(RETENTION): pruned for name, pruned in results}
 
     def retention_hold(self) -> RetentionHold | None:
         """Return the hold on backups from before a restore, or None if there is none."""
@@ -91,17 +95,17 @@ class Backups:
         return None if record is None else parse_hold(record)
 
     def restore_tests(self) -> list[RestoreTest]:
-        """The restore tests that ended, the newest first."""
-        return [*reversed(self._values(TESTS, restore_test_of).values())]
+        """Return the finished restore tests, newest first."""
+        return [*reversed(self._load_records(TESTS, restore_test_of).values())]
 
     def tested_ms(self) -> int:
-        """When a restore test last passed, 0: never yet."""
+        """Return when a restore test last passed, in Unix milliseconds, or 0 if none has."""
         tests = self.restore_tests()
         return next((test.ended_ms for test in tests if test.verdict is Verdict.PASSED), 0)
 
     def acknowledgements(self) -> list[Acknowledgement]:
-        """Who is on which alert, also on those that are over."""
-        return [*self._values(ALERTS, acknowledgement_of).values()]
+        """Return the acknowledgements of all alerts, including resolved ones."""
+        return [*self._load_records(ALERTS, acknowledgement_of).values()]
 
     def run_created_at(self, revision: int) -> Run | None:
         """Return the run whose record was created at `revision`, or None."""
@@ -119,58 +123,76 @@ class Backups:
         *,
         request_id: bytes | None = None,
     ) -> None:
-        """Writes a run in place of `before`, None: a new one. CommandRejected conflict when it is
-        not so any more: somebody else has begun it, or gave it up."""
+        """Store a backup run if its record has not changed, and wait for a quorum.
 
-        def changed(kept: Mapping[str, Any] | None) -> Run:
-            if (None if kept is None else run_of(kept)) != before:
-                raise CommandRejected("conflict", f"backup run {run.name} was changed meanwhile")
+        Args:
+            run: The new record.
+            before: The record that it must replace, or None for a new run.
+            actor: The caller whose permissions are checked.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Raises:
+            CommandRejected: Another node has started or abandoned the run (`conflict`).
+        """
+
+        def replace_if_unchanged(stored: Mapping[str, Any] | None) -> Run:
+            if (None if stored is None else run_of(stored)) != before:
+                raise CommandRejected("conflict", f"backup run {run.name} was changed concurrently")
             return run
 
-        self.change(RUNS + run.name, changed, actor, request_id=request_id)
+        self.change(RUNS + run.name, replace_if_unchanged, actor, request_id=request_id)
 
     def change_archive(
         self, name: str, change: Callable[[Archive | None], Archive | None], actor: Actor = LEADER
     ) -> None:
-        """Writes what `change` makes of the archive's record as it is now (None: there is none);
-        None: forgets it."""
+        """Update the record of an archive, and wait for a quorum.
+
+        Args:
+            name: The name of the archive.
+            change: Receives the current record, or None, and returns the new one. Returning None
+                deletes the record.
+            actor: The caller whose permissions are checked.
+        """
         self.change(
-            ARCHIVES + name, lambda kept: change(None if kept is None else archive_of(kept)), actor
+            ARCHIVES + name,
+            lambda stored: change(None if stored is None else archive_of(stored)),
+            actor,
         )
 
     def record(self, name: str) -> dict[str, Any] | None:
-        """One record as JSON has it, None when there is none; does not wait for the engine."""
+        """Return the record called `name` as JSON data, or None. Never waits for the engine."""
         row = self._reader.find(BACKUPS, name, "stale")
         return None if row is None else unpack(row["record"])
 
     def records(self, sort: str) -> dict[str, dict[str, Any]]:
-        """What is kept under the names that begin so, by name, as JSON has it; what was written
-        first comes first."""
-        return {name: unpack(record) for name, record in self._stored(sort)}
+        """Return the records whose names start with `sort` as JSON data, in order of creation."""
+        return {name: unpack(record) for name, record in self._read_encoded(sort)}
 
     def unreadable(self) -> tuple[str, ...]:
         """Return the names of the records that the lists left out when they were last read."""
         return tuple(name for names in tuple(self._unreadable.values()) for name in names)
 
-    def _stored(self, sort: str) -> list[tuple[str, bytes]]:
-        found = self._reader.view("stale").by_name(BACKUPS, sort)
-        rows = sorted(((name, unpack(row)) for name, row in found), key=_created)
+    def _read_encoded(self, prefix: str) -> list[tuple[str, bytes]]:
+        encoded_rows = self._reader.view("stale").by_name(BACKUPS, prefix)
+        rows = sorted(
+            ((name, unpack(row)) for name, row in encoded_rows), key=_get_created_revision
+        )
         return [(name, row["record"]) for name, row in rows]
 
-    def _values(self, sort: str, value_of: Callable[[Mapping[str, Any]], T]) -> dict[str, T]:
-        """By the names of their records."""
+    def _load_records(self, prefix: str, parse: Callable[[Mapping[str, Any]], T]) -> dict[str, T]:
+        """Return the parsed records under `prefix` by name, skipping unreadable ones."""
         fingerprint = self._reader.fingerprint(BACKUPS)
-        read = self._read.get(sort)
-        if read is None or read[0] != fingerprint:
+        cached = self._cache.get(prefix)
+        if cached is None or cached[0] != fingerprint:
             values, unreadable = {}, []
-            for name, record in self._stored(sort):
+            for name, record in self._read_encoded(prefix):
                 try:
-                    values[name] = value_of(unpack(record))
+                    values[name] = parse(unpack(record))
                 except (AttributeError, KeyError, TypeError, ValueError):
                     unreadable.append(name)
-            self._unreadable[sort] = tuple(unreadable)
-            self._read[sort] = read = fingerprint, values
-        return read[1]
+            self._unreadable[prefix] = tuple(unreadable)
+            self._cache[prefix] = cached = fingerprint, values
+        return cached[1]
 
     def change(
         self,
@@ -180,9 +202,20 @@ class Backups:
         *,
         request_id: bytes | None = None,
     ) -> None:
-        """Writes what `change` makes of a record, a value of catalogue/backup_records.py or JSON;
-        None: deletes it. It is called again when somebody else was faster."""
-        for attempt in range(1, _TRIES_MAX + 1):
+        """Update one backup record with compare-and-swap, and wait for a quorum.
+
+        Args:
+            name: The name of the record.
+            change: Receives the current JSON data, or None, and returns JSON data or a type from
+                backup_records.py. Returning None deletes the record. It is called again after a
+                concurrent write.
+            actor: The caller whose permissions are checked.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Raises:
+            CommandRejected: The write was refused, or it conflicted five times.
+        """
+        for attempt in range(1, _MAX_ATTEMPTS + 1):
             row = self._reader.find(BACKUPS, name, "stale" if attempt == 1 else "linearizable")
             record = change(None if row is None else unpack(row["record"]))
             expect = 0 if row is None else row["revision"]
@@ -197,11 +230,11 @@ class Backups:
                 # A refused id stays refused, so only the first attempt can use it.
                 self._writer.write(command, actor, request_id if attempt == 1 else None)
             except CommandRejected as error:
-                if error.reason not in ("conflict", "not_found") or attempt == _TRIES_MAX:
+                if error.reason not in ("conflict", "not_found") or attempt == _MAX_ATTEMPTS:
                     raise
             else:
                 return
 
 
-def _created(row: tuple[str, dict[str, Any]]) -> int:
+def _get_created_revision(row: tuple[str, dict[str, Any]]) -> int:
     return int(row[1]["created_revision"])

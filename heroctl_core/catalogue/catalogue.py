@@ -1,4 +1,4 @@
-"""All kinds of resources over one replicator."""
+"""The catalogue, which builds every resource service on top of one replicator."""
 
 from __future__ import annotations
 
@@ -45,11 +45,10 @@ if TYPE_CHECKING:
 
 
 class Catalogue:
-    """Jobs, secrets, settings, policies and tokens, ingress, nodes, metrics; the cluster's members.
-    Any thread.
+    """All resource services of a node: jobs, secrets, settings, ACLs and the rest. Thread-safe.
 
-    `seals` gives the keyring of the moment; it is called for each secret, so a keyring that came
-    with a restore is used at once. `entropy` gives random bytes.
+    `seals` returns the current keyring. It is called for each secret, so a restored keyring takes
+    effect immediately. `entropy` returns random bytes.
     """
 
     def __init__(
@@ -78,16 +77,16 @@ class Catalogue:
         self.locks = Locks(self.writer, self.reader, replicator)
         self.leases = Leases(self.writer, self.reader, replicator)
         self._lock_shares = LockShares(replicator)
-        self._shares = SeriesShares(replicator)
-        self.metrics = Metrics(self.writer, self.reader, self._shares)
+        self._series_shares = SeriesShares(replicator)
+        self.metrics = Metrics(self.writer, self.reader, self._series_shares)
         self.tasks = Tasks(self.writer, self.reader, replicator)
         self.members = Members(replicator, self.writer)
         self.backups = Backups(self.writer, self.reader)
         self.restores = Restores(replicator, self.writer)
         self.audit = AuditLog(self.reader)
         self.extensions: Mapping[str, ExtensionTable] = {
-            each.name: ExtensionTable(each, replicator, self.writer, self.reader)
-            for each in extensions
+            extension.name: ExtensionTable(extension, replicator, self.writer, self.reader)
+            for extension in extensions
         }
         kinds: list[Followed] = [
             *(self.jobs, self.secrets, self.settings, self.ingress, self.nodes),
@@ -108,10 +107,23 @@ class Catalogue:
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Writes all of it, with one revision, or nothing: jobs, secrets, settings, ingress routes
-        and nodes, each row at most once, as `put_command`, `delete_command` and `expectation` make
-        the parts. At most 500 parts, and 256 KiB together. `under` a lock of this process nothing
-        is written when somebody else holds it by then: LockLost, or CommandRejected conflict."""
+        """Apply several writes atomically, at a single revision.
+
+        Args:
+            parts: The results of `put_command`, `delete_command` and `expectation` for jobs,
+                secrets, settings, ingress routes and nodes. Each row may appear once. The limits
+                are 500 parts and 256 KiB in total.
+            under: A lock of this process. Nothing is written if it is no longer held.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            LockLost: This process knows that it has lost the lock `under`.
+            CommandRejected: An expectation failed, or the lock has another holder (`conflict`).
+        """
         if under is not None:
             check_type("under", under, Fenced)
             under.check()
@@ -119,24 +131,32 @@ class Catalogue:
         try:
             command = Transaction([operation(part) for part in parts])
         except TypeError as error:
-            raise invalid(f"a transaction is of commands and expectations: {error}") from error
+            raise invalid(
+                f"a transaction consists of commands and expectations: {error}"
+            ) from error
         return self.writer.write(command, actor, request_id)
 
     @reading
     def view(self, *, consistency: Consistency = "linearizable") -> View:
-        """All rows at one revision, as they are stored: for the operator, and for who reads many.
-        Takes microseconds whatever there is, and holds what it shows in memory."""
+        """Return a consistent view of all stored rows at one revision, for bulk reads.
+
+        No permissions are checked. Creating a view takes microseconds regardless of the size of the
+        state, and the view keeps its rows in memory.
+
+        Args:
+            consistency: "linearizable", or "stale" to read the node's local state.
+        """
         return self.reader.view(consistency)
 
     def submit(
         self, command: Command, actor: Actor = OPERATOR, request_id: bytes | str | None = None
     ) -> Future[Outcome]:
-        """See parts.CatalogueParts.submit."""
+        """Submit a command without waiting for its outcome; see `CatalogueParts.submit`."""
         check_actor(actor)
         if not actor.operator and isinstance(command, ABOUT_RIGHTS):
-            self.reader.barrier("linearizable")  # they are judged by this node's rows
+            self.reader.barrier("linearizable")  # The permission check uses this node's rows.
         if isinstance(command, AppendMetrics):
-            share = self._shares.counted(command, actor)
+            share = self._series_shares.counted(command, actor)
         elif isinstance(command, TakeLock):
             share = self._lock_shares.counted(command, actor)
         else:
@@ -144,6 +164,6 @@ class Catalogue:
         with ExitStack() as until_outcome:
             until_outcome.enter_context(share)
             future = self.writer.submit(command, actor, request_id)
-            ended = until_outcome.pop_all()
-        future.add_done_callback(lambda _: ended.close())
+            cleanup = until_outcome.pop_all()
+        future.add_done_callback(lambda _: cleanup.close())
         return future

@@ -1,6 +1,6 @@
-"""What one process at a time does, of all in a cluster: locks, elections, scheduled tasks.
+"""Distributed locks, leader election and scheduled tasks, for both nodes and clients.
 
-The same for a node and for a client of one. It loads what it needs with the first call.
+The implementations are imported on first use.
 """
 
 from __future__ import annotations
@@ -25,24 +25,24 @@ W = TypeVar("W", bound="Callable[[ActiveRun], object]")
 
 
 class Coordinated:
-    """The part of a control plane for that. Costs nothing until it is used."""
+    """A mixin that provides `lock`, `elect` and `task`. It starts nothing until it is used."""
 
-    _service: Callable[[], Service]
-    _desk: Callable[[], Desk]
+    _get_lock_service: Callable[[], Service]
+    _get_task_service: Callable[[], Desk]
 
     @cached_property
-    def _process(self) -> str:
-        """What people read as the holder."""
+    def _holder_name(self) -> str:
+        """A description of this process, shown as the holder of its locks."""
         import getpass
         import socket
 
         return f"{getpass.getuser()}@{socket.gethostname()}, pid {os.getpid()}"
 
     @cached_property
-    def _locking(self) -> Session:
+    def _lock_session(self) -> Session:
         from ..locks.session import Session
 
-        return Session(self._service(), self._process)
+        return Session(self._get_lock_service(), self._holder_name)
 
     @cached_property
     def _elections(self) -> list[Election]:
@@ -55,25 +55,52 @@ class Coordinated:
     def lock(
         self, name: str, *, ttl_s: float = 15.0, wait_s: float | None = None, note: str = ""
     ) -> Lock:
-        """A lock that one process at a time has, in the whole cluster: for a `with` block.
+        """Acquire a cluster-wide lock, blocking until it is free.
 
-        Waits until it is free, at most `wait_s` seconds: then CommandRejected conflict, which names
-        the holder, or NotApplied without a quorum. It is renewed until it is given back. When this
-        process dies, or the cluster does not hear it for `ttl_s` seconds (5 to 120), others can
-        have it; `check()` says so before that. `note` is for people: heroctl lock list shows it.
+        The lock is renewed in the background until it is released. If this process dies or cannot
+        reach the cluster for `ttl_s` seconds, another process can acquire it; `check()` raises
+        before that happens. Thread-safe.
+
+        Args:
+            name: The name of the lock.
+            ttl_s: How long the lock outlives its last renewal, from 5 to 120 seconds.
+            wait_s: How long to wait for the lock, or None to wait indefinitely.
+            note: Free text that `heroctl lock list` shows.
+
+        Returns:
+            The held lock. Use it in a `with` block to release it.
+
+        Raises:
+            CommandRejected: The lock was still held after `wait_s` (`conflict`). The message names
+                the holder.
+            NotApplied: The cluster still had no quorum after `wait_s`.
         """
-        return self._locking.take(name, ttl_s=ttl_s, wait_s=wait_s, note=note)
+        return self._lock_session.take(name, ttl_s=ttl_s, wait_s=wait_s, note=note)
 
     def elect(self, name: str, work: Callable[[Lock], object]) -> Election:
-        """Has `work(lock)` called in one process at a time, of all that call this, each time in a
-        thread. It goes on for as long as it likes, and has to end when `lock.lost` is set; then, or
-        when it returns or fails, the next process has its turn. Until `close()` of what this gives,
-        or of the control plane."""
+        """Join a leader election, and run `work` whenever this process is the leader.
+
+        Of all processes that use the same name, one at a time runs `work` in a background thread.
+        When `work` returns, fails or loses the lock, the next process takes over. This call does
+        not block.
+
+        Args:
+            name: The name of the election's lock.
+            work: A function that receives the lock. It may run indefinitely, but must return when
+                `lock.lost` is set.
+
+        Returns:
+            The election. This process is a candidate until it or the control plane is closed.
+
+        Raises:
+            CommandRejected: The name is not valid (`invalid`).
+            UsageError: `work` is not callable.
+        """
         if not callable(work):
-            raise UsageError(f"work is {quote(work)}, no function")
+            raise UsageError(f"work is {quote(work)}, not a function")
         from ..locks.election import Election
 
-        election = Election(self._locking, name, work)
+        election = Election(self._lock_session, name, work)
         self._elections.append(election)
         return election
 
@@ -87,8 +114,10 @@ class Coordinated:
         on_lost: str = "leave",
         max_s: float | None = None,
     ) -> Callable[[W], W]:
-        """Has the function below called whenever `cron` says so in the time zone, once in the whole
-        cluster: in one of the processes that have this task, with an ActiveRun, in a thread.
+        """Return a decorator that runs a function on a cron schedule, once across the cluster.
+
+        One of the processes that register the task calls the function in a thread, with an
+        ActiveRun.
 
         ```python
         @cp.task("invoices", "0 3 * * *", zone="Europe/Berlin")
@@ -96,14 +125,23 @@ class Coordinated:
             write_invoices(until=run.due)
         ```
 
-        What was due while nobody ran is made up for by one run, when it is at most `late_s` seconds
-        late; None: however late. When a process dies in the middle of a run that one is left as it
-        is, so that nothing is done twice; `on_lost="again"` has the next process begin it anew. A
-        run that takes longer than `max_s` seconds counts as failed, and its `check()` says so.
-        CommandRejected invalid for a schedule that is none.
+        Args:
+            name: The name of the task.
+            cron: The schedule, as a cron expression.
+            zone: The time zone of the schedule.
+            late_s: How late a run may start, or None for no limit. One run catches up on all the
+                times that were missed.
+            on_lost: What happens to a run whose process dies. "leave" does not repeat it, so
+                nothing is done twice. "again" restarts it in the next process.
+            max_s: A run that takes longer than this counts as failed, and its `check()` raises.
+
+        Raises:
+            CommandRejected: The name or the schedule is not valid (`invalid`).
+            UsageError: `max_s` is not valid, the function is a coroutine function, or this process
+                has already registered the task.
         """
         from ..tasks.runner import TaskRunner
-        from ..tasks.scheduling import plan_of  # croniter
+        from ..tasks.scheduling import plan_of  # Imported late: it loads croniter.
         from .values import check_new_name
 
         check_new_name("task", name)
@@ -111,25 +149,27 @@ class Coordinated:
         if max_s is not None and not (is_seconds(max_s) and max_s > 0):
             raise UsageError(f"max_s is {quote(max_s)}, not a number of seconds")
 
-        def having(work: W) -> W:
+        def register(work: W) -> W:
             if not callable(work) or inspect.iscoroutinefunction(work):
                 raise UsageError(
-                    f"task {name}: {quote(work)} is no function that a thread can call",
-                    hint="of a coroutine: lambda run: asyncio.run(work(run))",
+                    f"task {name}: {quote(work)} is not a synchronous function",
+                    hint="wrap a coroutine function: lambda run: asyncio.run(work(run))",
                 )
             if name in self._task_names:
-                raise UsageError(f"this process has task {name} already")
+                raise UsageError(f"task {name} is already registered in this process")
             self._task_names.add(name)
-            runner = TaskRunner(name, work, plan, max_s, self._desk(), self._process)
+            runner = TaskRunner(
+                name, work, plan, max_s, self._get_task_service(), self._holder_name
+            )
             self.elect(runner.lock, runner.hold)
             return work
 
-        return having
+        return register
 
-    def _end_locks(self) -> None:
-        """Ends what this process does alone, while others can hear of it."""
-        if "_locking" in vars(self):
+    def _close_locks(self) -> None:
+        """Close all elections and stop renewing locks, while the cluster is still reachable."""
+        if "_lock_session" in vars(self):
             from ..locks.election import close_all
 
             close_all(self._elections)
-            self._locking.close()
+            self._lock_session.close()

@@ -1,4 +1,4 @@
-"""The tables of embedding services: calls that change their rows, and reads."""
+"""Read and write the tables that embedding services add to the replicated state."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ _RESERVED_FRAMES: Final = 50  # More than the engine has on its stack when it ap
 
 
 class ExtensionTable:
-    """The rows of one extension. Any thread."""
+    """The table of one extension. Thread-safe."""
 
     right = "extension"
     prefix = ""
     keyed_by_name = True
-    followers: Followers  # the catalogue's
+    followers: Followers  # Set by the catalogue.
 
     def __init__(
         self, extension: Extension, replicator: Replicator, writer: Writer, reader: Reader
@@ -47,23 +47,45 @@ class ExtensionTable:
     def call(
         self, payload: bytes, *, request_id: bytes | str | None = None, actor: Actor = OPERATOR
     ) -> Written:
-        """Has the extension apply a payload, on every node alike. Its Refusal is CommandRejected;
-        NotApplied while a voter has not registered it."""
-        check_right(actor, "write", self.right, self._extension.name)  # before `apply` is tried
+        """Replicate a payload, which the extension's `apply` function handles on every node.
+
+        Args:
+            payload: The bytes to pass to `apply`.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The extension returned a Refusal, or it fails on the payload.
+            NotApplied: A voter has not registered the extension.
+        """
+        check_right(actor, "write", self.right, self._extension.name)  # Before `apply` is tried.
         return self._writer.write(self.call_command(payload), actor, request_id)
 
     def call_command(self, payload: bytes) -> Command:
-        """The command, for submit. CommandRejected invalid when `apply` fails on the payload: in
-        the log it would stop every node, again at each start. ReadOnly or NoLeader when nobody can
-        say whether it fails on the cluster's rows, too."""
+        """Build the command that `call` writes, for use with `submit`.
+
+        The payload is tried locally first. If `apply` failed on a committed entry, it would stop
+        every node, and again at each restart.
+
+        Args:
+            payload: The bytes to pass to `apply`.
+
+        Raises:
+            CommandRejected: `apply` fails on the payload (`invalid`).
+            NotApplied: `apply` fails on the local rows, and there is no quorum to confirm that they
+                are current.
+        """
         extension = self._extension
         if type(payload) is not bytes:
             raise invalid(f"a payload of extension {extension.name} must be bytes")
-        if self._failure(self._rows, payload) is not None:
-            # This node may be behind, and others write meanwhile: what counts is the cluster's
-            # state at a moment that stands still.
-            still = self._reader.view("linearizable").tables[self.table]
-            if (failure := self._failure(still, payload)) is not None:
+        if self._try_apply(self._rows, payload) is not None:
+            # This node may be behind, and concurrent writes may change the rows. Only a failure on
+            # a consistent, current view counts.
+            current_rows = self._reader.view("linearizable").tables[self.table]
+            if (failure := self._try_apply(current_rows, payload)) is not None:
                 cause = quote(failure, _FAILURE_CHARACTERS)
                 raise invalid(
                     f"extension {extension.name} cannot apply this payload: {cause}"
@@ -74,7 +96,16 @@ class ExtensionTable:
     def get(
         self, key: str, *, consistency: Consistency = "linearizable", actor: Actor = OPERATOR
     ) -> bytes | None:
-        """One row, or None. For many of them: ControlPlane.view."""
+        """Read one row of the extension. To read many, use `ControlPlane.view`.
+
+        Args:
+            key: The key of the row.
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The row, or None if it does not exist.
+        """
         check_right(actor, "read", self.right, self._extension.name)
         self._reader.barrier(consistency)
         try:
@@ -92,7 +123,15 @@ class ExtensionTable:
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
     ) -> builtins.list[ExtensionRow]:
-        """The rows by key, behind the key `after`."""
+        """Return the extension's rows, sorted by key.
+
+        Args:
+            prefix: Return only keys that start with this prefix.
+            limit: The maximum number of results, or None for all.
+            after: Return only keys that sort after this one.
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller whose permissions are checked.
+        """
         check_actor(actor)
         if not actor.may_see(self.right, self._extension.name):
             raise actor.denied(f"list {self.right} {self._extension.name}")
@@ -100,27 +139,31 @@ class ExtensionTable:
         return self._reader.page(self.table, prefix, after, limit, consistency, self.of_bytes)
 
     def follow(self) -> LocalCopy[bytes]:
-        """A local copy of all rows, which is kept right."""
+        """Return a local cache of all rows by key, which is updated in the background.
+
+        This blocks until the rows have been loaded. Close the cache when you are done.
+        """
         return self.followers.follow(self, lambda row: row.row)
 
     def may_see(self, actor: Actor, _key: str, _row: bytes) -> bool:
-        """Whether the actor may see the rows in a watch: all or none."""
+        """Return whether `actor` may watch the extension. This covers all of its rows."""
         return actor.may_see(self.right, self._extension.name)
 
     def of_bytes(self, key: str, row: bytes) -> ExtensionRow:
-        """The row as a watcher gets it."""
+        """Wrap the stored `row` and its `key` in the value that watchers receive."""
         return ExtensionRow(self.table, key, row)
 
     @property
     def _rows(self) -> TableView:
         return self._replicator.machine.current_rows(self.table)
 
-    def _failure(self, rows: TableView, payload: bytes) -> Exception | None:
+    def _try_apply(self, rows: TableView, payload: bytes) -> Exception | None:
+        """Try the payload on `rows`, and return the exception that `apply` raises, if any."""
         revision = self._replicator.machine.revision + 1
         stamp = CallStamp(revision, self._replicator.time_ms(), self._extension.version)
         try:
             _call_deeper(_RESERVED_FRAMES, lambda: answer_of(self._extension, rows, payload, stamp))
-        except Exception as error:  # noqa: BLE001 – of somebody's code, told to who called it
+        except Exception as error:  # noqa: BLE001 – user code; the caller receives the error
             return error
         return None
 

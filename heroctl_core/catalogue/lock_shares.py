@@ -26,7 +26,7 @@ def _exceeds_share(own: int, free: int) -> bool:
 
 
 class LockShares:
-    """Count the locks of each token. Thread-safe."""
+    """Per-token lock counts, which enforce each token's fair share. Thread-safe."""
 
     def __init__(self, replicator: Replicator) -> None:
         self._replicator = replicator
@@ -50,7 +50,7 @@ class LockShares:
         check_command(actor, command)
         with self._mutex:
             if lease not in self._owners:
-                self._check(actor)
+                self._check_share(actor)
                 self._owners[lease] = actor.name
                 self._counts[actor.name] += 1
             self._pending.add(lease)
@@ -59,7 +59,7 @@ class LockShares:
         finally:
             self._pending.discard(lease)  # the engine's thread runs this, and must not wait
 
-    def _check(self, actor: Actor) -> None:
+    def _check_share(self, actor: Actor) -> None:
         free = limits.LOCKS - len(self._pending) - len(self._replicator.machine.leases)
         if _exceeds_share(self._counts[actor.name], free) or len(self._owners) >= 2 * limits.LOCKS:
             self._forget_released()

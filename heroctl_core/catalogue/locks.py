@@ -1,4 +1,4 @@
-"""Locks: who holds one and who waits, a way to take one away, and what holders tell the leader."""
+"""Services to list and break locks, and to acquire, renew and release their leases."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _GRACE_S: Final = 1.0
 
 
 class Locks(Listed[HeldLock]):
-    """Gets and lists the locks that are held, and takes them away. Any thread."""
+    """The locks that are currently held: get, list and break them. Thread-safe."""
 
     noun = right = "lock"
     table, value = LOCKS, HeldLock
@@ -48,40 +48,64 @@ class Locks(Listed[HeldLock]):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Takes a lock from its holder, who hears of it with the next renewal; it is free after its
-        ttl. With `now` it is free at once, while the holder may still believe in it: for one that
-        is certainly gone."""
+        """Break a lock.
+
+        The holder finds out at its next renewal, and the lock becomes free after its TTL.
+
+        Args:
+            name: The name of the lock.
+            now: Free the lock immediately, although the holder may still believe that it has it.
+                Use this only if the holder is certainly gone.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+        """
         check_right(actor, "write", self.right, as_text(name))
         return self._writer.write(self.drop_command(name, now=now), actor, request_id)
 
     @staticmethod
     def drop_command(name: str, *, now: bool = False) -> Command:
-        """The validated command, for submit."""
+        """Build the command that breaks a lock, for use with `submit`.
+
+        Args:
+            name: The name of the lock.
+            now: Free the lock immediately, although the holder may still believe that it has it.
+                Use this only if the holder is certainly gone.
+
+        Returns:
+            The command. Nothing is written until it is submitted.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_name("lock", name)
         return BreakLock(name, now)
 
     def of_row(self, name: str, fields: Fields) -> HeldLock:
+        """Build the lock called `name` from the decoded `fields` of its row."""
         ttl_s, is_broken = fields["ttl_ms"] / 1000, "broken_ms" in fields
         return value_of(HeldLock, {**fields, "name": name, "ttl_s": ttl_s, "is_broken": is_broken})
 
-    def _completed(
-        self, found: builtins.list[HeldLock], consistency: Consistency
+    def _add_live_fields(
+        self, locks: builtins.list[HeldLock], consistency: Consistency
     ) -> builtins.list[HeldLock]:
-        """With who waits, which only the leader knows."""
-        if consistency == "stale" or not found:
-            return found
+        """Add the waiters of each lock, which only the leader knows."""
+        if consistency == "stale" or not locks:
+            return locks
         try:
             renewal = self._replicator.renew().result(READ_TIMEOUT_S + _GRACE_S)
         except TimeoutError as error:
-            raise NoLeader("no leader told who waits for locks") from error
+            raise NoLeader("no leader responded with the list of lock waiters") from error
         waiting: dict[str, builtins.list[str]] = {}
-        for each in renewal.waiting:
-            waiting.setdefault(each.lock, []).append(each.holder)
-        return [replace(lock, waiting=tuple(waiting.get(lock.name, ()))) for lock in found]
+        for waiter in renewal.waiting:
+            waiting.setdefault(waiter.lock, []).append(waiter.holder)
+        return [replace(lock, waiting=tuple(waiting.get(lock.name, ()))) for lock in locks]
 
 
 class Leases:
-    """What those who hold locks need, in this process and over HTTP: see locks.session.Service."""
+    """The lease operations behind local locks and the HTTP API; implements `LockService`."""
 
     look_s = 0.05
 
@@ -93,17 +117,46 @@ class Leases:
 
     @staticmethod
     def take_command(name: str, lease: bytes, holder: str, ttl_s: float, note: str = "") -> Command:
-        """The validated command."""
+        """Build the command that acquires a lock.
+
+        Args:
+            name: The name of the lock.
+            lease: A random id for this acquisition.
+            holder: A description of the acquiring process.
+            ttl_s: How long the lock outlives its last renewal.
+            note: Free text that `heroctl lock list` shows.
+
+        Returns:
+            The command. Nothing is written until it is submitted.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_new_name("lock", name)
-        least, most = (ms / 1000 for ms in TTL_MS)
-        if type(ttl_s) not in (int, float) or not least <= ttl_s <= most:
-            raise invalid(f"lock {name}: ttl_s is {quote(ttl_s)}; allowed: {least:g} to {most:g}")
+        min_s, max_s = (ms / 1000 for ms in TTL_MS)
+        if type(ttl_s) not in (int, float) or not min_s <= ttl_s <= max_s:
+            raise invalid(f"lock {name}: ttl_s is {quote(ttl_s)}; allowed: {min_s:g} to {max_s:g}")
         return TakeLock(name, lease, holder, int(ttl_s * 1000), note)
 
     def take(
         self, name: str, lease: bytes, holder: str, ttl_s: float, note: str, request_id: bytes
     ) -> int:
-        """See locks.session.Service."""
+        """Try once to acquire a lock, and wait for a quorum.
+
+        Args:
+            name: The name of the lock.
+            lease: A random id for this acquisition.
+            holder: A description of the acquiring process.
+            ttl_s: How long the lock outlives its last renewal.
+            note: Free text that `heroctl lock list` shows.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The fencing token.
+
+        Raises:
+            CommandRejected: Another process holds the lock (`conflict`).
+        """
         command = self.take_command(name, lease, holder, ttl_s, note)
         return self._writer.write(command, OPERATOR, request_id).revision
 
@@ -114,19 +167,31 @@ class Leases:
         *,
         actor: Actor = OPERATOR,
     ) -> Future[Renewal]:
-        """See locks.session.Service. Who has lost the right to write a lock cannot keep it."""
+        """Ask the leader to renew leases and to keep waiters in their queues.
+
+        Args:
+            leases: The name of each lease's lock, by lease id.
+            waiting: The callers that are waiting for a lock.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            A future for the leader's response.
+
+        Raises:
+            CommandRejected: The actor may not, or may no longer, write one of the locks (`denied`).
+        """
         check_actor(actor)
         if actor.operator:
             return self._replicator.renew(leases.keys(), waiting)
-        for name in sorted({*leases.values(), *(each.lock for each in waiting)}):
+        for name in sorted({*leases.values(), *(waiter.lock for waiter in waiting)}):
             actor.check("write", "lock", name)
         permitted = self._authorize(leases.keys(), actor)
         if permitted or waiting:
             return self._replicator.renew(permitted, waiting)
         # The leader would answer an empty renewal with the waiters of every lock.
-        nothing: Future[Renewal] = Future()
-        nothing.set_result(Renewal(frozenset()))
-        return nothing
+        empty_renewal: Future[Renewal] = Future()
+        empty_renewal.set_result(Renewal(frozenset()))
+        return empty_renewal
 
     def _authorize(self, leases: Collection[bytes], actor: Actor) -> builtins.list[bytes]:
         """Return the leases that hold a lock, after checking that `actor` may write those locks.
@@ -144,9 +209,9 @@ class Leases:
         return permitted
 
     def release(self, name: str, lease: bytes) -> Future[Outcome]:
-        """See locks.session.Service."""
+        """Release the lock `name` that `lease` holds, and return a future for the outcome."""
         return self._writer.submit(DropLocks([[name, lease]]), OPERATOR)
 
     def changes(self) -> int:
-        """See locks.session.Service."""
+        """Return a counter that changes whenever a lock is acquired or released."""
         return self._replicator.machine.lock_changes

@@ -1,4 +1,4 @@
-"""The members of the cluster, for operators: who is there, who leads, who goes."""
+"""Cluster membership operations: list members, remove one and transfer leadership."""
 
 from __future__ import annotations
 
@@ -18,45 +18,78 @@ from .access_control.authorization import OPERATOR, Actor, check_right
 from .reads import Consistency, check_type
 from .writes import Writer
 
-_WAIT_S: Final = 12.0  # the engine ends every order after 10 s and knows better what became of it
+_TIMEOUT_S: Final = (
+    12.0  # The engine times out admin requests after 10 s, with a more precise error.
+)
 
 log = logging.getLogger("heroctl.raft")
 
 
 class Members:
-    """The members of the cluster: asks the leader, through whichever node this is. Any thread."""
+    """The Raft members of the cluster. Requests are forwarded to the leader. Thread-safe."""
 
     def __init__(self, replicator: Replicator, writer: Writer) -> None:
         self._replicator = replicator
         self._writer = writer
 
     def list(self, *, consistency: Consistency = "linearizable") -> tuple[Member, ...]:
-        """All members as the leader sees them, after at most 12 s; "stale": as this node does,
-        at once. ReadOnly, NoLeader."""
+        """Return all members of the cluster.
+
+        Args:
+            consistency: "linearizable" asks the leader and blocks for at most 12 s. "stale" returns
+                this node's view immediately.
+
+        Raises:
+            NotApplied: The cluster has no leader or no quorum.
+            OutcomeUnknown: The leader did not respond in time.
+        """
         if consistency == "stale":
             return self._replicator.status().members
-        return self._ask(Order.MEMBERS, "")
+        return self._send_to_leader(Order.MEMBERS, "")
 
     def remove(self, member: str, *, revoke: bool = False, actor: Actor = OPERATOR) -> None:
-        """Removes a member, by name or id; its node stops itself. When it leads, another one leads
-        first. `revoke`: the certificates that it had let nobody in any more. Waits at most 18 s.
-        Raises CommandRejected denied or not_found, RecoveryError when the voters that stay and
-        answer would be no quorum, NotApplied when nothing was done, and OutcomeUnknown when `list`
-        has to show what became of it."""
+        """Remove a member from the cluster. Its node then stops.
+
+        If the member is the leader, leadership is transferred first. This blocks for at most 18 s.
+
+        Args:
+            member: The name or id of the member.
+            revoke: Also revoke the member's certificates.
+            actor: The caller whose permissions are checked.
+
+        Raises:
+            CommandRejected: The actor lacks permission (`denied`), or there is no such member
+                (`not_found`).
+            RecoveryError: The remaining reachable voters would not form a quorum.
+            NotApplied: Nothing was changed.
+            OutcomeUnknown: The member may have been removed. Check with `list`.
+        """
         check_type("member", member, str)
-        check_right(actor, "delete", "operator", member)  # the record may name more than that
-        told = f"{member} and revoke its certificates" if revoke else member
-        # Before it is done: afterwards this node may be the one that is gone.
-        self._writer.note(RemoveMember(told), replace(actor, operator=True))
-        self._ask(Order.REMOVE, CERTIFICATE + member if revoke else member)
+        check_right(actor, "delete", "operator", member)  # The audit record may add more text.
+        description = f"{member} and revoke its certificates" if revoke else member
+        # Write the audit record first, because this node may be the one that is removed.
+        self._writer.note(RemoveMember(description), replace(actor, operator=True))
+        self._send_to_leader(Order.REMOVE, CERTIFICATE + member if revoke else member)
 
     def transfer_leader(self, to: str = "", *, actor: Actor = OPERATOR) -> Member:
-        """The member that leads from now on: `to`, by name or id, or the most caught-up voter.
-        Waits at most 18 s. Raises CommandRejected denied or not_found, RecoveryError for one
-        that cannot lead, NotApplied when it did not take over in time."""
+        """Transfer leadership to another voter. This blocks for at most 18 s.
+
+        Args:
+            to: The name or id of the new leader. By default, the most up-to-date voter is chosen.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The new leader.
+
+        Raises:
+            CommandRejected: The actor lacks permission (`denied`), or there is no such member
+                (`not_found`).
+            RecoveryError: The member cannot become the leader.
+            NotApplied: The member did not take over in time.
+        """
         check_type("to", to, str)
         self._writer.note(TransferLeader(to or "*"), actor)
-        [leader] = self._ask(Order.TRANSFER, to)
+        [leader] = self._send_to_leader(Order.TRANSFER, to)
         return leader
 
     def sync_time(self, *, actor: Actor = OPERATOR) -> float:
@@ -64,6 +97,9 @@ class Members:
 
         This cannot be undone, so check the clocks first. Writes that are in flight during the jump
         may be refused as request_expired. Blocks for at most 18 s.
+
+        Args:
+            actor: The caller whose permissions are checked.
 
         Returns:
             By how many seconds the state's time was behind.
@@ -75,7 +111,7 @@ class Members:
         """
         check_right(actor, "write", "operator", "*")
         lag_ms = self._measure_time_lag_ms()
-        self._ask(Order.MEMBERS, SYNC_TIME)
+        self._send_to_leader(Order.MEMBERS, SYNC_TIME)
         # Only a log entry carries time. This command changes nothing else, and is always refused.
         with suppress(CommandRejected):
             self._writer.write(DropLocks([]), OPERATOR)
@@ -90,21 +126,24 @@ class Members:
     def _measure_time_lag_ms(self) -> int:
         return max(0, self._replicator.clock_ms() - self._replicator.time_ms())
 
-    def _ask(self, order: Order, member: str) -> tuple[Member, ...]:
+    def _send_to_leader(self, request: Order, member: str) -> tuple[Member, ...]:
         try:
-            return self._replicator.ask_leader(order, member).result(_WAIT_S)
+            return self._replicator.ask_leader(request, member).result(_TIMEOUT_S)
         except TimeoutError as error:
             raise OutcomeUnknown(
-                f"no answer of the leader within {_WAIT_S:g} s",
-                hint="heroctl cluster members shows what became of it",
+                f"the leader did not respond within {_TIMEOUT_S:g} s",
+                hint="check the result with heroctl cluster members",
             ) from error
 
 
 def shown(members: Iterable[Member], actor: Actor) -> list[dict[str, Any]]:
-    """Members as the API shows them, by name. `lag` counts the log entries behind the leader. Where
-    a member is reached is for those who may read `operator`."""
+    """Convert members to the JSON form of the API, sorted by name.
+
+    `lag` is the number of log entries by which a member trails the leader. Addresses are included
+    only if `actor` may read `operator`.
+    """
     ordered = sorted(members, key=lambda member: member.name)
-    last = next((member.match_index for member in ordered if member.leads), None)
+    leader_index = next((member.match_index for member in ordered if member.leads), None)
     return [
         {
             "name": member.name,
@@ -115,20 +154,20 @@ def shown(members: Iterable[Member], actor: Actor) -> list[dict[str, Any]]:
             "is_leader": member.leads,
             "is_connected": member.connected,
             "match_index": member.match_index,
-            "lag": _lag(member, last),
-            "heard_s": _rounded(member.heard_s),
-            "clock_ahead_s": _rounded(member.clock_ahead_s),
+            "lag": _count_lag_entries(member, leader_index),
+            "heard_s": _round_seconds(member.heard_s),
+            "clock_ahead_s": _round_seconds(member.clock_ahead_s),
             "version": member.version,
         }
         for member in ordered
     ]
 
 
-def _rounded(seconds: float | None) -> float | None:
+def _round_seconds(seconds: float | None) -> float | None:
     return None if seconds is None else round(seconds, 3)
 
 
-def _lag(member: Member, last: int | None) -> int | None:
-    if last is None or member.match_index is None:
+def _count_lag_entries(member: Member, leader_index: int | None) -> int | None:
+    if leader_index is None or member.match_index is None:
         return None
-    return max(0, last - member.match_index)
+    return max(0, leader_index - member.match_index)

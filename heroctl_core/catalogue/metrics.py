@@ -1,4 +1,4 @@
-"""Metric history of seven days: append, query, list the series, delete them, expire."""
+"""Seven days of metric history: append, query, list, delete and expire time series."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 
 class Metrics:
-    """Appends, gets, lists, deletes and expires metric history. Any thread."""
+    """The metric history: append, query, list, delete and expire time series. Thread-safe."""
 
     def __init__(self, writer: Writer, reader: Reader, shares: SeriesShares) -> None:
         self._writer = writer
@@ -52,7 +52,18 @@ class Metrics:
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Adds samples of the last seven days to a series; a repeated time takes the new value."""
+        """Append samples to a series. A sample replaces an earlier one with the same time.
+
+        Args:
+            series: The name of the series.
+            samples: Pairs of a time in Unix milliseconds, within the last seven days, and a value.
+            labels: The labels of the series.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+        """
         return self.append_all([(series, labels, samples)], request_id=request_id, actor=actor)
 
     @writing
@@ -63,7 +74,16 @@ class Metrics:
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Adds samples to several series, each with its labels, in one write: all or none."""
+        """Append samples to several series in one atomic write.
+
+        Args:
+            batch: Tuples of series name, labels and samples.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+        """
         command = self.append_command(batch)
         with self._shares.counted(command, actor):
             return self._writer.write(command, actor, request_id)
@@ -72,21 +92,31 @@ class Metrics:
     def append_command(
         batch: Iterable[tuple[str, Mapping[str, str] | None, Sequence[Sample]]],
     ) -> AppendMetrics:
-        """The validated command of append_all, for submit: a service that counts must not wait."""
-        found: list[list[Any]] = []
+        """Build the command that `append_all` writes, so that `submit` can send it without waiting.
+
+        Args:
+            batch: Tuples of series name, labels and samples.
+
+        Returns:
+            The command. Nothing is written until it is submitted.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
+        entries: list[list[Any]] = []
         try:
-            given = [(series, labels, samples) for series, labels, samples in batch]
+            items = [(series, labels, samples) for series, labels, samples in batch]
         except (TypeError, ValueError) as error:
-            raise invalid("batch must be of series, each with labels and samples") from error
-        for series, labels, samples in given:
+            raise invalid("batch must consist of (series, labels, samples) tuples") from error
+        for series, labels, samples in items:
             try:
                 pairs = [[time_ms, value] for time_ms, value in samples]
             except (TypeError, ValueError) as error:
                 raise invalid(
                     f"samples of {as_text(series)} must be pairs of time and value"
                 ) from error
-            found.append([series, text_map(f"labels of {as_text(series)}", labels), pairs])
-        return AppendMetrics(found)
+            entries.append([series, text_map(f"labels of {as_text(series)}", labels), pairs])
+        return AppendMetrics(entries)
 
     @reading
     def get(
@@ -101,37 +131,55 @@ class Metrics:
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
     ) -> list[MetricSeries]:
-        """The series of that name that have these labels, or fit them as a selector, by labels,
-        with their samples from `start_ms` until before `end_ms`. With `step_ms` one sample for each
-        step: the mean, min, max or last of those in it."""
+        """Query the samples of the series with a given name.
+
+        Args:
+            series: The name of the series.
+            labels: Labels that must all match, or a selector such as `team in (shop, web), tier !=
+                db`.
+            start_ms: The start of the range in Unix milliseconds, inclusive.
+            end_ms: The end of the range, exclusive, or None for no end.
+            step_ms: Downsample to one sample per step of this length.
+            aggregate: How the samples of a step are combined: "mean", "min", "max" or "last".
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The matching series that have samples in the range, sorted by labels.
+
+        Raises:
+            CommandRejected: The result would have too many samples (`too_large`).
+        """
         check_right(actor, "read", "metrics", as_text(series))
         check_type("series", series, str)
         check_type("start_ms", start_ms, int)
         check_type("end_ms", end_ms, int | None)
         check_steps(step_ms, aggregate)
-        wanted = terms_of(labels)
-        view, found, count = self._reader.view(consistency), [], 0
-        for blocks in while_awaited(_series(view, f"{series}/")):
-            own = blocks.labels
-            if not all(term.fits(own) for term in wanted):
+        terms = terms_of(labels)
+        view, results, count = self._reader.view(consistency), [], 0
+        for blocks in while_awaited(_find_series(view, f"{series}/")):
+            series_labels = blocks.labels
+            if not all(term.fits(series_labels) for term in terms):
                 continue
-            samples = blocks.samples(start_ms, end_ms)
+            samples = blocks.read_samples(start_ms, end_ms)
             if not samples:
                 continue
             values = [value for _, value in samples]
-            kept = tuple(samples if step_ms is None else in_steps(samples, step_ms, aggregate))
-            (first_ms, _), (last_ms, last) = kept[0], kept[-1]
-            found.append(
-                MetricSeries(series, own, kept, first_ms, last_ms, last, min(values), max(values))
+            points = tuple(samples if step_ms is None else in_steps(samples, step_ms, aggregate))
+            (first_ms, _), (last_ms, last) = points[0], points[-1]
+            results.append(
+                MetricSeries(
+                    series, series_labels, points, first_ms, last_ms, last, min(values), max(values)
+                )
             )
-            count += len(kept)
+            count += len(points)
             if count > limits.METRIC_SAMPLES:
                 raise CommandRejected(
                     "too_large",
-                    f"{series} has more than {limits.METRIC_SAMPLES} samples there",
-                    hint="ask for some labels, a shorter time, or one sample for each step",
+                    f"{series} has more than {limits.METRIC_SAMPLES} samples in that range",
+                    hint="filter by labels, shorten the time range, or set a step",
                 )
-        return sorted(found, key=lambda each: sorted(each.labels.items()))
+        return sorted(results, key=lambda result: sorted(result.labels.items()))
 
     @reading
     def list(
@@ -143,21 +191,39 @@ class Metrics:
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
     ) -> list[MetricSeries]:
-        """The series that the actor may see, by name and labels, without samples; `after` is the
-        name of a series, of which and of all before it none is shown."""
+        """Return the visible series without their samples, sorted by name and labels.
+
+        Args:
+            prefix: Return only names that start with this prefix.
+            limit: The maximum number of results, or None for all.
+            after: Return only names that sort after this one.
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller whose permissions are checked.
+        """
         may_list(actor, "metrics")
         check_page(prefix, after, limit)
-        view, found = self._reader.view(consistency), []
-        for blocks in while_awaited(_series(view, prefix)):
+        view, summaries = self._reader.view(consistency), []
+        for blocks in while_awaited(_find_series(view, prefix)):
             series = blocks.prefix.partition("/")[0]
             if (after is None or series > after) and actor.may_see("metrics", series):
-                found.append(blocks.summary())
-        found.sort(key=lambda each: (each.series, sorted(each.labels.items())))
-        return found[:limit]
+                summaries.append(blocks.summarize())
+        summaries.sort(key=lambda item: (item.series, sorted(item.labels.items())))
+        return summaries[:limit]
 
     @staticmethod
     def delete_command(series: str, *, labels: Mapping[str, str] | None = None) -> Command:
-        """The validated command, for submit."""
+        """Build the command that deletes series, for use with `submit`.
+
+        Args:
+            series: The name of the series.
+            labels: Delete only the series with these labels. By default, delete all with that name.
+
+        Returns:
+            The command. Nothing is written until it is submitted.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_type("series", series, str)
         return DeleteMetrics(series, text_map(f"labels of {series}", labels))
 
@@ -170,8 +236,20 @@ class Metrics:
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Drops the series of that name that have these labels; without labels all of that name.
-        CommandRejected not_found when there is none."""
+        """Delete the series with a given name and labels.
+
+        Args:
+            series: The name of the series.
+            labels: Delete only the series with these labels. By default, delete all with that name.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: No series matches (`not_found`).
+        """
         check_right(actor, "delete", "metrics", as_text(series))
         return self._writer.write(self.delete_command(series, labels=labels), actor, request_id)
 
@@ -182,26 +260,38 @@ class Metrics:
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Drops the blocks that ended before a time; the leader calls this for the window."""
+        """Delete old blocks of samples. The leader calls this to enforce the retention window.
+
+        Args:
+            before_ms: Delete the blocks that ended before this time, in Unix milliseconds.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+        """
         return self._writer.write(ExpireMetrics(before_ms), actor, request_id)
 
 
 def window_start_ms(now_ms: int) -> int:
-    """What `expire` gets so that seven days are kept."""
+    """Return the start of the seven-day retention window that ends at `now_ms`."""
     return max(0, now_ms - limits.METRIC_WINDOW_MS)
 
 
 @dataclass(frozen=True, slots=True)
-class _Blocks:
-    """The rows of one series. There are thirty of each of a thousand series, so none is looked at
-    that is not needed. `numbers` are those of the blocks of all series, by time."""
+class _SeriesBlocks:
+    """Lazy access to the stored blocks of one series.
+
+    There can be a thousand series with thirty blocks each, so a block is decoded only if it is
+    needed. `numbers` lists the block numbers of all series in time order.
+    """
 
     view: View
     prefix: str
     numbers: Sequence[str]
 
-    def rows(self, numbers: Iterable[str]) -> Iterator[tuple[str, Fields]]:
-        """Key and fields of the blocks that are there, each decoded in its turn."""
+    def decode_blocks(self, numbers: Iterable[str]) -> Iterator[tuple[str, Fields]]:
+        """Yield the key and the decoded fields of each block in `numbers` that exists."""
         for number in numbers:
             key = self.prefix + number
             if (row := self.view.get("metrics", key)) is not None:
@@ -209,26 +299,26 @@ class _Blocks:
 
     @property
     def labels(self) -> dict[str, str]:
-        """The labels, which all blocks have."""
-        _, fields = next(self.rows(reversed(self.numbers)))
+        """The labels of the series, which every block repeats."""
+        _, fields = next(self.decode_blocks(reversed(self.numbers)))
         labels: dict[str, str] = fields["labels"]
         return labels
 
-    def samples(self, start_ms: int, end_ms: int | None) -> list[Sample]:
-        """The samples from `start_ms` until before `end_ms`."""
-        found: list[Sample] = []
-        last = math.inf if end_ms is None else (end_ms - 1) // BLOCK_MS
-        wanted = (n for n in self.numbers if start_ms // BLOCK_MS <= int(n) <= last)
-        for key, fields in self.rows(wanted):
-            found += samples_of(key, fields)
-        begin = bisect_left(found, start_ms, key=_time_ms)
-        end = len(found) if end_ms is None else bisect_left(found, end_ms, key=_time_ms)
-        return found[begin:end]
+    def read_samples(self, start_ms: int, end_ms: int | None) -> list[Sample]:
+        """Return the samples from `start_ms` up to, but not including, `end_ms`."""
+        samples: list[Sample] = []
+        last_block = math.inf if end_ms is None else (end_ms - 1) // BLOCK_MS
+        numbers = (n for n in self.numbers if start_ms // BLOCK_MS <= int(n) <= last_block)
+        for key, fields in self.decode_blocks(numbers):
+            samples += samples_of(key, fields)
+        begin = bisect_left(samples, start_ms, key=_get_time_ms)
+        end = len(samples) if end_ms is None else bisect_left(samples, end_ms, key=_get_time_ms)
+        return samples[begin:end]
 
-    def summary(self) -> MetricSeries:
-        """The series without its samples."""
-        oldest, first = next(self.rows(self.numbers))
-        newest, fields = next(self.rows(reversed(self.numbers)))
+    def summarize(self) -> MetricSeries:
+        """Return a summary of the series, without its samples."""
+        oldest, first = next(self.decode_blocks(self.numbers))
+        newest, fields = next(self.decode_blocks(reversed(self.numbers)))
         return MetricSeries(
             series=fields["series"],
             labels=fields["labels"],
@@ -239,102 +329,114 @@ class _Blocks:
         )
 
 
-def _series(view: View, prefix: str) -> Iterator[_Blocks]:
-    """Each series whose key begins so."""
+def _find_series(view: View, prefix: str) -> Iterator[_SeriesBlocks]:
+    """Return the blocks of each series whose key starts with `prefix`."""
     parts = view.tables["metrics"].parts
     keys = [key for part in parts for key in part if key.startswith(prefix)]
     numbers = sorted({key.rpartition("/")[2] for key in keys})
-    return (_Blocks(view, series, numbers) for series in {series_of(key) for key in keys})
+    return (_SeriesBlocks(view, series, numbers) for series in {series_of(key) for key in keys})
 
 
-def _mean(values: list[float]) -> float:
+def _compute_mean(values: list[float]) -> float:
     total = sum(values)
     if math.isfinite(total):
         return total / len(values)
     return sum(value / len(values) for value in values)
 
 
-def _last(values: list[float]) -> float:
+def _pick_last(values: list[float]) -> float:
     return values[-1]
 
 
 AGGREGATES: Final[dict[str, Callable[[list[float]], float]]] = {
-    "last": _last,
+    "last": _pick_last,
     "max": max,
-    "mean": _mean,
+    "mean": _compute_mean,
     "min": min,
 }
 
 
 def check_steps(step_ms: object, aggregate: str) -> None:
-    """Raises CommandRejected invalid for steps that cannot be made; None: no steps."""
+    """Raise CommandRejected if the step or the aggregate is invalid. None means no step."""
     if step_ms is not None and (type(step_ms) is not int or step_ms < 1):
-        raise invalid(f"step_ms is {quote(step_ms)}, not a number from 1")
+        raise invalid(f"step_ms is {quote(step_ms)}, not a positive integer")
     if aggregate not in list(AGGREGATES):
         raise invalid(f"aggregate is {quote(aggregate)}; allowed: {', '.join(AGGREGATES)}")
 
 
-_time_ms: Final = itemgetter(0)
+_get_time_ms: Final = itemgetter(0)
 
 
 def in_steps(samples: Sequence[Sample], step_ms: int, aggregate: str) -> Iterator[Sample]:
-    """One sample at the start of each step that has any; steps are counted from 1970 in UTC.
-    `samples` come by time."""
-    told, begin = AGGREGATES[aggregate], 0
+    """Yield one aggregated sample at the start of each step that contains samples.
+
+    Steps are aligned to the Unix epoch. `samples` must be sorted by time.
+    """
+    combine, begin = AGGREGATES[aggregate], 0
     while begin < len(samples):
         step = samples[begin][0] // step_ms * step_ms
-        end = bisect_left(samples, step + step_ms, begin, key=_time_ms)
-        yield step, told([value for _, value in samples[begin:end]])
+        end = bisect_left(samples, step + step_ms, begin, key=_get_time_ms)
+        yield step, combine([value for _, value in samples[begin:end]])
         begin = end
 
 
 class SeriesShares:
-    """Counts the series that an actor may write as theirs. Any thread."""
+    """Fair shares of the series limit. An actor owns the series that it may write. Thread-safe."""
 
     def __init__(self, replicator: Replicator) -> None:
         self._replicator = replicator
         self._lock = threading.Lock()
-        self._coming: list[tuple[str, int]] = []  # writes under way: who makes how many new series
+        # Writes in flight: actor and number of new series.
+        self._pending: list[tuple[str, int]] = []
 
     @contextmanager
     def counted(self, command: AppendMetrics, actor: Actor) -> Iterator[None]:
-        """The write goes on inside. CommandRejected too_large when it makes new series and the
-        actor would have more than are free then; never for who may write all series."""
+        """Count the command's new series against the actor's share while the block runs.
+
+        An actor that may write all series has no limit of its own.
+
+        Raises:
+            CommandRejected: The actor would own more series than remain free (`too_large`).
+        """
         check_actor(actor)
-        new = 0 if actor.may("write", "metrics", "*") else self._new(command)
-        if not new:
+        new_count = 0 if actor.may("write", "metrics", "*") else self._count_new_series(command)
+        if not new_count:
             yield
             return
         check_command(actor, command)
-        coming = (actor.name, new)
+        reservation = (actor.name, new_count)
         with self._lock:
-            self._check(actor, new)
-            self._coming.append(coming)
+            self._check_share(actor, new_count)
+            self._pending.append(reservation)
         try:
             yield
         finally:
-            self._coming.remove(coming)  # without the lock: the engine does it for a submitted one
+            # For a submitted command, the engine's thread runs this, so it must not take the lock.
+            self._pending.remove(reservation)
 
-    def _new(self, command: AppendMetrics) -> int:
+    def _count_new_series(self, command: AppendMetrics) -> int:
         try:
             written = {
                 series_key(series, dict(sorted(labels.items())))
                 for series, labels, _ in command.samples
             }
-        except (AttributeError, TypeError, ValueError):  # of no series: the write is refused
+        # The command is malformed and will be rejected.
+        except (AttributeError, TypeError, ValueError):
             return 0
         return len(written.difference(self._replicator.machine.series))
 
-    def _check(self, actor: Actor, new: int) -> None:
-        coming = list(self._coming)  # first: what is applied meanwhile counts twice, not never
+    def _check_share(self, actor: Actor, new_count: int) -> None:
+        # Copy this first: a write that is applied meanwhile is then counted twice rather than
+        # missed.
+        pending = list(self._pending)
         names = Counter(key.partition("/")[0] for key in self._replicator.machine.series)
         own = sum(count for name, count in names.items() if actor.may("write", "metrics", name))
-        own += sum(count for name, count in coming if name == actor.name)
-        free = limits.METRIC_SERIES - names.total() - sum(count for _, count in coming)
-        if own + new > free - new:
+        own += sum(count for name, count in pending if name == actor.name)
+        free = limits.METRIC_SERIES - names.total() - sum(count for _, count in pending)
+        if own + new_count > free - new_count:
             raise CommandRejected(
                 "too_large",
                 f"{actor.name} has {own} of {limits.METRIC_SERIES} metric series, and {free} are "
-                f"free: {new} more would leave too few for others",
-                hint="a label with ever new values makes ever new series: heroctl metrics list",
+                f"free: {new_count} more would leave too few for others",
+                hint="each new label value creates a new series; check with heroctl metrics list",
             )

@@ -59,10 +59,10 @@ def _check_document(noun: str, must_be_map: bool, body: list[Any]) -> None:
     try:
         value = unpack(data)
     except ValueError:
-        raise _unreadable(noun, body[0]) from None
+        raise _build_encoding_error(noun, body[0]) from None
     is_json = is_canonical_json(value) and (type(value) is dict or not must_be_map)
     if not is_json or pack(value) != data:
-        raise _unreadable(noun, body[0])
+        raise _build_encoding_error(noun, body[0])
 
 
 def _check_record(noun: str, body: list[Any], parse: Callable[[dict[str, Any]], object]) -> None:
@@ -72,8 +72,8 @@ def _check_record(noun: str, body: list[Any], parse: Callable[[dict[str, Any]], 
             parse(value)
             return
     except _PARSE_ERRORS as error:
-        raise _unreadable(noun, body[0]) from error
-    raise _unreadable(noun, body[0])
+        raise _build_encoding_error(noun, body[0]) from error
+    raise _build_encoding_error(noun, body[0])
 
 
 def _check_task(body: list[Any]) -> None:
@@ -89,7 +89,7 @@ def _check_staged_rows(body: list[Any]) -> None:
     if table in KINDS or table in OWN:
         for key, row in rows:
             if not has_required_fields(table, key, row):
-                raise _unreadable(f"row of {table}", key)
+                raise _build_encoding_error(f"row of {table}", key)
 
 
 def _check_transaction(body: list[Any]) -> None:
@@ -97,7 +97,7 @@ def _check_transaction(body: list[Any]) -> None:
         validate_payloads(kind, operation_body)
 
 
-def _unreadable(noun: str, name: str) -> CommandRejected:
+def _build_encoding_error(noun: str, name: str) -> CommandRejected:
     return CommandRejected("invalid", f"{noun} {name} is not encoded as HeroCtl stores it")
 
 

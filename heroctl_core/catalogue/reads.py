@@ -1,4 +1,4 @@
-"""The way of one read: a barrier when it must not be stale, then this node's rows."""
+"""The read path: an optional read barrier, followed by a lookup in this node's state."""
 
 from __future__ import annotations
 
@@ -29,36 +29,41 @@ _GRACE_S: Final = 1.0
 
 
 PROMISE: Final = f"""\
-By default it waits, at most {READ_TIMEOUT_S:g} s, until a quorum confirms that the answer shows
-every write that was acknowledged before the call. With consistency="stale" it reads this node's
-copy at once.
+By default the call waits at most {READ_TIMEOUT_S:g} s for a quorum to confirm that the result
+includes every write acknowledged before the call. With consistency="stale" it reads this node's
+local state immediately.
 
-Raises CommandRejected for an actor who may not (denied), and where one row is asked for that does
-not exist (not_found). NotApplied, of which NoLeader and ReadOnly are kinds, when no quorum answers:
-ask again, or take the stale copy."""
+It raises CommandRejected if the actor lacks permission (`denied`) or a requested row does not exist
+(`not_found`). It raises NotApplied, or its subclass NoLeader or ReadOnly, if no quorum responds:
+retry, or use a stale read."""
 
 
-def promising(promise: str, function: F) -> F:
-    """The function, whose help ends with what all of its kind promise."""
-    function.__doc__ = f"{inspect.cleandoc(function.__doc__ or '')}\n\n{promise}"
+def promising(text: str, function: F) -> F:
+    """Append `text` to the docstring of `function`, and return the function."""
+    function.__doc__ = f"{inspect.cleandoc(function.__doc__ or '')}\n\n{text}"
     return function
 
 
 def reading(function: F) -> F:
-    """Marks a call that reads."""
+    """Decorate a public read method, adding the common read guarantees to its docstring."""
     return promising(PROMISE, function)
 
 
 class Reader:
-    """Reads rows for actors. Any thread."""
+    """Read access to the replicated state at a chosen consistency level. Thread-safe."""
 
     def __init__(self, replicator: Replicator, deadline_s: float = READ_TIMEOUT_S) -> None:
         self._replicator = replicator
         self._deadline_s = deadline_s
 
     def barrier(self, consistency: Consistency) -> None:
-        """Returns when this node shows every write that was acknowledged before the call; at once
-        for "stale". Raises ReadOnly or NoLeader."""
+        """Block until this node has applied every write acknowledged before the call.
+
+        For "stale" this returns immediately.
+
+        Raises:
+            NotApplied: The cluster has no leader or no quorum.
+        """
         if consistency == "stale":
             return
         if consistency != "linearizable":
@@ -71,32 +76,32 @@ class Reader:
             raise NoLeader(f"no leader confirmed the read within {self._deadline_s:g} s") from error
 
     def catch_up(self) -> Future[int]:
-        """The barrier for who must not wait: see Replicator.read_barrier."""
+        """Start a read barrier without blocking; see `Replicator.read_barrier`."""
         return self._replicator.read_barrier()
 
     def clock_ms(self) -> int:
-        """The real time; see Replicator.clock_ms."""
+        """Return the wall-clock time; see `Replicator.clock_ms`."""
         return self._replicator.clock_ms()
 
     def find(self, kind: str, key: str, consistency: Consistency) -> Fields | None:
-        """The decoded row, or None."""
-        if consistency != "stale":  # those are asked for by the hundred thousand
+        """Return the decoded row with this key, or None if it does not exist."""
+        if consistency != "stale":  # Stale reads are a hot path, so skip the call.
             self.barrier(consistency)
         row = self._replicator.machine.get(kind, key)
         return None if row is None else unpack(row)
 
     def fingerprint(self, kind: str) -> int:
-        """That of all rows of a kind, as they are here now."""
+        """Return the fingerprint of one table in this node's current state."""
         return self._replicator.machine.fingerprint(kind)
 
     def view(self, consistency: Consistency) -> View:
-        """Everything at one revision."""
+        """Return a consistent view of all tables at one revision."""
         self.barrier(consistency)
         view = self._replicator.machine.view
         return between_entries(self._replicator, view, self._deadline_s)
 
     def audit(self, consistency: Consistency) -> Audit:
-        """A copy of the audit log."""
+        """Return a copy of the audit log."""
         self.barrier(consistency)
         copy = self._replicator.machine.audit.copy
         return between_entries(self._replicator, copy, self._deadline_s)
@@ -108,47 +113,54 @@ class Reader:
         after: str | None,
         limit: int | None,
         consistency: Consistency,
-        make: Callable[[str, bytes], T | None],
+        convert: Callable[[str, bytes], T | None],
         before: str | None = None,
     ) -> list[T]:
-        """The first `limit` values that `make` gives for the rows behind `after`, or the last ones
-        for those in front of `before`, by key."""
-        found: list[T] = []
+        """Return up to `limit` values in key order, skipping rows for which `convert` returns None.
+
+        These are the first values after the key `after` or, if `before` is set, the last values
+        before that key.
+        """
+        values: list[T] = []
         for key, row in while_awaited(self.view(consistency).by_name(kind, prefix, after, before)):
-            value = make(key, row)
+            value = convert(key, row)
             if value is not None:
-                found.append(value)
-                if len(found) == limit:
+                values.append(value)
+                if len(values) == limit:
                     break
-        return found if before is None else found[::-1]
+        return values if before is None else values[::-1]
 
 
-def between_entries(replicator: Replicator, look: Callable[[], T], deadline_s: float) -> T:
-    """What `look` gives on the engine's thread; NotApplied when that does not answer."""
+def between_entries(replicator: Replicator, function: Callable[[], T], deadline_s: float) -> T:
+    """Call `function` on the engine's thread, between log entries, and return its result.
+
+    Raises:
+        NotApplied: The engine did not respond within `deadline_s`.
+    """
     try:
-        return replicator.call(look).result(deadline_s)
+        return replicator.call(function).result(deadline_s)
     except TimeoutError as error:
         raise NotApplied(
-            f"this node's engine did not answer within {deadline_s:g} s",
-            hint="its disk may hang: see its log, and ask another node",
+            f"this node's engine did not respond within {deadline_s:g} s",
+            hint="its disk may be stalled: check its log, and use another node",
         ) from error
 
 
 def check_limit(limit: object) -> None:
-    """Raises UsageError for a limit that is no number from 1 to 2^63 - 1 (None: no limit)."""
+    """Raise UsageError unless `limit` is None or an integer from 1 to 2^63 - 1."""
     if limit is not None and (type(limit) is not int or not 1 <= limit < 1 << 63):
-        raise UsageError(f"limit is {quote(limit)}, not a number from 1 to {(1 << 63) - 1}")
+        raise UsageError(f"limit is {quote(limit)}, not an integer from 1 to {(1 << 63) - 1}")
 
 
 def check_page(prefix: object, after: object, limit: object) -> None:
-    """Raises UsageError for what names no part of a list."""
+    """Raise UsageError if a pagination argument is invalid."""
     check_type("prefix", prefix, str)
     check_type("after", after, str | None)
     check_limit(limit)
 
 
 def may_list_any(actor: Actor, resource: str) -> bool:
-    """Whether the actor may see something of a resource, if it is there."""
+    """Return whether the actor may list or read at least some names of a resource type."""
     check_actor(actor)
     return actor.operator or any(actor.may_some(action, resource) for action in ("list", "read"))
 
@@ -160,7 +172,7 @@ def may_see_table(actor: Actor, collection: str) -> bool:
 
 
 def may_list(actor: Actor, resource: str) -> None:
-    """Raises CommandRejected denied for an actor whom no rule lets see anything of a resource."""
+    """Raise CommandRejected unless the actor may see at least some names of a resource type."""
     if may_list_any(actor, resource):
         return
     raise actor.denied(f"list {resource}")

@@ -1,5 +1,8 @@
-"""The restore into the running cluster that is under way: one at a time, and given up as soon as it
-is known that nobody sends it any more. The last word of its name is the member that does."""
+"""Track the online restore that is in progress.
+
+Only one restore runs at a time, and it is aborted as soon as its sender is known to be gone. The
+last word of a restore's name is the member id of its sender.
+"""
 
 from __future__ import annotations
 
@@ -18,81 +21,99 @@ from .writes import Writer
 
 log = logging.getLogger("heroctl.restore")
 
-_LOST_AFTER_S: Final = 5.0  # by then the writes of a node that is only cut off have failed, too
+_LOST_AFTER_S: Final = 5.0  # By then, even the writes of a merely partitioned node have failed.
 
 
 class Restores:
-    """Any thread."""
+    """Starts and ends online restores, and aborts abandoned ones. Thread-safe."""
 
     def __init__(self, replicator: Replicator, writer: Writer) -> None:
         self._replicator = replicator
         self._writer = writer
-        self._sent: set[str] = set()  # restores that this process sends now
+        self._sending: set[str] = set()  # The restores that this process is sending.
 
-    def begin(self, what: str, actor: Actor) -> str:
-        """The name of a restore that has begun and that somebody has to `end`. CommandRejected
-        conflict while there is another one; the hint says whose it is and how long it counts."""
+    def begin(self, description: str, actor: Actor) -> str:
+        """Start an online restore and return its name. The caller must call `end`.
+
+        Raises:
+            CommandRejected: Another restore is in progress (`conflict`). The hint names its sender
+                and its timeout.
+        """
         self.drop_abandoned()
-        name = f"{what} {secrets.token_hex(4)} {self._replicator.status().member_id}"
-        self._sent.add(name)
+        name = f"{description} {secrets.token_hex(4)} {self._replicator.status().member_id}"
+        self._sending.add(name)
         try:
             self._writer.write(StageRows(name, "", []), actor)
         except HeroctlError as error:
-            self._sent.discard(name)
+            self._sending.discard(name)
             if isinstance(error, CommandRejected) and error.reason == "conflict":
-                error.hint = self._how_long()
+                error.hint = self._build_conflict_hint()
             raise
         return name
 
     def end(self, name: str) -> None:
-        """Nothing more will be sent; what is not in place yet is dropped, by the next look where
-        that fails now."""
-        self._sent.discard(name)
+        """Finish sending a restore, and discard its staged rows unless they were committed.
+
+        If discarding fails, the next periodic check tries again.
+        """
+        self._sending.discard(name)
         try:
             self.drop_abandoned()
         except HeroctlError as error:
-            log.warning("the rows of %s are dropped later: %s", name, error)
+            log.warning("the staged rows of %s will be discarded later: %s", name, error)
 
     def drop_abandoned(self) -> None:
-        """Drops the staged rows that nobody sends any more."""
+        """Discard the staged rows of a restore that is no longer being sent."""
         restoring = self._replicator.machine.restoring
         if restoring is None:
             return
         name, newest_ms = restoring
         if self._is_abandoned(name, newest_ms):
-            with suppress(CommandRejected):  # it was put in place, or dropped by somebody else
+            with suppress(CommandRejected):  # It was committed, or another node aborted it.
                 self._writer.write(AbortRestore(name), LEADER)
-                log.warning("the restore of %s broke off: nothing of it is left", name)
+                log.warning(
+                    "the restore of %s was interrupted; its staged rows were discarded", name
+                )
 
     def _is_abandoned(self, name: str, newest_ms: int) -> bool:
-        """A node knows it of its own restores, also of those before its start; the leader of nodes
-        that it lost, and of all by their age."""
+        """Return whether this node can tell that the restore is no longer being sent.
+
+        A node can tell for its own restores, including those from before a restart. The leader can
+        also tell if it has lost contact with the sender, or if no rows have arrived for too long.
+        """
         status = self._replicator.status()
-        sender = _sender(name, status)
-        if sender is not None and sender.member_id == status.member_id and name not in self._sent:
+        sender = _find_sender(name, status)
+        if (
+            sender is not None
+            and sender.member_id == status.member_id
+            and name not in self._sending
+        ):
             return True
         if status.role != "leader":
             return False
         silent_s = 0.0 if sender is None or sender.connected else sender.heard_s or 0.0
         return silent_s >= _LOST_AFTER_S or self._replicator.time_ms() - newest_ms >= ABANDONED_MS
 
-    def _how_long(self) -> str | None:
-        """What the operator of a second restore can expect of the first."""
+    def _build_conflict_hint(self) -> str | None:
+        """Return a hint that says how long the restore in progress may block a new one."""
         restoring = self._replicator.machine.restoring
         if restoring is None:
-            return "it has just ended: run it again"
+            return "the other restore has just ended; try again"
         name, newest_ms = restoring
-        sender = _sender(name, self._replicator.status())
-        who = "a node" if sender is None else sender.name
+        sender = _find_sender(name, self._replicator.status())
+        sender_name = "a node" if sender is None else sender.name
         age_s = max(0, self._replicator.time_ms() - newest_ms) / 1000
         return (
-            f"wait until it is done: {who} sends it, the newest rows came {age_s:.0f} s ago. It is "
-            f"given up {_LOST_AFTER_S + INTERVAL_S:.0f} s after that node is lost, in any case "
-            f"after {ABANDONED_MS // 1000} s without rows"
+            f"wait for it to finish: {sender_name} is sending it, and the latest rows arrived "
+            f"{age_s:.0f} s ago. It is aborted {_LOST_AFTER_S + INTERVAL_S:.0f} s after that node "
+            f"is lost, or after {ABANDONED_MS // 1000} s without rows"
         )
 
 
-def _sender(name: str, status: RaftStatus) -> Member | None:
-    """Who sends a restore; None for one that an older release began, or a node that was removed."""
+def _find_sender(name: str, status: RaftStatus) -> Member | None:
+    """Return the member that sends a restore.
+
+    Return None if an older release started the restore or the member was removed.
+    """
     member_id = name.rpartition(" ")[2]
     return next((m for m in status.members if m.member_id == member_id), None)

@@ -1,8 +1,9 @@
-"""Replaces the data key that seals secrets; at no moment is there one that cannot be opened.
+"""Rotate the data key that encrypts secrets, while every secret stays readable.
 
-A new key joins the keyring and seals from then on. The leader seals anew what is there, former
-versions too, lets only the new key seal, reads them once more, and drops the old one. What is left
-to do can be read from the rows, so whoever leads goes on.
+A new key is added to the keyring and is used for all new secrets. The leader re-encrypts the
+existing ones, including their earlier versions. It then forbids writes with the old key, checks all
+secrets once more and removes the old key. The remaining work can be derived from the rows, so a new
+leader continues where the previous one stopped.
 """
 
 from __future__ import annotations
@@ -26,52 +27,56 @@ from .access_control.authorization import OPERATOR, Actor, check_right
 from .reads import Fields, Reader
 from .writes import Writer
 
-_SECRETS_AT_ONCE: Final = 50  # they may be large
-# By then each write that was sealed by an old key has its answer, or will be refused.
-_UNDER_WAY_MS: Final = int(WRITE_TIMEOUT_S * 1000) + 2000
+_BATCH_SIZE: Final = 50  # Secrets can be large.
+# After this long, every write encrypted with an old key has completed or will be rejected.
+_IN_FLIGHT_WRITE_MS: Final = int(WRITE_TIMEOUT_S * 1000) + 2000
 
 log = logging.getLogger("heroctl.keyring")
 
 
 class KeyringSource:
-    """Gives the keyring that seals and opens secrets. Any thread.
+    """The source of the keyring that encrypts and decrypts secrets. Thread-safe.
 
-    The row is looked at each time, so that a keyring that came with a restore is used at once;
-    unwrapping is done only when it changed.
+    The keyring's row is read on every call, so a restored keyring takes effect immediately. It is
+    unwrapped again only if it has changed.
     """
 
     def __init__(self, replicator: Replicator, writer: Writer, keys: Sequence[BackupKey]) -> None:
-        """The first of `keys` wraps, all unwrap."""
+        """Use the first of `keys` to wrap the keyring, and any of them to unwrap it."""
         self._replicator = replicator
         self._writer = writer
         self._keys = keys
-        self._last: tuple[bytes, Keyring] | None = None
+        self._cached: tuple[bytes, Keyring] | None = None
 
     def stored(self) -> Keyring | None:
-        """The cluster's keyring, None before the first secret. WrongKey when no key opens it."""
+        """Return the cluster's keyring, or None before the first secret. May raise WrongKey."""
         return self.opened(self._replicator.machine.get("keyring", KEYRING_KEY))
 
     def of(self, view: View) -> Keyring | None:
-        """The keyring that opens the secrets of that view: a later one may lack their data key."""
+        """Return the keyring stored in `view`. A later keyring may lack the keys of its secrets."""
         return self.opened(view.get("keyring", KEYRING_KEY))
 
     def wrap(self, keyring: Keyring) -> bytes:
-        """The keyring as its row has it."""
+        """Encrypt the keyring for storage in its row."""
         return keyring.wrap(self._keys[0])
 
     def opened(self, row: bytes | None) -> Keyring | None:
-        """The keyring in a row of its table, None without one. WrongKey when no key opens it."""
+        """Unwrap the keyring in `row`, or return None if there is no row.
+
+        Raises:
+            WrongKey: None of the configured keys unwraps it.
+        """
         if row is None:
             return None
-        last = self._last
+        last = self._cached
         if last is not None and last[0] == row:
             return last[1]
         keyring = Keyring.unwrap(unpack(row)["wrapped"], self._keys)
-        self._last = (row, keyring)
+        self._cached = (row, keyring)
         return keyring
 
     def current(self) -> Keyring:
-        """The cluster's keyring; the first caller of a new cluster makes it."""
+        """Return the cluster's keyring, creating it if it does not exist yet."""
         keyring = self.stored()
         if keyring is not None:
             return keyring
@@ -79,7 +84,8 @@ class KeyringSource:
         try:
             self._writer.write(PutKeyring(wrapped, expect=0), OPERATOR)
         except CommandRejected as error:
-            if error.reason != "conflict":  # somebody else was first: theirs counts
+            # On a conflict, use the keyring that another caller created first.
+            if error.reason != "conflict":
                 raise
         self._replicator.read_barrier().result()
         keyring = self.stored()
@@ -89,20 +95,28 @@ class KeyringSource:
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """How far a change of the data key is."""
+    """The progress of a data key rotation.
+
+    Attributes:
+        secrets: The total number of secrets.
+        left: The number of secrets that are still encrypted with an old key.
+        is_done: Whether all old keys have been removed from the keyring.
+    """
 
     secrets: int
-    left: int  # secrets that are still sealed by an old key
-    is_done: bool  # no old key is in the keyring any more
+    left: int
+    is_done: bool
 
     def to_json(self) -> dict[str, Any]:
-        """As the API and the command line show it."""
+        """Return the progress in the JSON form of the API and the command line."""
         return {"secrets": self.secrets, "left": self.left, "done": self.is_done}
 
 
 class Rotation:
-    """Replaces the data key that seals secrets, begun on any node and done by the leader. Any
-    thread."""
+    """Rotation of the data key that encrypts secrets. Thread-safe.
+
+    Any node can start a rotation, and the leader carries it out.
+    """
 
     def __init__(
         self, replicator: Replicator, writer: Writer, reader: Reader, keyring: KeyringSource
@@ -113,15 +127,28 @@ class Rotation:
         self._keyring = keyring
 
     def begin(self, *, request_id: bytes | str | None = None, actor: Actor = OPERATOR) -> Progress:
-        """Adds a new data key, by which the leader then seals every secret anew, unless a change is
-        under way: that one goes on. Looks at all secrets first: Damaged or WrongKey when one does
-        not open, before anything is changed. Waits for a quorum and fails as calls that write."""
+        """Start rotating the data key, unless a rotation is already in progress.
+
+        Every secret is test-decrypted before anything changes. The leader then re-encrypts them in
+        the background. This call waits for a quorum and fails like any other write.
+
+        Args:
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The progress of the rotation.
+
+        Raises:
+            Damaged: A secret is corrupt.
+            WrongKey: A secret cannot be decrypted with the available keys.
+        """
         check_right(actor, "write", "operator", "*")
         self._keyring.current()
         view = self._reader.view("linearizable")
-        keyring, row = self._of(view)
+        keyring, row = self._read_keyring(view)
         if not keyring.has_old_keys:
-            for name, fields in _secrets(view):
+            for name, fields in _decode_secrets(view):
                 for sealed in sealed_texts(fields):
                     keyring.open(name, sealed)
             wrapped = self._keyring.wrap(keyring.with_new_key())
@@ -129,72 +156,90 @@ class Rotation:
         return self.progress(actor=actor)
 
     def progress(self, *, actor: Actor = OPERATOR) -> Progress:
-        """How far it is, counted in the rows. Waits for a quorum and fails as calls that read."""
+        """Return the progress of the rotation, counted from the stored secrets.
+
+        This waits for a quorum and fails like any other read.
+
+        Args:
+            actor: The caller whose permissions are checked.
+        """
         check_right(actor, "write", "operator", "*")
         view = self._reader.view("linearizable")
         keyring = self._keyring.of(view)
         if keyring is None or not keyring.has_old_keys:
             return Progress(view.count("secrets"), 0, is_done=True)
-        return Progress(view.count("secrets"), sum(1 for _ in _old(view, keyring)), is_done=False)
+        return Progress(
+            view.count("secrets"),
+            sum(1 for _ in _find_outdated_secrets(view, keyring)),
+            is_done=False,
+        )
 
     def advance(self) -> None:
-        """Does the next step, when this node leads and there is one. One thread."""
+        """Perform the next step of a rotation, if this node is the leader. Not thread-safe."""
         keyring = self._keyring.stored()
         if keyring is None or not keyring.has_old_keys:
             return
         if self._replicator.status().role != "leader":
             return
         view = self._reader.view("linearizable")
-        keyring, row = self._of(view)
-        if keyring.has_old_keys and not self._seal_anew(view, keyring):
-            self._close_or_drop(keyring, row)
+        keyring, row = self._read_keyring(view)
+        if keyring.has_old_keys and not self._reseal_secrets(view, keyring):
+            self._retire_old_keys(keyring, row)
 
     def look(self) -> None:
         """Call `advance`. This name is deprecated."""
         warn_renamed("rotation.look()", "rotation.advance()")
         self.advance()
 
-    def _seal_anew(self, view: View, keyring: Keyring) -> bool:
-        """Whether there was something to do. What somebody writes at that moment stays as it is:
-        the next step finds it."""
-        old = _old(view, keyring)
-        found = False
-        while batch := list(islice(old, _SECRETS_AT_ONCE)):
-            found = True
-            commands = [_sealed_anew(keyring, name, fields) for name, fields in batch]
+    def _reseal_secrets(self, view: View, keyring: Keyring) -> bool:
+        """Re-encrypt the secrets that use an old key, and return whether there were any.
+
+        A secret that is written concurrently is left unchanged; the next step picks it up.
+        """
+        outdated = _find_outdated_secrets(view, keyring)
+        has_outdated = False
+        while batch := list(islice(outdated, _BATCH_SIZE)):
+            has_outdated = True
+            commands = [_build_reseal_command(keyring, name, fields) for name, fields in batch]
             for future in [self._writer.submit(command, OPERATOR) for command in commands]:
                 future.result()
-        return found
+        return has_outdated
 
-    def _close_or_drop(self, keyring: Keyring, row: Fields) -> None:
-        """Nothing in the rows needs the old keys: first nothing may be sealed by them any more, and
-        when that has brought nothing new, they go."""
+    def _retire_old_keys(self, keyring: Keyring, row: Fields) -> None:
+        """Retire the old keys once no stored secret uses them.
+
+        This takes two calls. The first forbids writes with the old keys. If no such write arrived
+        in between, the second removes the keys.
+        """
         if row.get("data_key") == keyring.active:
             keyring = keyring.without_old_keys()
-            log.info("the old data key is gone: %s seals every secret", keyring.active.hex())
-        elif self._replicator.time_ms() - row["modified_ms"] < _UNDER_WAY_MS:
+            log.info(
+                "the old data key was removed: every secret is encrypted with %s",
+                keyring.active.hex(),
+            )
+        elif self._replicator.time_ms() - row["modified_ms"] < _IN_FLIGHT_WRITE_MS:
             return
         wrapped = self._keyring.wrap(keyring)
         self._writer.write(CloseKeyring(wrapped, keyring.active, row["revision"]), OPERATOR)
 
-    def _of(self, view: View) -> tuple[Keyring, Fields]:
-        """The keyring at that revision, and its row."""
+    def _read_keyring(self, view: View) -> tuple[Keyring, Fields]:
+        """Return the keyring in `view` and its decoded row."""
         keyring, row = self._keyring.of(view), view.get("keyring", KEYRING_KEY)
         assert keyring is not None and row is not None
         return keyring, unpack(row)
 
 
-def _secrets(view: View) -> Iterator[tuple[str, Fields]]:
+def _decode_secrets(view: View) -> Iterator[tuple[str, Fields]]:
     return ((name, unpack(row)) for name, row in view.items("secrets"))
 
 
-def _old(view: View, keyring: Keyring) -> Iterator[tuple[str, Fields]]:
-    """The secrets that need an old data key."""
-    for name, fields in _secrets(view):
+def _find_outdated_secrets(view: View, keyring: Keyring) -> Iterator[tuple[str, Fields]]:
+    """Yield the secrets that have a version encrypted with an old data key."""
+    for name, fields in _decode_secrets(view):
         if any(data_key_of(sealed) != keyring.active for sealed in sealed_texts(fields)):
             yield name, fields
 
 
-def _sealed_anew(keyring: Keyring, name: str, fields: Fields) -> ResealSecret:
+def _build_reseal_command(keyring: Keyring, name: str, fields: Fields) -> ResealSecret:
     texts = [keyring.seal(name, keyring.open(name, sealed)) for sealed in sealed_texts(fields)]
     return ResealSecret(name, texts, fields["revision"])

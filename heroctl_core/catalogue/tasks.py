@@ -1,8 +1,8 @@
-"""Scheduled tasks: what the cluster remembers of them, and the claims of who has one.
+"""The records of scheduled tasks, and the calls that claim and finish their runs.
 
-A process that holds the lock of a task asks here every second what to do (`claim`), and tells what
-came of it (`note_end`). It may be this node or a client of one: rights, rows and clock are those of
-the node.
+The process that holds a task's lock calls `claim` every second and reports each result with
+`record_end`. That process may be this node or a client. Either way, the node's permissions, rows
+and clock apply.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ if TYPE_CHECKING:
 
 ERROR_CHARACTERS: Final = 500
 _UNREADABLE: Final[str | None] = "its record cannot be decoded by this release"
-_TRIES_MAX: Final = 5  # others may write the same record
+_MAX_ATTEMPTS: Final = 5  # Concurrent writers may update the same record.
 
 
 class Tasks(Resource[Task]):
-    """Gets and lists tasks, runs them by hand, pauses and forgets them. Any thread."""
+    """The scheduled tasks: get, list, trigger, pause and delete them. Thread-safe."""
 
     noun = right = "task"
     table, deletion, value = TASKS, DeleteTask, Task
@@ -51,63 +51,88 @@ class Tasks(Resource[Task]):
         super().__init__(writer, reader)
         self._replicator = replicator
         # The table's fingerprint, and the task that each (name, row) was decoded to.
-        self._here: tuple[int, dict[tuple[str, bytes], Task]] = (0, {})
+        self._cache: tuple[int, dict[tuple[str, bytes], Task]] = (0, {})
 
     def here(self) -> tuple[Task, ...]:
-        """All tasks as this node has them, without their processes. For its alerts and metrics:
-        they ask every few seconds, so only rows that have changed are decoded again."""
-        fingerprint, (known_fingerprint, tasks) = self._reader.fingerprint(self.table), self._here
+        """Return all tasks from this node's local state, without their `process` field.
+
+        Alerts and metrics call this every few seconds, so only changed rows are decoded again.
+        """
+        fingerprint, (known_fingerprint, tasks) = self._reader.fingerprint(self.table), self._cache
         if fingerprint != known_fingerprint:
             rows = self._reader.view("stale").by_name(self.table)
             tasks = {row: tasks.get(row) or self.of_bytes(*row) for row in rows}
-            self._here = fingerprint, tasks
+            self._cache = fingerprint, tasks
         return tuple(tasks.values())
 
     @writing
     def run(
         self, name: str, *, request_id: bytes | str | None = None, actor: Actor = OPERATOR
     ) -> TaskRun:
-        """The run by hand that was asked for, or that waits already. It begins as soon as some
-        process has the task and no other run is under way, also while the task is paused.
-        RecoveryError while the cluster is. The last ten requests of a task are known: under the
-        same `request_id` one gets the run for which it asked first."""
-        from ..tasks.scheduling import requested  # croniter, only where there are tasks
+        """Request a manual run of a task.
+
+        The run starts as soon as a process holds the task and no other run is in progress, even if
+        the task is paused.
+
+        Args:
+            name: The name of the task.
+            request_id: An idempotency key. A repeated request returns its original run, as long as
+                it is among the task's last ten requests.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The requested run, or the manual run that was already waiting.
+
+        Raises:
+            RecoveryError: The cluster is paused after a restore.
+        """
+        from ..tasks.scheduling import requested  # Loads croniter.
 
         check_actor(actor)
         if self._replicator.machine.is_paused:
             raise RecoveryError(
-                "the cluster is paused since its restore: no task runs",
-                hint="when all is as it should be: heroctl cluster resume",
+                "the cluster has been paused since its restore, so no task can run",
+                hint="after checking the restored state, run: heroctl cluster resume",
             )
         request_id = new_request_id() if request_id is None else parse_request_id(request_id)
         now_ms, known_id = self._reader.clock_ms(), own_id(request_id, actor)
         try:
-            record = self._change(
+            record = self._update_record(
                 name, lambda record: requested(record, actor.name, now_ms, known_id), actor
             )
         except OutcomeUnknown as error:
-            error.request_id = request_id  # not that of the last write of the record
+            error.request_id = request_id  # Report the caller's id, not that of the internal write.
             raise
         if (run := record.asked_by(known_id)) is None:
-            told = f"task {name} ran, and ten times since then: what became of it is forgotten"
-            raise CommandRejected("request_expired", told)
+            message = f"task {name} ran, but ten later runs have displaced the result"
+            raise CommandRejected("request_expired", message)
         return run
 
     @writing
     def pause(self, name: str, *, actor: Actor = OPERATOR) -> None:
-        """From now on no run begins by schedule, until `resume`. One that is under way goes on."""
-        self._change(name, lambda record: replace(record, paused_by=actor.name), actor)
+        """Stop starting scheduled runs of a task until `resume`. A run in progress continues.
+
+        Args:
+            name: The name of the task.
+            actor: The caller whose permissions are checked.
+        """
+        self._update_record(name, lambda record: replace(record, paused_by=actor.name), actor)
 
     @writing
     def resume(self, name: str, *, actor: Actor = OPERATOR) -> None:
-        """The next due time has its run again. Those of meanwhile are not made up for."""
-        from ..tasks.scheduling import resumed  # croniter, only where there are tasks
+        """Resume a paused task. Runs that were due during the pause are skipped.
 
-        def change(record: Record) -> Record:
+        Args:
+            name: The name of the task.
+            actor: The caller whose permissions are checked.
+        """
+        from ..tasks.scheduling import resumed  # Loads croniter.
+
+        def resume_if_paused(record: Record) -> Record:
             is_paused = record.paused_by is not None
             return resumed(record, self._reader.clock_ms()) if is_paused else record
 
-        self._change(name, change, actor)
+        self._update_record(name, resume_if_paused, actor)
 
     @writing
     def delete(
@@ -118,14 +143,27 @@ class Tasks(Resource[Task]):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Forgets a task. CommandRejected conflict while some process has it: that would make it
-        anew within a second."""
-        self._check("delete", name, expect, actor)
-        if holder := self._holder(name):
+        """Delete a task and its run history.
+
+        Args:
+            name: The name of the task.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: A process holds the task and would recreate it within a second
+                (`conflict`).
+        """
+        self._check_write("delete", name, expect, actor)
+        if holder := self._find_holder(name):
             raise CommandRejected(
                 "conflict",
-                f"task {name} is held by {holder}, which would make it anew",
-                hint="stop the processes that have it, or: "
+                f"task {name} is held by {holder}, which would recreate it",
+                hint="stop the processes that register it, or run: "
                 f"heroctl task pause {as_last_argument(name)}",
             )
         return super().delete(name, expect=expect, request_id=request_id, actor=actor)
@@ -133,22 +171,33 @@ class Tasks(Resource[Task]):
     def claim(
         self, name: str, plan: Plan, holder: Holder, *, actor: Actor = OPERATOR
     ) -> TaskRun | None:
-        """The run that begins now; None: none does. For the process that holds the task's lock, to
-        ask about every second while it runs nothing. Fails as every write; when the outcome was
-        unknown the next call tells it."""
-        from ..tasks.scheduling import decided  # croniter, only where there are tasks
+        """Claim the next due run for the process that holds the task's lock.
 
-        self._check("write", name, None, actor)
+        The holder calls this about once a second while it is idle. It fails like any other write.
+        After OutcomeUnknown, the next call returns the run if it was claimed.
+
+        Args:
+            name: The name of the task.
+            plan: The schedule and options that the holder registered.
+            holder: The holder and its fencing token.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The run to start now, or None if none is due.
+        """
+        from ..tasks.scheduling import decided  # Loads croniter.
+
+        self._check_write("write", name, None, actor)
         status, machine = self._replicator.status(), self._replicator.machine
         if status.fencing != "serving" or machine.is_paused:
             return None
         row = self._reader.find(self.table, name, "stale")
-        before = None if row is None else _record_of(name, row)
+        before = None if row is None else _decode_record(name, row)
         record = decided(before, plan, holder, self._reader.clock_ms(), machine.epoch)
         if record != before:
             if row is None:
                 check_new_name(self.noun, name)
-                _check_room(machine.count(self.table))
+                _check_task_limit(machine.count(self.table))
             expect = 0 if row is None else row["revision"]
             note = NoteTask(name, _encode_record(name, record), expect, holder.fence)
             try:
@@ -156,15 +205,16 @@ class Tasks(Resource[Task]):
             except CommandRejected as error:
                 if error.reason != "conflict":
                     raise
-                # This node was behind, or the lock is somebody else's.
+                # This node was behind, or another process holds the lock.
                 self._reader.barrier("linearizable")
                 return None
         elif record.begun_by(holder.fence) is not None:
-            # The answer to an earlier claim got lost. Or the run is over, and this node is behind.
+            # Either the response to an earlier claim was lost, or the run has ended and this node
+            # is behind.
             row = self._reader.find(self.table, name, "linearizable")
             if row is None:
                 return None
-            record = _record_of(name, row)
+            record = _decode_record(name, row)
         return record.begun_by(holder.fence)
 
     def note_end(
@@ -176,32 +226,44 @@ class Tasks(Resource[Task]):
         *,
         actor: Actor = OPERATOR,
     ) -> None:
-        """Notes what became of a run that was claimed, also when its process has lost the task
-        meanwhile. Fails as every write, and may be repeated."""
-        from ..tasks.scheduling import ended  # croniter, only where there are tasks
+        """Record the result of a claimed run, even if its process has since lost the task.
 
-        now_ms, told = (
+        This fails like any other write, and is safe to retry.
+
+        Args:
+            name: The name of the task.
+            run: The run that `claim` returned.
+            state: The final state of the run.
+            error: Why the run failed, or None. Long text is truncated.
+            actor: The caller whose permissions are checked.
+        """
+        from ..tasks.scheduling import ended  # Loads croniter.
+
+        now_ms, short_error = (
             self._reader.clock_ms(),
             error and error[:ERROR_CHARACTERS],
         )
-        over = replace(run, state=state, ended_ms=now_ms, error=told)
-        self._change(name, lambda record: ended(record, over), actor, NoteTask)
+        finished = replace(run, state=state, ended_ms=now_ms, error=short_error)
+        self._update_record(name, lambda record: ended(record, finished), actor, NoteTask)
 
-    def _change(
+    def _update_record(
         self,
         name: str,
         change: Callable[[Record], Record],
         actor: Actor,
         command: type[PutTask | NoteTask] = PutTask,
     ) -> Record:
-        """Writes what `change` makes of the record; it is called again when somebody else was
-        faster. CommandRejected not_found for a task that no process ever had."""
-        self._check("write", name, None, actor)
-        for attempt in range(1, _TRIES_MAX + 1):
+        """Update a task's record with `change`, retrying after concurrent writes.
+
+        Raises:
+            CommandRejected: No process has ever registered the task (`not_found`).
+        """
+        self._check_write("write", name, None, actor)
+        for attempt in range(1, _MAX_ATTEMPTS + 1):
             row = self._reader.find(self.table, name, "linearizable")
             if row is None:
                 raise CommandRejected("not_found", f"task {name} does not exist")
-            before = _record_of(name, row)
+            before = _decode_record(name, row)
             if (record := change(before)) == before:
                 break
             try:
@@ -210,37 +272,37 @@ class Tasks(Resource[Task]):
                 )
                 break
             except CommandRejected as error:
-                if error.reason != "conflict" or attempt == _TRIES_MAX:
+                if error.reason != "conflict" or attempt == _MAX_ATTEMPTS:
                     raise
         return record
 
-    def _completed(self, found: builtins.list[Task], _: Consistency) -> builtins.list[Task]:
-        """With the processes that have them."""
-        return [replace(task, process=self._holder(task.name)) for task in found]
+    def _add_live_fields(self, tasks: builtins.list[Task], _: Consistency) -> builtins.list[Task]:
+        """Add the process that currently holds each task."""
+        return [replace(task, process=self._find_holder(task.name)) for task in tasks]
 
-    def _holder(self, name: str) -> str | None:
+    def _find_holder(self, name: str) -> str | None:
         row = self._replicator.machine.get(LOCKS, LOCK + name)
         return None if row is None else str(unpack(row)["holder"])
 
     def of_row(self, name: str, fields: Fields) -> Task:
-        """The value of a decoded row."""
-        from ..tasks.scheduling import find_problem, next_ms  # croniter, only where there are tasks
+        """Build the task called `name` from the decoded `fields` of its row."""
+        from ..tasks.scheduling import find_problem, next_ms  # Loads croniter.
 
         try:
-            record = _record_of(name, fields)
+            record = _decode_record(name, fields)
         except CommandRejected:
             record, problem = Record("", "", 0, 0), _UNREADABLE
         else:
             problem = find_problem(record)
-        kept = {
+        stored = {
             field: getattr(record, field)
             for field in ("cron", "zone", "paused_by", "done_ms", "runs")
         }
         due = {"next_ms": None if problem else next_ms(record), "problem": problem}
-        return value_of(Task, {**fields, **kept, **due, "name": name, "process": None})
+        return value_of(Task, {**fields, **stored, **due, "name": name, "process": None})
 
 
-def _record_of(name: str, row: Fields) -> Record:
+def _decode_record(name: str, row: Fields) -> Record:
     try:
         return Record.of_bytes(row["record"])
     except (AttributeError, KeyError, TypeError, ValueError) as error:
@@ -251,7 +313,7 @@ def _record_of(name: str, row: Fields) -> Record:
         ) from error
 
 
-def _check_room(count: int) -> None:
+def _check_task_limit(count: int) -> None:
     if count >= limits.TASKS:
         raise CommandRejected(
             "too_large",

@@ -1,4 +1,4 @@
-"""Values from outside as canonical ones, or a refusal that names the place."""
+"""Validate caller input and convert it to canonical form. Errors name the offending field."""
 
 from __future__ import annotations
 
@@ -14,66 +14,68 @@ from ..base.text import typed_fault
 from ..errors import CommandRejected, UsageError
 from ..state.names import name_fault
 
-# What JSON and YAML have beside text.
-_IN_DOCUMENTS: Final[tuple[type, ...]] = (bool, int, float, list, dict, NoneType)
+# The types that JSON and YAML have besides strings.
+_DOCUMENT_TYPES: Final[tuple[type, ...]] = (bool, int, float, list, dict, NoneType)
 _last_encoded: Final = [pack(None)]
 
 
 def invalid(message: str) -> CommandRejected:
-    """The error for input that has to be changed."""
+    """Return the CommandRejected error for invalid input."""
     return CommandRejected("invalid", message)
 
 
 def check_type(name: str, value: object, kind: type | UnionType) -> None:
-    """Raises UsageError, which names the argument, for a value of another type."""
+    """Raise UsageError, naming the argument, if `value` is not of type `kind`."""
     if not isinstance(value, kind):
         raise UsageError(f"{name} is {quote(value)}, not of type {getattr(kind, '__name__', kind)}")
 
 
-def check_typed(place: str, text: object) -> None:
-    """Raises CommandRejected invalid for a name, label, host or pattern that is not what it looks
-    like: two rows would seem to have one name, and a rule would deny nothing. What is no text is
-    somebody else's to refuse."""
-    fault = typed_fault(text) if isinstance(text, str) else None
-    if fault is not None:
-        raise invalid(f"{place} {as_text(text)[:40]!r} {fault}")
+def check_typed(field: str, text: object) -> None:
+    """Raise CommandRejected if a name, label, host or pattern has misleading characters.
+
+    Otherwise two rows could appear to have the same name, or a deny rule could match nothing.
+    Values that are not strings are left for other checks to reject.
+    """
+    problem = typed_fault(text) if isinstance(text, str) else None
+    if problem is not None:
+        raise invalid(f"{field} {as_text(text)[:40]!r} {problem}")
 
 
 def check_new_name(noun: str, name: object) -> None:
-    """Raises CommandRejected invalid for a name that no row may get."""
+    """Raise CommandRejected if `name` is not allowed for a new row."""
     if isinstance(name, str) and name.isascii() and name_fault(name) is None:
-        return  # nearly every one
+        return  # This is the common case.
     check_typed(f"{noun} name", name)
     check_name(noun, name)
 
 
 def check_name(noun: str, name: object) -> str:
-    """The name, which a row may have; raises CommandRejected invalid with the reason."""
-    fault = name_fault(name)
+    """Return `name` if an existing row could have it; otherwise raise CommandRejected."""
+    problem = name_fault(name)
     if noun == "secret" and not isinstance(name, str):  # Name and value may have been swapped.
-        raise invalid(f"secret name {fault}")
-    if fault is not None or not isinstance(name, str):
-        check_typed(f"{noun} name", name)  # which names the character
-        raise invalid(f"{noun} name {as_text(name)[:40]!r} {fault}")
+        raise invalid(f"secret name {problem}")
+    if problem is not None or not isinstance(name, str):
+        check_typed(f"{noun} name", name)  # Its message names the offending character.
+        raise invalid(f"{noun} name {as_text(name)[:40]!r} {problem}")
     return name
 
 
-def json_map_bytes(place: str, value: object) -> bytes:
-    """Canonical bytes of a map that JSON can hold, within the limit of a row."""
-    if type(value) is not dict and not isinstance(value, Mapping):  # the second is slow
-        raise invalid(f"{place} is {type_of(value)}, not a map")
-    return json_bytes(place, value)
+def json_map_bytes(field: str, value: object) -> bytes:
+    """Encode a JSON-compatible mapping canonically, enforcing the row size limit."""
+    if type(value) is not dict and not isinstance(value, Mapping):  # The Mapping check is slow.
+        raise invalid(f"{field} is {type_of(value)}, not a map")
+    return json_bytes(field, value)
 
 
-def json_bytes(place: str, value: object) -> bytes:
-    """Canonical bytes of a value that JSON can hold, within the limit of a row."""
+def json_bytes(field: str, value: object) -> bytes:
+    """Encode a JSON-compatible value canonically, enforcing the row size limit."""
     try:
-        data = pack(canonical(value, place=place, binary=False))
+        data = pack(canonical(value, place=field, binary=False))
     except NotCanonical as error:
         raise invalid(str(error)) from error
     if len(data) > limits.ROW_BYTES:
         raise CommandRejected(
-            "too_large", f"{place} has {len(data)} bytes, the limit is {limits.ROW_BYTES}"
+            "too_large", f"{field} has {len(data)} bytes, the limit is {limits.ROW_BYTES}"
         )
     _last_encoded[0] = data
     return data
@@ -103,25 +105,25 @@ def decode_stored(fields: dict[str, Any], name: str, *, is_map: bool) -> None:
     fields[name] = value
 
 
-def text_map(place: str, value: Mapping[str, str] | None) -> dict[str, str]:
-    """A map of text to text; raises CommandRejected invalid with the place."""
+def text_map(field: str, value: Mapping[str, str] | None) -> dict[str, str]:
+    """Return `value` as a dict of strings, or raise CommandRejected naming `field`."""
     if value is None:
         return {}
     if not isinstance(value, Mapping):
-        raise invalid(f"{place} is {type_of(value)}, not a map of text to text")
+        raise invalid(f"{field} is {type_of(value)}, not a map of text to text")
     for key, text in value.items():
         if type(key) is not str:
-            raise invalid(f"{place} has the key {quote(key)}, which is no text: {advice(key)}")
+            raise invalid(f"{field} has the key {quote(key)}, which is not text: {advice(key)}")
         if not key:
-            raise invalid(f"{place} has an empty key")
+            raise invalid(f"{field} has an empty key")
         if type(text) is not str:
-            way = "quote this" if type(text) in _IN_DOCUMENTS else advice(text)
-            raise invalid(f"{place}.{key} is {type_of(text)}, not text: {way}")
+            remedy = "quote this" if type(text) in _DOCUMENT_TYPES else advice(text)
+            raise invalid(f"{field}.{key} is {type_of(text)}, not text: {remedy}")
     return dict(value)
 
 
 def labels_of(noun: str, given: Mapping[str, str] | None) -> dict[str, str]:
-    """The labels of a row that is written; raises CommandRejected invalid with the place."""
+    """Return validated labels for a row that is being written, or raise CommandRejected."""
     if given is None:
         return {}
     labels = text_map(f"labels of {noun}", given)
@@ -132,6 +134,6 @@ def labels_of(noun: str, given: Mapping[str, str] | None) -> dict[str, str]:
 
 
 def check_expect(expect: object) -> None:
-    """Raises CommandRejected invalid for an `expect` that can be no revision."""
+    """Raise CommandRejected unless `expect` is None or a valid revision number."""
     if expect is not None and (type(expect) is not int or not 0 <= expect < 1 << 63):
         raise invalid(f"expect is {quote(expect)}, not a revision")

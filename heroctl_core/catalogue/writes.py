@@ -1,4 +1,4 @@
-"""The way of one write: rights, envelope, proposal, outcome."""
+"""The write path: check permissions, encode the command, propose it and await the outcome."""
 
 from __future__ import annotations
 
@@ -31,42 +31,45 @@ from .access_control.grants import checked
 from .payloads import validate_payloads
 from .reads import F, check_type, promising
 
-# The engine ends every write at its own deadline and knows better than we what became of it.
+# The engine times out every write itself, with a more precise error than ours.
 _GRACE_S: Final = 1.0
-_IDS_DRAWN: Final = 256
+_IDS_PER_BATCH: Final = 256
 
 
 PROMISE: Final = f"""\
-Returns when a quorum has the write on disk, and waits at most {WRITE_TIMEOUT_S:g} s for that.
+The call returns once a quorum has the write on disk, and waits at most {WRITE_TIMEOUT_S:g} s.
 
-Raises CommandRejected when it was refused, by all nodes alike, and is not to be repeated as it is:
-its `reason` is denied, invalid, conflict, not_found, too_large or request_expired. NotApplied, of
-which NoLeader, ReadOnly and Overloaded are kinds, when it certainly had no effect: repeat it.
-OutcomeUnknown when nobody knows: repeat it with the same `request_id`, and it has one effect.
+It raises CommandRejected if the write was refused; do not retry it unchanged. The `reason` is
+denied, invalid, conflict, not_found, too_large or request_expired. It raises NotApplied, or its
+subclass NoLeader, ReadOnly or Overloaded, if the write certainly had no effect; retry it. It raises
+OutcomeUnknown if the write may have been applied; retry it with the same `request_id`, and it takes
+effect only once.
 A `request_id` is 16 bytes, or text of up to 255 ASCII characters such as `str(uuid.uuid4())`."""
 
 
 def writing(function: F) -> F:
-    """Marks a call that writes."""
+    """Decorate a public write method, adding the common write guarantees to its docstring."""
     return promising(PROMISE, function)
 
 
 def new_request_id() -> bytes:
-    """A fresh id for one write and all its retries, also those through another node or after a
-    restart: give it as `request_id` each time, and the write has one effect. Outcomes are known for
-    ten minutes."""
+    """Return a new idempotency key for one write and all its retries.
+
+    Pass it as `request_id` each time, and the write takes effect only once, even if it is retried
+    through another node or after a restart. Outcomes are remembered for ten minutes.
+    """
     return envelopes.new_request_id(SystemClock().time_ms(), os.urandom(REQUEST_ID_BYTES))
 
 
 def written(outcome: Outcome) -> Written:
-    """What a caller is told; CommandRejected for a command that was refused."""
+    """Convert an outcome to Written, or raise CommandRejected if the command was rejected."""
     if isinstance(outcome, Rejected):
         raise CommandRejected(outcome.reason, outcome.message)
     return Written(outcome.revision)
 
 
 class Writer:
-    """Proposes commands for actors. Any thread."""
+    """Validates, authorizes and proposes commands on behalf of actors. Thread-safe."""
 
     def __init__(
         self,
@@ -76,72 +79,84 @@ class Writer:
     ) -> None:
         self._replicator = replicator
         self._entropy = entropy
-        self._randoms: list[bytes] = []
+        self._random_pool: list[bytes] = []
         self._deadline_s = deadline_s
 
     def new_request_id(self) -> bytes:
-        """An id for one write and all its retries."""
-        return envelopes.new_request_id(self._replicator.time_ms(), self._random())
+        """Return a new request id for one write and all its retries."""
+        return envelopes.new_request_id(self._replicator.time_ms(), self._take_random_bytes())
 
-    def _random(self) -> bytes:
-        """Random bytes for one id. Many are asked for at a time: the call gives other threads the
-        interpreter, and writers that come together would wait in line for it twice."""
+    def _take_random_bytes(self) -> bytes:
+        """Return random bytes for one request id.
+
+        They are fetched in batches because the system call releases the GIL, and concurrent writers
+        would have to queue for it twice.
+        """
         while True:
             try:
-                return self._randoms.pop()
+                return self._random_pool.pop()
             except IndexError:
-                drawn = self._entropy(_IDS_DRAWN * REQUEST_ID_BYTES)
-                starts = range(0, len(drawn), REQUEST_ID_BYTES)
-                self._randoms += [drawn[at : at + REQUEST_ID_BYTES] for at in starts]
+                batch = self._entropy(_IDS_PER_BATCH * REQUEST_ID_BYTES)
+                starts = range(0, len(batch), REQUEST_ID_BYTES)
+                self._random_pool += [batch[start : start + REQUEST_ID_BYTES] for start in starts]
 
     def submit(
         self, command: Command, actor: Actor, request_id: bytes | str | None = None
     ) -> Future[Outcome]:
-        """The future of a command; it fails as Replicator.propose says.
+        """Propose a command, and return a future that behaves as in `Replicator.propose`.
 
         Raises CommandRejected when the command is malformed or the actor lacks permission, and
         Overloaded when too many writes are waiting.
         """
-        envelope, known_id, _ = self._encoded(command, actor, request_id)
-        future = self._replicator.propose(envelope, known_id)
+        envelope, scoped_id, _ = self._prepare_envelope(command, actor, request_id)
+        future = self._replicator.propose(envelope, scoped_id)
         if actor.operator or type(command) not in MAY_NAME_OTHERS:
             return future
         return redact_future(future, actor)
 
-    def _encoded(
+    def _prepare_envelope(
         self, command: Command, actor: Actor, request_id: bytes | str | None
     ) -> tuple[bytes, bytes, bytes]:
-        """The envelope, once it is clear that the actor may send it, with the id of the request as
-        the state and as the caller know it."""
+        """Validate, authorize and encode a command.
+
+        Returns:
+            The envelope, the request id that the state machine sees, and the caller's request id.
+        """
         check_actor(actor)
         kind, body = _validate_fields(command, actor)  # The permission checks rely on the types.
         if not actor.operator:
-            check_command(actor, command, self._token_name(command))
-            if (bound := checked(actor, command, self._acl_row)) is not command:
+            check_command(actor, command, self._find_token_name(command))
+            if (bound := checked(actor, command, self._read_acl_row)) is not command:
                 kind, body = operation(bound)
         validate_payloads(kind, body)
         now_ms = self._replicator.time_ms()
         if request_id is None:
-            request_id, stamp_ms = envelopes.new_request_id(now_ms, self._random()), now_ms
+            request_id, stamp_ms = (
+                envelopes.new_request_id(now_ms, self._take_random_bytes()),
+                now_ms,
+            )
         else:
             request_id = parse_request_id(request_id)
             stamp_ms = request_stamp_ms(request_id, now_ms)
-        known_id = own_id(request_id, actor)
+        scoped_id = own_id(request_id, actor)
         machine = self._replicator.machine
         is_full = machine.size_bytes >= limits.STATE_BYTES
-        if is_full and fills(command) and not machine.has_answered(known_id):
-            raise _full(machine.size_bytes)
-        envelope = encode_parts(known_id, stamp_ms, actor.name, actor.source, kind, body)
+        if is_full and fills(command) and not machine.has_answered(scoped_id):
+            raise _build_state_full_error(machine.size_bytes)
+        envelope = encode_parts(scoped_id, stamp_ms, actor.name, actor.source, kind, body)
         check_command_size(envelope)
-        return envelope, known_id, request_id
+        return envelope, scoped_id, request_id
 
     def write(
         self, command: Command, actor: Actor, request_id: bytes | str | None = None
     ) -> Written:
-        """Waits for the outcome. Fails with CommandRejected, or as Replicator.propose says."""
-        envelope, known_id, request_id = self._encoded(command, actor, request_id)
+        """Propose a command and wait for its outcome.
+
+        This raises CommandRejected, or any error of `Replicator.propose`.
+        """
+        envelope, scoped_id, request_id = self._prepare_envelope(command, actor, request_id)
         try:
-            outcome = self._replicator.write(envelope, known_id, self._deadline_s + _GRACE_S)
+            outcome = self._replicator.write(envelope, scoped_id, self._deadline_s + _GRACE_S)
         except TimeoutError as error:
             raise OutcomeUnknown(
                 f"no outcome within {self._deadline_s:g} s, request id {request_id.hex()}",
@@ -153,18 +168,24 @@ class Writer:
         return written(redact_outcome(outcome, actor))
 
     def note(self, command: Command, actor: Actor) -> None:
-        """Tells the audit log what the actor is about to do; CommandRejected when they may not.
-        That may be the way out of a cluster that takes no writes, so it needs no record then."""
+        """Record in the audit log what the actor is about to do, if the cluster accepts writes.
+
+        The action may be what repairs a cluster that cannot write, so it may proceed without a
+        record.
+
+        Raises:
+            CommandRejected: The actor lacks permission.
+        """
         with suppress(NotApplied, OutcomeUnknown):
             self.write(command, actor)
 
-    def _token_name(self, command: Command) -> str | None:
+    def _find_token_name(self, command: Command) -> str | None:
         if not isinstance(command, DeleteToken):
             return None
-        row = self._acl_row(TOKEN_PREFIX + command.accessor)
+        row = self._read_acl_row(TOKEN_PREFIX + command.accessor)
         return None if row is None else str(row["name"])
 
-    def _acl_row(self, key: str) -> dict[str, Any] | None:
+    def _read_acl_row(self, key: str) -> dict[str, Any] | None:
         row = self._replicator.machine.get("acl", key)
         return None if row is None else unpack(row)
 
@@ -175,22 +196,25 @@ def parse_request_id(request_id: bytes | str) -> bytes:
     check_type("request id", request_id, bytes)
     if len(request_id) != REQUEST_ID_BYTES:
         raise CommandRejected(
-            "invalid", f"a request id of {len(request_id)} bytes, not {REQUEST_ID_BYTES}"
+            "invalid", f"the request id has {len(request_id)} bytes, not {REQUEST_ID_BYTES}"
         )
     return request_id
 
 
-def _full(size_bytes: int) -> CommandRejected:
+def _build_state_full_error(size_bytes: int) -> CommandRejected:
     return CommandRejected(
         "too_large",
-        f"the rows of the state have {size_bytes} bytes, the limit is {limits.STATE_BYTES}",
-        hint="every node holds them in memory: delete what nobody needs",
+        f"the stored data takes {size_bytes} bytes, the limit is {limits.STATE_BYTES}",
+        hint="every node keeps it in memory; delete data that is no longer needed",
     )
 
 
 def own_id(request_id: bytes, actor: Actor) -> bytes:
-    """The id by which the state knows a request of this actor, with the same stamp. Whoever knew
-    the id of somebody's next write could take it: that one was answered as done, and never was."""
+    """Derive a request id that is private to the actor and keeps the original timestamp.
+
+    Otherwise, a caller who knew the id of another caller's next write could use it first. That
+    write would then be reported as done without ever being applied.
+    """
     if actor.operator:
         return request_id
     return request_id[:6] + sha256(request_id + actor.name.encode()).digest()[:10]

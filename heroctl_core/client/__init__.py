@@ -1,1 +1,1 @@
-"""The client of the HTTP API: connections, answers and what went wrong."""
+"""The client of the HTTP API: connections, retries, responses and errors."""

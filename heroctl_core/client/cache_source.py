@@ -1,7 +1,7 @@
-"""The rows of one kind for a local copy, from whichever node tells them.
+"""Feed a client's local caches over HTTP, from any available node.
 
-A thread reads them for the client of asyncio, too: a loop that is busy leaves no copy behind, and a
-hundred thousand rows keep no loop waiting.
+The asyncio client also uses a thread for this. A busy event loop therefore does not delay a cache,
+and loading 100,000 rows does not block the loop.
 """
 
 from __future__ import annotations
@@ -23,81 +23,84 @@ from .wire import Event, Lost, call_of
 
 T = TypeVar("T")
 
-_BEGIN_S: Final = 5.0
-_SILENCE_S: Final = 6.0  # a node says something every two seconds
-_BEHIND_S: Final = 10.0  # a node that is so far behind the cluster is left for another one
+_OPEN_TIMEOUT_S: Final = 5.0
+_IDLE_TIMEOUT_S: Final = 6.0  # A node sends an event at least every two seconds.
+_MAX_LAG_S: Final = 10.0  # Switch to another node if this one is further behind the cluster.
 
 
 class Copying:
-    """Makes the sources of one client's copies."""
+    """The factory for one client's cache sources. It owns a blocking connection pool."""
 
     def __init__(self, targets: Sequence[Target], credentials: Credentials) -> None:
         self.calls = Calls(targets, credentials)
 
-    def source(self, place: str, value_of: Callable[[Document], T]) -> CopiedOverHttp[T]:
-        """Of the rows in that place of the API, as `value_of` makes them of a document."""
-        return CopiedOverHttp(self.calls, place.rpartition("/")[2], value_of)
+    def source(self, path: str, parse: Callable[[Document], T]) -> CopiedOverHttp[T]:
+        """Return a source for the collection at the API `path`, decoding documents with `parse`."""
+        return CopiedOverHttp(self.calls, path.rpartition("/")[2], parse)
 
 
 class CopiedOverHttp(Generic[T]):
-    """See copies.follower.Source."""
+    """The `CacheSource` that reads one collection from the watch endpoint."""
 
-    def __init__(self, calls: Calls, collection: str, value_of: Callable[[Document], T]) -> None:
+    def __init__(self, calls: Calls, collection: str, parse: Callable[[Document], T]) -> None:
         self._calls = calls
         self._collection = collection
-        self._value_of = value_of
-        self._open: tuple[object, EventStream] | None = None  # with the process that it belongs to
-        self._has_news = True
+        self._parse = parse
+        # The stream and the process that owns it.
+        self._active_stream: tuple[object, EventStream] | None = None
+        self._has_new_changes = True
         self._is_closed = False
 
-    def tell(self, contents: Contents[T], told: threading.Event) -> None:
-        """Goes on from the cursor, or with all rows: the node decides."""
-        stream = self._begin(contents.cursor)
-        self._open, self._has_news = (home(), stream), True
+    def tell(self, contents: Contents[T], updated: threading.Event) -> None:
+        """Stream changes into `contents`. The node decides whether to resume or send all rows."""
+        stream = self._open_stream(contents.cursor)
+        self._active_stream, self._has_new_changes = (home(), stream), True
         try:
             while not self._is_closed:
-                for event in stream.take(_SILENCE_S):
-                    self._take(contents, event)
-                told.set()
+                for event in stream.take(_IDLE_TIMEOUT_S):
+                    self._apply_event(contents, event)
+                updated.set()
         except (Lost, NodeFault) as error:
             self._calls.nodes.leave(stream.node, monotonic())
             raise Unreachable(f"{stream.node.text}: {error}", hint=error.hint) from error
         finally:
-            self._open = None
+            self._active_stream = None
             stream.close()
 
-    def _begin(self, cursor: str | None) -> EventStream:
+    def _open_stream(self, cursor: str | None) -> EventStream:
         query = {"prefix": f"{self._collection}/", "rows": 1, "since": cursor}
         nodes = self._calls.nodes
         try:
-            return self._calls.events(call_of("GET", "/v1/watch", query=query), _BEGIN_S)
-        except UsageError as error:  # while a cluster is upgraded the next node may know `rows`
+            return self._calls.events(call_of("GET", "/v1/watch", query=query), _OPEN_TIMEOUT_S)
+        except UsageError as error:  # During a rolling upgrade, the next node may support `rows`.
             nodes.leave(nodes.choose(monotonic()), monotonic())
-            told = f"a node of an earlier release tells no rows to copies: {error}"
-            raise NotApplied(told, hint="upgrade the nodes") from error
+            message = (
+                f"the node runs an earlier release that does not support local copies: {error}"
+            )
+            raise NotApplied(message, hint="upgrade the nodes") from error
 
     def wake(self) -> None:
-        """Nothing to do: each change comes at once, and a word of the rest every two seconds."""
+        """Do nothing: the node pushes changes immediately and its position every two seconds."""
 
     def close(self) -> None:
-        """See Source."""
+        """Stop streaming, and abort the connection if this process owns it."""
         self._is_closed = True
-        if self._open is not None:
-            its_home, stream = self._open
-            if its_home == home():  # else it is the parent's, which goes on with it
+        if self._active_stream is not None:
+            owner, stream = self._active_stream
+            if owner == home():  # Otherwise the parent process is still using it.
                 stream.hang_up()
 
-    def _take(self, contents: Contents[T], event: Event) -> None:
+    def _apply_event(self, contents: Contents[T], event: Event) -> None:
         body: Any = event.body
         if event.name == "rows":
             contents.begin_rows()
         elif event.name == "bookmark":
             age_s = math.inf if body["age_s"] is None else body["age_s"]
             contents.reach(event.cursor, age_s)
-            if age_s > _BEHIND_S and not self._has_news:
+            if age_s > _MAX_LAG_S and not self._has_new_changes:
                 raise Lost("the node is behind the cluster")
-            self._has_news = False
+            self._has_new_changes = False
         elif event.name in ("put", "delete"):
-            value = None if event.name == "delete" else self._value_of(body["value"])
+            value = None if event.name == "delete" else self._parse(body["value"])
             contents.change(event.cursor, body["revision"], body["name"], value)
-            self._has_news = True
+            self._has_new_changes = True

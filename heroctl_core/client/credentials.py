@@ -1,4 +1,4 @@
-"""What a client shows to a node, and how it knows one: a token, a login name, certificates."""
+"""A client's credentials: its token, its login name and its TLS certificates."""
 
 from __future__ import annotations
 
@@ -14,59 +14,69 @@ if TYPE_CHECKING:
 
 
 class Credentials:
-    """Of one client. A token is sent over the network only: on a unix socket the node knows from
-    the kernel who calls."""
+    """The credentials of one client.
 
-    def __init__(self, found: Found) -> None:
-        self._token_file = None if found.token else found.token_file
-        self._tls = found.tls
-        self.token = _checked(found.token)
-        self._lines: dict[Target, str] = {}
+    The token is sent only over the network. On a unix socket, the kernel identifies the caller.
+    """
+
+    def __init__(self, settings: Found) -> None:
+        self._token_file = None if settings.token else settings.token_file
+        self._tls = settings.tls
+        self.token = _validate_token(settings.token)
+        self._header_cache: dict[Target, str] = {}
         if self._token_file is not None:
-            self._read()
+            self._reload_token()
         self._context: SSLContext | None = None
 
     def lines(self, node: Target) -> str:
-        """The headers that each request to a node has."""
-        known = self._lines  # first: with another token comes another dict
-        if (lines := known.get(node)) is None:
+        """Return the header lines that every request to `node` carries."""
+        cache = self._header_cache  # Read this first, because a new token replaces the dict.
+        if (lines := cache.get(node)) is None:
             if node.is_local:
                 lines = f"Host: localhost\r\n{LOGIN_HEADER}: {login_name()}\r\n"
             else:
                 lines = f"Host: {node.url.authority}\r\n"
                 lines += f"Authorization: Bearer {self.token}\r\n" if self.token else ""
-            known[node] = lines = f"{lines}Accept: application/json\r\n"
+            cache[node] = lines = f"{lines}Accept: application/json\r\n"
         return lines
 
     def has_other(self, token: str | None) -> bool:
-        """Whether there is another token than that one, which opens nothing any more: another
-        thread has read it, or the file has it by now."""
+        """Reload the token file after `token` was rejected, and return whether the token changed.
+
+        Another thread may already have loaded the new token.
+        """
         if self.token == token and self._token_file is not None:
-            self._read()
+            self._reload_token()
         return self.token != token
 
-    def _read(self) -> None:
+    def _reload_token(self) -> None:
         assert self._token_file is not None
-        self.token, self._lines = _checked(token_in(self._token_file, "token_file")), {}
+        self.token, self._header_cache = (
+            _validate_token(token_in(self._token_file, "token_file")),
+            {},
+        )
 
     def context(self, node: Target) -> SSLContext | None:
-        """For a connection over TLS. ConfigError for files that cannot be used."""
+        """Return the TLS context for `node`, or None without TLS. May raise ConfigError."""
         if not node.has_tls:
             return None
-        context = self._context  # once: another thread may take it away, and None means no TLS
+        # Read this only once: another thread may reset it, and returning None would disable TLS.
+        context = self._context
         if context is None:
             context = self._context = self._tls.context()
         return context
 
     def fault_of(self, error: OSError, node: Target) -> HeroctlError:
-        """Why there is no connection. The files are read again for the next one: they may have been
-        renewed."""
+        """Convert a connection failure to a HeroctlError, and discard the TLS context.
+
+        The next connection reads the certificate files again, since they may have been renewed.
+        """
         self._context = None
         return fault_of(error, node, self._tls)
 
 
-def _checked(token: str | None) -> str | None:
-    """The token, which is sent as it is."""
+def _validate_token(token: str | None) -> str | None:
+    """Return the token if it can be sent in a header unchanged, or raise UsageError."""
     if token and not (token.isascii() and token.isprintable()):
         raise UsageError("the token is not one line of ASCII", hint="copy it again")
     return token

@@ -1,6 +1,7 @@
-"""Where a node is, and what a client shows there: a unix socket, TCP on this machine, or TLS.
+"""Node addresses and TLS settings, for unix sockets, loopback TCP and HTTPS.
 
-Every way in which a connection fails becomes an error that says what to do. Standard library only.
+Every connection failure is converted to an error with a hint. This module uses only the standard
+library.
 """
 
 from __future__ import annotations
@@ -19,26 +20,31 @@ from ..errors import CommandRejected, ConfigError, HeroctlError, Unreachable, Us
 if TYPE_CHECKING:
     import ssl
 
-_TLS: Final = "https://"
-_UNIX: Final = "unix:"
+_TLS_SCHEME: Final = "https://"
+_UNIX_SCHEME: Final = "unix:"
 
-# What OpenSSL says of a certificate that it refuses, and what to do about it.
-_REFUSED: Final = {
+# The hint for each of OpenSSL's certificate verification errors.
+_VERIFY_HINTS: Final = {
     EXPIRED: "on the node: heroctl tls issue",
-    NOT_YET_VALID: "look at the clock of the node",
-    "unable to get local issuer certificate": "name the cluster's ca.crt in {}",
-    "self-signed certificate in certificate chain": "name the cluster's ca.crt in {}",
-    "certificate signature failure": "name this cluster's ca.crt in {}",
+    NOT_YET_VALID: "check the node's clock",
+    "unable to get local issuer certificate": "set {} to the cluster's ca.crt",
+    "self-signed certificate in certificate chain": "set {} to the cluster's ca.crt",
+    "certificate signature failure": "set {} to this cluster's ca.crt",
 }
-_NO_TLS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST")
-_OTHER_NAME: Final = "heroctl tls issue --address HOST makes a certificate for that name or address"
+_PLAINTEXT_REASONS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST")
+_HOST_MISMATCH_HINT: Final = (
+    "heroctl tls issue --address HOST issues a certificate for that name or IP"
+)
 
 
 @dataclass(frozen=True, slots=True)
 class ClientTls:
-    """Files in PEM for connections over TLS. `ca_file`: who may have signed the node's certificate;
-    None: whom this system trusts. The other two are for a proxy that asks who comes. `named_in`:
-    where people name `ca_file`."""
+    """The PEM files for TLS connections.
+
+    `ca_file` is the CA of the nodes' certificates, or None for the system's trust store.
+    `cert_file` and `key_file` are for a proxy that requires a client certificate. `named_in` is the
+    setting for `ca_file` that error messages refer to.
+    """
 
     ca_file: Path | None = None
     cert_file: Path | None = None
@@ -46,32 +52,39 @@ class ClientTls:
     named_in: str = "HEROCTL_CACERT"
 
     def context(self) -> ssl.SSLContext:
-        """What a connection is made with; ConfigError for a file that cannot be used."""
-        import ssl  # takes 15 ms, and a client of a unix socket needs none
+        """Build the SSL context, or raise ConfigError if a file cannot be used."""
+        import ssl  # The import takes 15 ms, and unix socket clients do not need it.
 
         try:
             context = ssl.create_default_context(cafile=self.ca_file and os.fspath(self.ca_file))
-            context.minimum_version = ssl.TLSVersion.TLSv1_2  # of a proxy; nodes have 1.3
+            context.minimum_version = ssl.TLSVersion.TLSv1_2  # For proxies; nodes use TLS 1.3.
             if self.cert_file is not None:
-                context.load_cert_chain(self.cert_file, self.key_file, password=_no_password)
+                context.load_cert_chain(
+                    self.cert_file, self.key_file, password=_supply_empty_password
+                )
         except ssl.SSLError as error:
             files = ", ".join(str(f) for f in (self.ca_file, self.cert_file, self.key_file) if f)
-            given = [("", f, pem.CERTIFICATE) for f in (self.ca_file, self.cert_file) if f]
-            given += [("", self.key_file, pem.PRIVATE_KEY)] if self.key_file else []
-            cause = pem.cause_in(given)
-            raise ConfigError(cause or f"no certificate in PEM, or not its key: {files}") from error
+            expected = [("", f, pem.CERTIFICATE) for f in (self.ca_file, self.cert_file) if f]
+            expected += [("", self.key_file, pem.PRIVATE_KEY)] if self.key_file else []
+            cause = pem.cause_in(expected)
+            raise ConfigError(
+                cause or f"not a PEM certificate with a matching key: {files}"
+            ) from error
         except OSError as error:
             files = " or ".join(str(f) for f in (self.ca_file, self.cert_file, self.key_file) if f)
-            place = f"{self.named_in} {files}" if self.cert_file is None else files
-            raise ConfigError(f"{place}: {words(error)}") from error
+            source = f"{self.named_in} {files}" if self.cert_file is None else files
+            raise ConfigError(f"{source}: {words(error)}") from error
         return context
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Where a node is: `https://HOST[:PORT][/PATH]`, `unix:PATH`, or on this machine also
-    `HOST:PORT[/PATH]` and `http://HOST[:PORT][/PATH]`. UsageError for anything else, and for what
-    only TLS could make safe."""
+    """The address of a node.
+
+    The forms are `https://HOST[:PORT][/PATH]`, `unix:PATH` and, for loopback only,
+    `HOST:PORT[/PATH]` and `http://HOST[:PORT][/PATH]`. Any other form, or a remote address without
+    TLS, raises UsageError.
+    """
 
     text: str
     url: ApiUrl = field(default=ApiUrl("localhost", "", ""), init=False, compare=False, repr=False)
@@ -81,32 +94,33 @@ class Target:
             return
         try:
             object.__setattr__(self, "url", parse_api_url(self.text))
-            split_address(self.address)[0].encode("idna")  # as the system does for each connection
+            # Every connection encodes the host in this way.
+            split_address(self.address)[0].encode("idna")
         except UnicodeError as error:
-            told = f"address {self.address!r}: a host has 1 to 63 characters between two dots"
-            raise UsageError(told) from error
+            message = f"address {self.address!r}: each part of a host name needs 1 to 63 characters"
+            raise UsageError(message) from error
         except ValueError as error:
             raise UsageError(f"address {error}, https://HOST:PORT, unix:PATH") from error
         try:
             if not self.has_tls:
                 check_loopback(self.address)
         except ValueError as error:
-            hint = f"{self.with_scheme(_TLS)}, with the cluster's ca.crt in HEROCTL_CACERT"
+            hint = f"{self.with_scheme(_TLS_SCHEME)}, with the cluster's ca.crt in HEROCTL_CACERT"
             raise UsageError(f"address {error}", hint=hint) from error
 
     @property
     def is_local(self) -> bool:
-        """True for a unix socket."""
-        return self.text.startswith(_UNIX)
+        """Whether the address is a unix socket."""
+        return self.text.startswith(_UNIX_SCHEME)
 
     @property
     def has_tls(self) -> bool:
-        """True for https."""
-        return self.text.startswith(_TLS)
+        """Whether the address uses HTTPS."""
+        return self.text.startswith(_TLS_SCHEME)
 
     @property
     def address(self) -> str:
-        """HOST:PORT."""
+        """The network address as `HOST:PORT`."""
         return self.url.address
 
     def with_scheme(self, scheme: str) -> str:
@@ -115,25 +129,24 @@ class Target:
 
     @property
     def socket_path(self) -> str:
-        """Of a unix socket."""
-        return self.text.removeprefix(_UNIX)
+        """The path of the unix socket."""
+        return self.text.removeprefix(_UNIX_SCHEME)
 
     @property
     def host_and_port(self) -> tuple[str, int]:
-        """Over the network."""
+        """The host and the port of a network address."""
         return split_address(self.address)
 
 
 def is_lasting(error: OSError) -> bool:
-    """Whether the same will come of another try: somebody else is there, or a wrong file here."""
-    wrong = "certificate verify failed" in str(error)
-    return wrong or getattr(error, "reason", None) in _NO_TLS
+    """Return whether a retry would fail too, because of a bad certificate or a non-TLS peer."""
+    is_untrusted = "certificate verify failed" in str(error)
+    return is_untrusted or getattr(error, "reason", None) in _PLAINTEXT_REASONS
 
 
 def fault_of(error: OSError, target: Target, tls: ClientTls) -> HeroctlError:
-    """Why there is no connection: Unreachable, or CommandRejected denied for a socket of another
-    user."""
-    import ssl  # takes 15 ms, and a client of a unix socket needs none
+    """Convert a connection failure to Unreachable, or to CommandRejected for a denied socket."""
+    import ssl  # The import takes 15 ms, and unix socket clients do not need it.
 
     if isinstance(error, PermissionError):
         return CommandRejected(
@@ -142,36 +155,40 @@ def fault_of(error: OSError, target: Target, tls: ClientTls) -> HeroctlError:
             hint="run as root or as the server's user, or use --addr and a token",
         )
     if isinstance(error, ssl.SSLCertVerificationError):
-        what = _REFUSED.get(plain_refusal(error.verify_message), _OTHER_NAME)
+        advice = _VERIFY_HINTS.get(plain_refusal(error.verify_message), _HOST_MISMATCH_HINT)
         return Unreachable(
-            f"the certificate at {target.text} is refused: {error.verify_message}",
-            hint=clock_first(error.verify_message, what.format(tls.named_in)),
+            f"the certificate at {target.text} was rejected: {error.verify_message}",
+            hint=clock_first(error.verify_message, advice.format(tls.named_in)),
         )
     if isinstance(error, ssl.SSLError):
-        hint = f"without TLS: {target.with_scheme('http://')}" if error.reason in _NO_TLS else None
-        return Unreachable(f"{target.text} speaks no TLS with us: {error.reason}", hint=hint)
-    hint = _without_socket(Path(target.socket_path)) if target.is_local else None
+        hint = (
+            f"to connect without TLS, use {target.with_scheme('http://')}"
+            if error.reason in _PLAINTEXT_REASONS
+            else None
+        )
+        return Unreachable(f"{target.text} failed the TLS handshake: {error.reason}", hint=hint)
+    hint = _build_missing_socket_hint(Path(target.socket_path)) if target.is_local else None
     if not target.is_local and target.address != target.url.authority:
         hint = f"without a port this is {target.address}; a node itself listens on {API_PORT}"
     return Unreachable(f"no node answers at {target.text}: {words(error)}", hint=hint)
 
 
-def _without_socket(path: Path) -> str | None:
-    """What to do when a service carries the node of this folder and opened no socket."""
+def _build_missing_socket_hint(path: Path) -> str | None:
+    """Return a hint if a service embeds the node in this directory but opened no socket."""
     from ..base.files import process_in
 
     if path.exists() or (process := process_in(path.parent)) is None:
         return None
-    return f"{process} has the node and no socket: ControlPlane.open(..., socket=True) opens it"
+    return f"{process} runs the node without a socket; use ControlPlane.open(..., socket=True)"
 
 
 def words(error: BaseException) -> str:
-    """A short, lower-case reason."""
+    """Return a short, lower-case description of a connection error."""
     bare = "timed out" if isinstance(error, TimeoutError) else type(error).__name__
     text = getattr(error, "strerror", None) or str(error) or bare
-    text = re.sub(r"^_ssl\.c:\d+: ", "", text)  # where in Python's source a handshake timed out
-    return text if text[:2].isupper() else text[:1].lower() + text[1:]  # EOF stays
+    text = re.sub(r"^_ssl\.c:\d+: ", "", text)  # Drop the source location of a handshake timeout.
+    return text if text[:2].isupper() else text[:1].lower() + text[1:]  # Keep acronyms such as EOF.
 
 
-def _no_password() -> str:
-    return ""  # without it OpenSSL would ask at the terminal
+def _supply_empty_password() -> str:
+    return ""  # Without this callback, OpenSSL would prompt on the terminal.

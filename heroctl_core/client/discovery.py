@@ -1,10 +1,9 @@
-"""Which cluster a program means that names no address: the same one as the command line.
+"""Find the cluster for a program that gives no address, in the same way as the command line.
 
-Order: HEROCTL_ADDR, HEROCTL_CONTEXT, then the unix socket of the node on this machine. A token
-comes from HEROCTL_TOKEN or HEROCTL_TOKEN_FILE, and from HEROCTL_CACERT who signed the certificates
-of the nodes.
+The order is HEROCTL_ADDR, HEROCTL_CONTEXT, and then the unix socket of the node on this machine.
+The token comes from HEROCTL_TOKEN or HEROCTL_TOKEN_FILE, and the CA from HEROCTL_CACERT.
 
-The clusters that a user works with have names in ~/.config/heroctl/config.yaml:
+Users can name their clusters in ~/.config/heroctl/config.yaml:
 
     contexts:
       shop:
@@ -12,7 +11,8 @@ The clusters that a user works with have names in ~/.config/heroctl/config.yaml:
         token_file: shop.token
         ca_file: shop-ca.crt
 
-A context is whole: a token of the environment may be that of another cluster and is not sent there.
+A context is self-contained. A token from the environment may belong to another cluster, so it is
+never sent to a context's cluster.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ from ..errors import ConfigError, FileFault, UsageError
 from . import local_socket
 from .dialing import ClientTls
 
-_LOCAL_S: Final = 1.0
+_PROBE_TIMEOUT_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """How to reach one cluster. Paths count from the folder of the file."""
+    """The connection settings of one named cluster. Paths are relative to the config file."""
 
     addr: str
     token_file: Path | None = None
@@ -44,75 +44,77 @@ class Context:
 
     @property
     def tls(self) -> ClientTls:
-        """The files for connections over TLS."""
+        """The context's files for TLS connections."""
         return ClientTls(self.ca_file, self.cert_file, self.key_file)
 
 
 def config_file() -> Path:
-    """Where the contexts are."""
-    folder = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
-    return Path(folder) / "heroctl" / "config.yaml"
+    """Return the path of the user's config file, which defines the contexts."""
+    directory = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
+    return Path(directory) / "heroctl" / "config.yaml"
 
 
 def chosen(name: str) -> Context:
-    """The context of that name; UsageError naming those that there are."""
+    """Load the context called `name`, or raise a UsageError that lists the available ones."""
     known = contexts(config_file())
     if name not in known:
-        allowed = f"allowed: {', '.join(known)}" if known else "there is none"
+        allowed = f"allowed: {', '.join(known)}" if known else "no contexts are defined"
         raise UsageError(f"context {name!r} is not in {config_file()}; {allowed}")
     return known[name]
 
 
 def contexts(path: Path) -> dict[str, Context]:
-    """All contexts of a file by name, none when there is no file; ConfigError for mistakes."""
+    """Load all contexts by name; a missing file has none. Raise ConfigError if it is invalid."""
     from ..config.documents import text_of, values_of
 
     if not path.exists():
         return {}
     text = text_of(path)
-    found = list(values_of(text, name=str(path)))
-    told = found[0] if len(found) == 1 and isinstance(found[0], dict) else {}
-    contexts = told.get("contexts")
-    if set(told) != {"contexts"} or not isinstance(contexts, dict):
+    documents = list(values_of(text, name=str(path)))
+    document = documents[0] if len(documents) == 1 and isinstance(documents[0], dict) else {}
+    contexts = document.get("contexts")
+    if set(document) != {"contexts"} or not isinstance(contexts, dict):
         raise ConfigError(f"{path}:1: must have the key contexts, a map by name, and no other")
     try:
-        return {name: _context_in(name, given) for name, given in contexts.items()}
-    except _Mistake as mistake:
-        raise ConfigError(f"{path}:{_line(text, mistake.keys)}: {mistake}") from mistake
+        return {name: _parse_context(name, settings) for name, settings in contexts.items()}
+    except _InvalidContext as error:
+        raise ConfigError(f"{path}:{_find_line_number(text, error.keys)}: {error}") from error
 
 
-class _Mistake(ValueError):
-    """What is wrong in a context, and the keys that lead there."""
+class _InvalidContext(ValueError):
+    """An invalid context, with the path of keys to the offending value."""
 
-    def __init__(self, what: str, *keys: str) -> None:
-        super().__init__(f"context {keys[0]}{what}")
+    def __init__(self, detail: str, *keys: str) -> None:
+        super().__init__(f"context {keys[0]}{detail}")
         self.keys = ("contexts", *keys)
 
 
-def _line(text: str, keys: tuple[str, ...]) -> int:
+def _find_line_number(text: str, keys: tuple[str, ...]) -> int:
     from ..config.documents import read_documents
 
     return read_documents(text, name="")[0].place(keys)[0]
 
 
-def _context_in(name: str, given: object) -> Context:
+def _parse_context(name: str, settings: object) -> Context:
     allowed = [field.name for field in fields(Context)]
-    if not isinstance(given, dict) or not isinstance(given.get("addr"), str):
-        raise _Mistake(" needs addr, as in https://HOST:7100", name)
-    for key, value in given.items():
+    if not isinstance(settings, dict) or not isinstance(settings.get("addr"), str):
+        raise _InvalidContext(" needs addr, as in https://HOST:7100", name)
+    for key, value in settings.items():
         if key not in allowed:
-            meant = did_you_mean(key, allowed)
-            raise _Mistake(f": unknown key {key}{meant}; allowed: {', '.join(allowed)}", name, key)
+            suggestion = did_you_mean(key, allowed)
+            raise _InvalidContext(
+                f": unknown key {key}{suggestion}; allowed: {', '.join(allowed)}", name, key
+            )
         if not isinstance(value, str):
-            raise _Mistake(f": {key} must be text", name, key)
-    folder = config_file().parent
-    paths = {k: folder / Path(str(v)).expanduser() for k, v in given.items() if k != "addr"}
-    return Context(str(given["addr"]), **paths)
+            raise _InvalidContext(f": {key} must be text", name, key)
+    directory = config_file().parent
+    paths = {k: directory / Path(str(v)).expanduser() for k, v in settings.items() if k != "addr"}
+    return Context(str(settings["addr"]), **paths)
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A cluster, and what it is shown."""
+    """The addresses of a cluster, and the credentials to present to it."""
 
     addresses: Sequence[str]
     token: str | None = field(default=None, repr=False)
@@ -121,18 +123,21 @@ class Found:
 
 
 def found() -> Found:
-    """The cluster that the environment names, or that of the node on this machine."""
+    """Return the settings for the cluster in the environment, or else for the local node."""
     if addr := os.environ.get("HEROCTL_ADDR"):
-        given = os.environ.get("HEROCTL_TOKEN")
-        return Found(parts(addr), given and token(), _path_from("HEROCTL_TOKEN_FILE"), tls())
+        token_value = os.environ.get("HEROCTL_TOKEN")
+        return Found(
+            parts(addr), token_value and token(), _read_path_variable("HEROCTL_TOKEN_FILE"), tls()
+        )
     if name := os.environ.get("HEROCTL_CONTEXT"):
         context = chosen(name)
         return Found(parts(context.addr), None, context.token_file, context.tls)
     tried: list[str] = []
-    for path in sockets():  # one after the other: the last ones need a configuration
+    # Iterate lazily, because later candidates require loading a config file.
+    for path in sockets():
         tried.append(f"unix:{path}")
         with suppress(OSError):
-            local_socket.connect(path, _LOCAL_S).close()
+            local_socket.connect(path, _PROBE_TIMEOUT_S).close()
             return Found(tried[-1:])
     return Found(tried)
 
@@ -143,55 +148,58 @@ def named(
     token_file: str | Path | None,
     tls_files: tuple[str | Path | None, str | Path | None, str | Path | None],
 ) -> Found:
-    """The cluster that a program names. What it leaves out comes from the environment only when
-    the cluster does: a token may be that of another one."""
-    here = ClientTls(named_in="ca_file")
-    other = found() if addresses is None else Found(parts(addresses), tls=here)
+    """Combine a program's explicit arguments with the environment.
+
+    Omitted credentials come from the environment only if the addresses do too, because that token
+    may belong to another cluster.
+    """
+    default_tls = ClientTls(named_in="ca_file")
+    settings = found() if addresses is None else Found(parts(addresses), tls=default_tls)
     if token is not None or token_file is not None:
         file = None if token_file is None else Path(token_file)
-        other = replace(other, token=token, token_file=file)
+        settings = replace(settings, token=token, token_file=file)
     if any(tls_files):
         ca, cert, key = (None if file is None else Path(file) for file in tls_files)
-        other = replace(other, tls=ClientTls(ca, cert, key, named_in="ca_file"))
-    return other
+        settings = replace(settings, tls=ClientTls(ca, cert, key, named_in="ca_file"))
+    return settings
 
 
 def parts(addr: str | Iterable[str]) -> list[str]:
-    """The addresses in a text with commas, or in a list."""
-    given = addr.split(",") if isinstance(addr, str) else addr
-    return [part.strip() for part in given if part.strip()]
+    """Return the addresses in a comma-separated string or a list, without blanks."""
+    addresses = addr.split(",") if isinstance(addr, str) else addr
+    return [part.strip() for part in addresses if part.strip()]
 
 
 def sockets(data_dir: Path | None = None) -> Iterator[Path]:
-    """The unix sockets where a node of this machine may be.
+    """Yield the paths where the unix socket of a local node may be.
 
-    A named data folder or configuration means that node and no other: a command must never reach
-    a different cluster because the meant one is down.
+    An explicit data directory or config file selects only that node. A command must never reach a
+    different cluster because the intended one is down.
     """
     from ..config.model import DEFAULT_CONFIG_FILE, DEFAULT_DATA_DIR, RUN_SOCKET, SOCKET_NAME
 
-    folder = data_dir or _path_from("HEROCTL_DATA_DIR")
-    named = _path_from("HEROCTL_CONFIG")
-    if folder is not None:
-        yield folder / SOCKET_NAME
-    elif named is not None:
-        yield _configured(named)
+    directory = data_dir or _read_path_variable("HEROCTL_DATA_DIR")
+    config_path = _read_path_variable("HEROCTL_CONFIG")
+    if directory is not None:
+        yield directory / SOCKET_NAME
+    elif config_path is not None:
+        yield _load_socket_path(config_path)
     else:
         if RUN_SOCKET.exists():
             yield RUN_SOCKET
         if os.access(DEFAULT_CONFIG_FILE, os.R_OK):
-            yield _configured(DEFAULT_CONFIG_FILE)
+            yield _load_socket_path(DEFAULT_CONFIG_FILE)
         yield DEFAULT_DATA_DIR / SOCKET_NAME
 
 
 def token() -> str | None:
-    """The token of the environment, or None."""
+    """Return the token from HEROCTL_TOKEN or HEROCTL_TOKEN_FILE, or None."""
     from ..base.secret_files import secret_in
 
     value = os.environ.get("HEROCTL_TOKEN")
     path = os.environ.get("HEROCTL_TOKEN_FILE")
     if value:
-        try:  # containers hand it in with a newline, or with the quotes of an env file
+        try:  # Containers may pass it with a newline, or with the quotes of an env file.
             return secret_in(os.fsencode(value), "HEROCTL_TOKEN")
         except FileFault as error:
             raise ConfigError(error.message, hint=error.hint) from error
@@ -199,7 +207,7 @@ def token() -> str | None:
 
 
 def token_in(path: Path, name: str) -> str:
-    """The token in a file, which was named as `name`; ConfigError."""
+    """Read a token file, or raise a ConfigError that mentions the setting `name`."""
     from ..base.secret_files import read_secret
 
     try:
@@ -209,18 +217,18 @@ def token_in(path: Path, name: str) -> str:
 
 
 def tls() -> ClientTls:
-    """The files of the environment for connections over TLS."""
+    """Return the TLS files that the environment variables specify."""
     names = ("HEROCTL_CACERT", "HEROCTL_CLIENT_CERT", "HEROCTL_CLIENT_KEY")
-    ca_file, cert_file, key_file = map(_path_from, names)
+    ca_file, cert_file, key_file = map(_read_path_variable, names)
     return ClientTls(ca_file, cert_file, key_file)
 
 
-def _path_from(variable: str) -> Path | None:
+def _read_path_variable(variable: str) -> Path | None:
     value = os.environ.get(variable)
     return Path(value) if value else None
 
 
-def _configured(path: Path) -> Path:
+def _load_socket_path(path: Path) -> Path:
     from ..config.load import load
 
     return load(path).socket_path()

@@ -1,4 +1,4 @@
-"""The documents of the API as the values that an embedded control plane gives, and back. Pure."""
+"""Convert between the API's JSON documents and the library's value types, without I/O."""
 
 from __future__ import annotations
 
@@ -33,54 +33,64 @@ Document = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A write that was not sent yet: for `transaction`. Nothing else is to be done with it."""
+    """One operation of a client transaction. Its only use is to be passed to `transaction`.
 
-    action: str  # put | delete | expect
+    Attributes:
+        action: "put", "delete" or "expect".
+        kind: The resource type, such as "job".
+        name: The name of the resource.
+        document: The fields to write, which may include a secret.
+        expect: The revision that the resource must have, or None for any.
+    """
+
+    action: str
     kind: str
     name: str
-    document: Document = field(default_factory=dict, repr=False)  # may hold a secret
+    document: Document = field(default_factory=dict, repr=False)
     expect: int | None = None
 
 
 def operation(part: object) -> dict[str, Any]:
-    """A part as POST /v1/transaction takes it; CommandRejected invalid for anything else."""
+    """Convert a Part to an operation of POST /v1/transaction, or raise CommandRejected."""
     if not isinstance(part, Part):
-        fault = f"a transaction is of commands and expectations, not of {type_of(part)}"
-        raise CommandRejected("invalid", fault)
-    told = {"action": part.action, "kind": part.kind, "name": part.name, **part.document}
-    return told if part.expect is None else {**told, "expect": part.expect}
+        message = f"a transaction consists of commands and expectations, not {type_of(part)}"
+        raise CommandRejected("invalid", message)
+    document = {"action": part.action, "kind": part.kind, "name": part.name, **part.document}
+    return document if part.expect is None else {**document, "expect": part.expect}
 
 
-def plain(place: str, value: object) -> Any:
-    """What JSON can hold, as it is; CommandRejected invalid, with the place, for anything else."""
+def plain(field: str, value: object) -> Any:
+    """Return `value` as plain JSON data, or raise a CommandRejected that names `field`."""
     try:
-        return canonical(value, place=place, binary=False)
+        return canonical(value, place=field, binary=False)
     except NotCanonical as error:
         raise CommandRejected("invalid", str(error)) from error
 
 
 def value_in(kind: type[V], document: Document) -> V:
-    """The value of a document: what the cluster knows is in `meta` there, and times are text."""
-    row = _row({**document, **document.get("meta", {})})
-    if kind in _OWN:
-        row |= _OWN[kind](row)
+    """Convert an API document to a value of type `kind`, flattening `meta` and parsing times."""
+    row = _convert_times({**document, **document.get("meta", {})})
+    if kind in _FIELD_CONVERTERS:
+        row |= _FIELD_CONVERTERS[kind](row)
     return value_of(kind, row)
 
 
 def time_ms(text: str | None) -> int | None:
-    """Milliseconds since 1970 of a time in a document."""
+    """Parse an ISO 8601 time into Unix milliseconds. None stays None."""
     if text is None:
         return None
-    delta = datetime.fromisoformat(text) - _START  # a float of seconds may be a millisecond off
+    delta = (
+        datetime.fromisoformat(text) - _UNIX_EPOCH
+    )  # Float seconds could be off by a millisecond.
     return (delta.days * 86_400 + delta.seconds) * 1000 + delta.microseconds // 1000
 
 
 def time_text(time_ms: int) -> str:
-    """The time as a document has it; CommandRejected invalid for one that no calendar has."""
+    """Format Unix milliseconds as ISO 8601, or raise CommandRejected if out of range."""
     try:
-        return (_START + timedelta(milliseconds=time_ms)).isoformat(timespec="milliseconds")
+        return (_UNIX_EPOCH + timedelta(milliseconds=time_ms)).isoformat(timespec="milliseconds")
     except (OverflowError, TypeError, ValueError):
-        raise CommandRejected("invalid", f"no calendar has the time {quote(time_ms)}") from None
+        raise CommandRejected("invalid", f"{quote(time_ms)} is not a valid time") from None
 
 
 _KINDS: Final[Mapping[str, type[Any]]] = {
@@ -95,11 +105,11 @@ _KINDS: Final[Mapping[str, type[Any]]] = {
     "lock": HeldLock,
     "task": Task,
 }
-_START: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_UNIX_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
-def _row(document: Document) -> dict[str, Any]:
-    """With its times as the values have them."""
+def _convert_times(document: Document) -> dict[str, Any]:
+    """Replace each `*_at` time string with a `*_ms` field in Unix milliseconds."""
     return dict(
         (f"{name[:-3]}_ms", time_ms(value)) if name.endswith("_at") else (name, value)
         for name, value in document.items()
@@ -107,21 +117,21 @@ def _row(document: Document) -> dict[str, Any]:
 
 
 def run_in(document: Document) -> TaskRun:
-    """The run of a task."""
-    return run_of(_row(document))
+    """Convert an API document to a task run."""
+    return run_of(_convert_times(document))
 
 
 def change_in(event: Document) -> Change:
-    """The change that an event of a watch tells."""
-    kind, at = event["kind"], (event["cursor"], event["revision"], event["action"])
+    """Convert the body of a watch event to a Change."""
+    kind, header = event["kind"], (event["cursor"], event["revision"], event["action"])
     value = value_in(_KINDS.get(kind, ExtensionRow), event["value"])
-    return Change(*at, kind, event["name"], value)
+    return Change(*header, kind, event["name"], value)
 
 
 def series_in(document: Document) -> MetricSeries:
-    """A series, with the samples that came."""
+    """Convert an API document to a metric series, with any samples that it contains."""
     meta = document["meta"]
-    samples = tuple((time_ms(at) or 0, value) for at, value in document.get("samples", ()))
+    samples = tuple((time_ms(time) or 0, value) for time, value in document.get("samples", ()))
     first_ms, last_ms = (time_ms(meta[name]) or 0 for name in ("first", "last"))
     labels = dict(document["labels"])
     return MetricSeries(
@@ -136,19 +146,19 @@ def series_in(document: Document) -> MetricSeries:
     )
 
 
-def _secret(row: Document) -> Document:
+def _convert_secret_fields(row: Document) -> Document:
     if "value_base64" in row:
         return {"value": base64.b64decode(row["value_base64"])}
     return {"value": row["value"].encode()} if "value" in row else {}
 
 
-def _task(row: Document) -> Document:
+def _convert_task_fields(row: Document) -> Document:
     return {"done_ms": row["done_ms"] or 0, "runs": tuple(map(run_in, row["runs"]))}
 
 
-# What a document has in another form.
-_OWN: Final[Mapping[type[Any], Callable[[Document], Document]]] = {
-    Secret: _secret,
+# Converters for the fields whose JSON form differs from that of the value type.
+_FIELD_CONVERTERS: Final[Mapping[type[Any], Callable[[Document], Document]]] = {
+    Secret: _convert_secret_fields,
     Policy: lambda row: {"rules": rules_of(row["rules"])},
     Role: lambda row: {"policies": tuple(row["policies"])},
     Token: lambda row: {
@@ -157,6 +167,6 @@ _OWN: Final[Mapping[type[Any], Callable[[Document], Document]]] = {
         "expires_ms": time_ms(row["expires"]),
     },
     HeldLock: lambda row: {"waiting": tuple(row["waiting"])},
-    Task: _task,
+    Task: _convert_task_fields,
     ExtensionRow: lambda row: {"section": row["kind"], "row": base64.b64decode(row["row"])},
 }

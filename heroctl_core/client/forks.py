@@ -1,4 +1,4 @@
-"""Counts the forks that led to this process, so that nobody goes on with a parent's connection."""
+"""Count the forks that led to this process, so that a child never reuses a parent's connection."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ _forks = 0
 
 
 def count() -> int:
-    """Another number in each fork."""
+    """Return the number of forks between the original process and this one."""
     return _forks
 
 
-def _forked() -> None:
+def _record_fork() -> None:
     global _forks  # noqa: PLW0603
     _forks += 1
 
 
-os.register_at_fork(after_in_child=_forked)
+os.register_at_fork(after_in_child=_record_fork)

@@ -1,7 +1,7 @@
-"""The calls of a Client for people at a terminal: what a request says as the command line needs it,
-whole archives, and an answer soon, also where that is no.
+"""The command line's HTTP client, for raw requests, archive transfers and event streams.
 
-Where a service would be patient, each node is asked once here. Any thread.
+Unlike the library client, it tries each node only once, so that an interactive user gets a quick
+result even if it is an error. Thread-safe.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ from .wire import path_of as path_of
 from .wire import with_query as with_query
 
 TIMEOUT_S: Final = 30.0
-DESTINATIONS_TIMEOUT_S: Final = 25.0  # a node gives up its destinations sooner
-CONTINUE_TIMEOUT_S: Final = 5.0  # then the body is sent without a word of the node
-TRANSFER_TIMEOUT_S: Final = 600.0  # a node is silent while it makes or restores a snapshot
-OVERLOAD_RETRIES: Final = 5  # of the command line, after a 429
+DESTINATIONS_TIMEOUT_S: Final = 25.0  # A node times out on its destinations sooner.
+CONTINUE_TIMEOUT_S: Final = 5.0  # After this, the body is sent without a 100 Continue.
+TRANSFER_TIMEOUT_S: Final = 600.0  # A node is silent while it creates or restores a snapshot.
+OVERLOAD_RETRIES: Final = 5  # How often the command line retries after a 429.
 
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A finished download. `summary` is what the node says about it."""
+    """A finished download. `summary` is the node's description of the snapshot."""
 
     size_bytes: int
     sha256: str
@@ -46,29 +46,31 @@ class Received:
 
 
 class Source(Protocol):
-    """Where an upload comes from."""
+    """A readable binary stream to upload."""
 
     def read(self, size: int, /) -> bytes: ...
 
 
 class Sink(Protocol):
-    """Where a download goes."""
+    """A writable binary stream that receives a download."""
 
     def write(self, data: bytes, /) -> object: ...
 
 
 def new_request_id() -> str:
-    """A fresh id, 32 hex digits, under which a write may be repeated without a second effect."""
+    """Return a new idempotency key of 32 hex digits, which makes a write safe to retry."""
     return wire.new_request_id().hex()
 
 
 class Client:
-    """The cluster of which `targets` are nodes: `https://HOST:PORT`, `unix:PATH`, or `HOST:PORT` on
-    this machine. UsageError for a target that is none, or that only TLS could make safe.
+    """A fail-fast client for the cluster whose nodes are at `targets`.
 
-    `timeout_s`: how long a call may take. It goes to the first node, and on to the next one when
-    that hangs, is gone or has no quorum. `overload_retries`: how often a call is repeated within
-    that time after a 429, each time after the pause that Retry-After asks for.
+    A target is `https://HOST:PORT`, `unix:PATH`, or `HOST:PORT` on this machine. An invalid target,
+    or a remote one without TLS, raises UsageError.
+
+    A request takes at most `timeout_s`. It goes to the first node, and then to the next if that one
+    hangs, is down or has no quorum. After a 429 it is retried up to `overload_retries` times within
+    the timeout, each time after the delay in Retry-After.
     """
 
     def __init__(
@@ -79,25 +81,25 @@ class Client:
         timeout_s: float = TIMEOUT_S,
         overload_retries: int = 0,
     ) -> None:
-        found = Found(targets, token, None, tls or ClientTls())
-        nodes = [Target(each) for each in targets]
+        settings = Found(targets, token, None, tls or ClientTls())
+        nodes = [Target(target) for target in targets]
         self.calls = Calls(
-            nodes, Credentials(found), is_patient=False, overload_retries=overload_retries
+            nodes, Credentials(settings), is_patient=False, overload_retries=overload_retries
         )
         self._timeout_s = timeout_s
-        self._connection: Connection | None = None  # of a transfer or a stream
+        self._connection: Connection | None = None  # The active transfer or event stream.
 
     @property
     def target(self) -> str:
-        """The node that is asked next."""
+        """The address of the node that receives the next request."""
         return self.calls.nodes.order[0].text
 
     def get(self, path: str, query: Mapping[str, object] | None = None) -> Answer:
-        """The answer to a read."""
+        """Send a GET request and return the response."""
         return self.calls.ask(call_of("GET", path, query=query), self._timeout_s)
 
     def text(self, path: str) -> str:
-        """The body of an answer that is no JSON, as /metrics."""
+        """Send a GET request and return a body that is not JSON, such as that of /metrics."""
         return str(self.get(path).body)
 
     def write(
@@ -111,11 +113,14 @@ class Client:
         retry: bool = True,
         timeout_s: float | None = None,
     ) -> Answer:
-        """The answer to a write; OutcomeUnknown, with its request id, when it got lost.
-        `timeout_s`: for one that takes longer than the others.
+        """Send a write request and return the response. `timeout_s` overrides the default.
 
-        A lost answer is asked for once more with the same id, unless `retry` is false: the answer
-        to a new token holds a secret that a second answer could not repeat.
+        If the response is lost, the request is repeated once with the same id, unless `retry` is
+        false. The response for a new token, for example, holds a secret that a second response
+        could not repeat.
+
+        Raises:
+            OutcomeUnknown: The response was lost. The error carries the request id.
         """
         call = call_of(method, path, body=body, expect=expect, request_id=request_id)
         if not retry:
@@ -129,9 +134,12 @@ class Client:
         sink: Sink,
         expect: Callable[[int], None] = lambda _: None,
     ) -> Received:
-        """Streams an answer into `sink`; Damaged when it is not what the node's digest says.
-        `expect` is told the size before the first byte comes."""
-        import hashlib  # OpenSSL: each command would wait for it
+        """Stream a response into `sink`. `expect` is called with the size before the first byte.
+
+        Raises:
+            Damaged: The download is incomplete or does not match the node's digest.
+        """
+        import hashlib  # This loads OpenSSL, which would slow down every command.
 
         digest, count, size = hashlib.sha256(), 0, ""
         connection = self._begin_transfer()
@@ -152,13 +160,19 @@ class Client:
             raise error.to_error(connection.node.text) from error
         except Lost as error:
             if size:
-                raise Damaged(f"the download broke off after {count} of {size} bytes") from error
-            raise Unreachable(f"{connection.node.text} broke off the download: {error}") from error
+                raise Damaged(
+                    f"the download was interrupted after {count} of {size} bytes"
+                ) from error
+            raise Unreachable(
+                f"the download from {connection.node.text} was interrupted: {error}"
+            ) from error
         finally:
             self._end_transfer()
-        told, ours = head.headers.get("repr-digest", ""), repr_digest(digest.digest())
-        if told != ours:
-            raise Damaged(f"the download has the digest {ours}, the node said {told or 'none'}")
+        expected, actual = head.headers.get("repr-digest", ""), repr_digest(digest.digest())
+        if expected != actual:
+            raise Damaged(
+                f"the download has the digest {actual}, but the node reported {expected or 'none'}"
+            )
         summary = json.loads(head.headers.get("x-heroctl-snapshot", "{}"))
         return Received(count, digest.hexdigest(), summary)
 
@@ -170,53 +184,61 @@ class Client:
         size_bytes: int,
         headers: Mapping[str, str] | None = None,
     ) -> Answer:
-        """Sends `source` as the body of a POST; the node's answer. Never repeated. The body waits
-        for a word of the node (RFC 9110, 10.1.1): one that refuses it gets no large archive."""
-        told = {"Content-Type": "application/octet-stream", "Expect": "100-continue"}
-        call = call_of("POST", path, query=query, headers={**told, **(headers or {})})
+        """Send `source` as the body of a POST, and return the response. The body is never resent.
+
+        The body waits for a 100 Continue (RFC 9110, 10.1.1), so a node that refuses the request
+        does not receive a large archive.
+        """
+        defaults = {"Content-Type": "application/octet-stream", "Expect": "100-continue"}
+        call = call_of("POST", path, query=query, headers={**defaults, **(headers or {})})
         connection = self._begin_transfer()
         try:
             connection, early_response = self._request_transfer(connection, call, size_bytes)
             if early_response is None:
-                while chunk := _read(source):
+                while chunk := _read_chunk(source):
                     connection.push(chunk, TRANSFER_TIMEOUT_S)
             until_s = monotonic() + TRANSFER_TIMEOUT_S
             return answer_of(connection.head(until_s), connection.rest(until_s))
         except Lost as error:
             if isinstance(error, ForeignResponse) and not error.may_have_reached_node:
                 raise error.to_error(connection.node.text) from error
-            message = f"{connection.node.text} broke off: {error}"
+            message = f"lost the connection to {connection.node.text}: {error}"
             raise OutcomeUnknown(message, hint=error.hint) from error
         finally:
             self._end_transfer()
 
     def events(self, path: str, query: Mapping[str, object] | None = None) -> Iterator[Event]:
-        """Server-sent events, one by one, as they come. When the node ends them, the error that it
-        gives; Unreachable when the connection breaks. Go on with the last cursor."""
-        self._turn_to_ready()
+        """Yield server-sent events as they arrive. To resume, pass the last cursor in `query`.
+
+        Raises:
+            HeroctlError: The node ended the stream with this error.
+            Unreachable: The connection was lost.
+        """
+        self._select_ready_node()
         stream = self.calls.events(call_of("GET", path, query=query), self._timeout_s)
         self._connection = stream.connection
         try:
             while True:
                 yield from stream.take()
         except Lost as error:
-            raise Unreachable(f"{stream.node.text} broke off: {error}") from error
-        except RightsChanged as error:  # of a token that has ended: no stream will begin again
+            raise Unreachable(f"lost the connection to {stream.node.text}: {error}") from error
+        # If the token is no longer valid, a new stream would fail too, so report the cause.
+        except RightsChanged as error:
             raise error.__cause__ or error from None
         finally:
             self._end_transfer()
 
     def open(self) -> Self:
-        """Connects; otherwise the first call does. Unreachable when no node is there."""
+        """Connect now rather than on the first request. Raise Unreachable if no node responds."""
         self.calls.keep(self.calls.connection(self._timeout_s))
         return self
 
     def close(self) -> None:
-        """Closes the connections; the next call opens others."""
+        """Close all connections. A later request opens new ones."""
         self.calls.close()
 
     def hang_up(self) -> None:
-        """Ends the transfer or stream that another thread waits in. Any thread."""
+        """Abort the transfer or stream on which another thread is waiting. Thread-safe."""
         if (connection := self._connection) is not None:
             connection.hang_up()
 
@@ -226,15 +248,15 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _turn_to_ready(self) -> None:
-        """What is streamed cannot go on at another node: it begins at one that takes writes."""
+    def _select_ready_node(self) -> None:
+        """Switch to a node that accepts writes, because a stream cannot fail over once started."""
         if len(self.calls.nodes.order) > 1:
-            with suppress(HeroctlError):  # then the call itself says what is wrong
+            with suppress(HeroctlError):  # The real request will report the problem.
                 ready = replace(call_of("GET", "/readyz"), is_bound=False)
                 self.calls.ask(ready, self._timeout_s)
 
     def _begin_transfer(self) -> Connection:
-        self._turn_to_ready()
+        self._select_ready_node()
         self._connection = self.calls.connection(self._timeout_s)
         return self._connection
 
@@ -272,11 +294,14 @@ def first_reachable(
     tls: ClientTls | None = None,
     timeout_s: float = TIMEOUT_S,
 ) -> Client:
-    """A client of the cluster whose nodes are at `targets`; Unreachable naming all of them when no
-    node answers."""
-    hint = "start it (heroctl server, heroctl dev), or name one: --addr HOST:PORT"
+    """Return a client that is connected to the first reachable node in `targets`.
+
+    Raises:
+        Unreachable: No node responded. The message lists all of them.
+    """
+    hint = "start a node (heroctl server, heroctl dev), or specify one: --addr HOST:PORT"
     if not targets:
-        raise Unreachable("no address of a node is known", hint=hint)
+        raise Unreachable("no node address is known", hint=hint)
     try:
         return Client(
             *targets, token=token, tls=tls, timeout_s=timeout_s, overload_retries=OVERLOAD_RETRIES
@@ -286,7 +311,7 @@ def first_reachable(
         raise
 
 
-def _read(source: Source) -> bytes:
-    """The next bytes. What the disk says here is not of the connection."""
+def _read_chunk(source: Source) -> bytes:
+    """Read the next chunk to upload, reporting a disk error as a file error, not a network one."""
     with faults(getattr(source, "name", "the archive")):
         return source.read(limits.MIB)

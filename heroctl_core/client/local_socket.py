@@ -1,7 +1,7 @@
-"""Unix sockets: listen, connect, and who is at the other end. Knows nothing of what is said there.
+"""Unix socket helpers: listen, connect and identify the peer, independent of any protocol.
 
-A socket's name may be as long as a path may be: where the kernel's 107 bytes are not enough, the
-way leads over an open descriptor of its folder.
+A socket's path may have any length. If it exceeds the kernel's limit of 107 bytes, the socket is
+reached through an open descriptor of its directory.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from typing import Final
 
 from ..errors import Busy, FileFault
 
-_NAME_BYTES_MAX: Final = 107  # sun_path of Linux, without its last zero byte
+_NAME_BYTES_MAX: Final = 107  # The size of sun_path on Linux, without the final NUL.
 _NO_LOGIN: Final = 2**32 - 1
-LOGIN_HEADER: Final = "X-Heroctl-Login"  # a hardened service cannot see processes of others
+LOGIN_HEADER: Final = "X-Heroctl-Login"  # A hardened service cannot inspect other users' processes.
 
 
 def connect(path: Path | str, timeout_s: float) -> socket.socket:
-    """A connection to the socket at `path`; OSError as connect(2) gives it."""
+    """Connect to the socket at `path`. Errors of connect(2) propagate as OSError."""
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     connection.settimeout(timeout_s)
     try:
-        with _reachable(Path(path)) as name:
+        with _shorten_socket_path(Path(path)) as name:
             connection.connect(name)
     except OSError:
         connection.close()
@@ -36,15 +36,18 @@ def connect(path: Path | str, timeout_s: float) -> socket.socket:
 
 
 def listen(path: Path) -> socket.socket:
-    """A listener at `path` that only its owner can open, from the first moment on.
+    """Listen on a socket at `path` that only its owner can open, from the moment it exists.
 
-    The name that a killed process left behind is replaced; Busy when somebody answers there.
+    A socket file that a killed process left behind is replaced.
+
+    Raises:
+        Busy: Another process is listening there.
     """
-    _remove_dead(path)
+    _remove_stale_socket(path)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        os.fchmod(listener.fileno(), 0o600)  # bind() gives the name this mode
-        with _reachable(path) as name:
+        os.fchmod(listener.fileno(), 0o600)  # bind() creates the file with this mode.
+        with _shorten_socket_path(path) as name:
             listener.bind(name)
         listener.listen(128)
     except OSError as error:
@@ -54,7 +57,7 @@ def listen(path: Path) -> socket.socket:
 
 
 def peer_uid(connection: socket.socket) -> int:
-    """The user id at the other end, as the kernel noted it at connect(2)."""
+    """Return the peer's user id, as the kernel recorded it at connect(2)."""
     layout = "3i"
     data = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize(layout))
     _, uid, _ = struct.unpack(layout, data)
@@ -62,8 +65,10 @@ def peer_uid(connection: socket.socket) -> int:
 
 
 def login_name() -> str:
-    """`local:<uid>` of the person behind this process: who logged in, whom sudo does not change
-    (proc(5), loginuid). Where no login was noted, as in a container, of its user."""
+    """Return `local:<uid>` for the user who logged in, which sudo does not change.
+
+    This is the loginuid of proc(5). If there is none, as in a container, it is the process's uid.
+    """
     try:
         login = int(Path("/proc/self/loginuid").read_bytes())
     except (OSError, ValueError):
@@ -72,39 +77,39 @@ def login_name() -> str:
 
 
 def remove(path: Path, inode: int) -> None:
-    """Drops the name of a listener, when it is still that listener's."""
+    """Delete the socket file at `path`, unless another listener has replaced it."""
     try:
         if path.lstat().st_ino == inode:
             path.unlink()
     except FileNotFoundError:
-        pass  # somebody emptied the folder: gone is gone
+        pass  # The file has already been deleted.
 
 
-def _remove_dead(path: Path) -> None:
+def _remove_stale_socket(path: Path) -> None:
     try:
         mode = path.lstat().st_mode
     except OSError:
-        return  # nothing there, or bind() says what is wrong with the folder
+        return  # Either nothing is there, or bind() will report the problem with the directory.
     if not stat.S_ISSOCK(mode):
-        raise FileFault(f"{path} is in the way: it is no socket", hint="move it away")
+        raise FileFault(f"{path} exists and is not a socket", hint="move or delete it")
     try:
         connect(path, 1.0).close()
     except ConnectionRefusedError:
         path.unlink(missing_ok=True)
     except OSError:
-        return  # bind() says what is wrong
+        return  # bind() will report the problem.
     else:
-        raise Busy(f"another node answers at {path}", hint="stop it first, or set api.socket")
+        raise Busy(f"another node is listening at {path}", hint="stop it first, or set api.socket")
 
 
 @contextmanager
-def _reachable(path: Path) -> Iterator[str]:
-    """A name of `path` that fits into a socket address."""
+def _shorten_socket_path(path: Path) -> Iterator[str]:
+    """Yield a path to the same socket that is short enough for a socket address."""
     if len(os.fsencode(path)) <= _NAME_BYTES_MAX:
         yield os.fspath(path)
         return
-    folder = os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    directory_fd = os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        yield f"/proc/self/fd/{folder}/{path.name}"
+        yield f"/proc/self/fd/{directory_fd}/{path.name}"
     finally:
-        os.close(folder)
+        os.close(directory_fd)

@@ -1,4 +1,4 @@
-"""Locks and scheduled tasks over HTTP: what locks.session.Service and tasks.runner.Desk ask for."""
+"""The HTTP implementations of `LockService` and `TaskService`."""
 
 from __future__ import annotations
 
@@ -18,83 +18,83 @@ from .wire import call_of, new_request_id, path_of
 T = TypeVar("T")
 
 CALL_S: Final = 5.0
-_THREADS: Final = 4  # a renewal that hangs must not keep the next one from its way
+_THREADS: Final = 4  # A renewal that hangs must not delay the next one.
 
 
 class RemoteLocks:
-    """Takes, renews and gives back locks through whichever node answers. Any thread."""
+    """Acquires, renews and releases locks through any available node. Thread-safe."""
 
-    look_s = 1.0  # there is nothing to see
+    look_s = 1.0  # `count_changes` is constant, so frequent polling is pointless.
 
     def __init__(self, calls: Calls, within_s: float = CALL_S) -> None:
-        self._calls, self._within_s = calls, within_s
+        self._calls, self._timeout_s = calls, within_s
         self.leave_to_parent()
         tell_of_forks(self)
 
     def leave_to_parent(self) -> None:
-        """In a fork, where no thread of the parent runs."""
+        """Create a new thread pool, because the parent's threads do not survive a fork."""
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="heroctl-locks")
 
-    def _write(self, method: str, path: str, body: object = None, **more: Any) -> Any:
-        return self._calls.ask(call_of(method, path, body=body, **more), self._within_s).body
+    def _send_write(self, method: str, path: str, body: object = None, **options: Any) -> Any:
+        return self._calls.ask(call_of(method, path, body=body, **options), self._timeout_s).body
 
     def take(
         self, name: str, lease: bytes, holder: str, ttl_s: float, note: str, request_id: bytes
     ) -> int:
-        """See locks.session.Service."""
+        """Try once to acquire a lock, and return its fencing token."""
         body = {"lease": lease.hex(), "holder": holder, "ttl_s": ttl_s, "note": note}
-        place = path_of("locks", name)
-        return int(self._write("PUT", place, body, request_id=request_id)["revision"])
+        path = path_of("locks", name)
+        return int(self._send_write("PUT", path, body, request_id=request_id)["revision"])
 
     def renew(self, leases: Mapping[bytes, str], waiting: Collection[Waiter]) -> Future[Renewal]:
-        """See locks.session.Service."""
-        asks = [
+        """Send a renewal in the background, and return a future for the response."""
+        waiters = [
             {"waiter": w.waiter.hex(), "lock": w.lock, "holder": w.holder, "waited_ms": w.waited_ms}
             for w in waiting
         ]
-        body = {"leases": {lease.hex(): name for lease, name in leases.items()}, "waiting": asks}
-        return self._submit(self._renew, body)
+        body = {"leases": {lease.hex(): name for lease, name in leases.items()}, "waiting": waiters}
+        return self._submit(self._send_renewal, body)
 
-    def _renew(self, body: dict[str, Any]) -> Renewal:
-        told = self._write("POST", path_of("lock-renewals"), body)
-        alive, may_try = (map(bytes.fromhex, told[field]) for field in ("alive", "may_try"))
+    def _send_renewal(self, body: dict[str, Any]) -> Renewal:
+        response = self._send_write("POST", path_of("lock-renewals"), body)
+        alive, may_try = (map(bytes.fromhex, response[field]) for field in ("alive", "may_try"))
         return Renewal(frozenset(alive), frozenset(may_try))
 
     def release(self, name: str, lease: bytes) -> Future[Any]:
-        """See locks.session.Service."""
-        place, query = path_of("lock-leases", name), {"lease": lease.hex()}
-        return self._submit(self._write, "DELETE", place, query=query)
+        """Release a lock in the background, and return a future for the response."""
+        path, query = path_of("lock-leases", name), {"lease": lease.hex()}
+        return self._submit(self._send_write, "DELETE", path, query=query)
 
-    def _submit(self, function: Callable[..., T], *args: Any, **more: Any) -> Future[T]:
+    def _submit(self, function: Callable[..., T], *args: Any, **options: Any) -> Future[T]:
         try:
-            return self._threads.submit(function, *args, **more)
-        except RuntimeError as error:  # its locks are free after their ttl
+            return self._threads.submit(function, *args, **options)
+        except RuntimeError as error:  # The client's locks expire after their TTL.
             raise UsageError("this client is closed") from error
 
     def new_request_id(self) -> bytes:
-        """See locks.session.Service."""
+        """Return a new idempotency key."""
         return new_request_id()
 
     def changes(self) -> int:
-        """Always the same: who waits asks each second."""
+        """Return a constant. A remote client sees no lock changes, so waiters poll every second."""
         return 0
 
     def close(self) -> None:
-        """What is under way ends by itself."""
+        """Cancel the queued requests, without waiting for those in progress."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
 
 class RemoteTasks:
-    """Claims runs and notes their ends through whichever node answers. Any thread."""
+    """Claims task runs and records their results through any available node. Thread-safe."""
 
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
 
-    def _write(self, path: str, body: object) -> Any:
+    def _send_write(self, path: str, body: object) -> Any:
         return self._calls.ask(call_of("POST", path, body=body), CALL_S).body
 
     def claim(self, name: str, plan: Plan, holder: Holder) -> TaskRun | None:
-        """See tasks.runner.Desk."""
+        """Claim the task's next due run, or return None if none is due."""
         body = {
             "cron": plan.schedule.line,
             "zone": plan.schedule.timezone,
@@ -103,11 +103,11 @@ class RemoteTasks:
             "runner": holder.runner,
             "fence": holder.fence,
         }
-        run = self._write(path_of("task-claim", name), body)["run"]
+        run = self._send_write(path_of("task-claim", name), body)["run"]
         return None if run is None else run_of(run)
 
     def note_end(self, name: str, run: TaskRun, state: TaskRunState, error: str | None) -> None:
-        """See tasks.runner.Desk."""
+        """Record the result of a claimed run."""
         body = {
             "due_ms": run.due_ms,
             "attempt": run.attempt,
@@ -115,4 +115,4 @@ class RemoteTasks:
             "state": state.value,
             "error": error,
         }
-        self._write(path_of("task-end", name), body)
+        self._send_write(path_of("task-end", name), body)

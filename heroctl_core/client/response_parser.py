@@ -1,6 +1,6 @@
-"""Answers of a node, from bytes to values: HTTP/1.1 (RFC 9112) as httptools reads it. Pure.
+"""Parse HTTP/1.1 responses (RFC 9112) with httptools. This module does no I/O.
 
-The standard library's http.client takes three times as long for an answer, and cannot be used with
+The standard library's http.client takes three times as long per response, and cannot be used with
 asyncio.
 """
 
@@ -14,18 +14,18 @@ import httptools
 
 @dataclass(slots=True)
 class Head:
-    """The status of an answer, and its headers by their names in lower case."""
+    """The status of a response, and its headers by lower-case name."""
 
     status: int
     headers: Mapping[str, str]
 
 
 class BadAnswer(Exception):
-    """These bytes are no HTTP."""
+    """The received bytes are not a valid, complete HTTP response."""
 
 
 class Reader:
-    """Reads the answers of one connection, one after another."""
+    """An incremental parser for the successive responses on one connection."""
 
     def __init__(self) -> None:
         self._parser = httptools.HttpResponseParser(self)
@@ -34,39 +34,39 @@ class Reader:
         self.begin()
 
     def begin(self) -> None:
-        """The next answer may come."""
+        """Reset the parser for the next response."""
         self._headers = {}
-        self.head: Head | None = None  # until it is there
+        self.head: Head | None = None  # None until all headers have arrived.
         self.is_whole = False
-        self.is_continued = False  # the node asked for the body that waits (RFC 9110, 10.1.1)
+        self.is_continued = False  # Whether a 100 Continue has arrived (RFC 9110, 10.1.1).
         self.keeps_alive = False
 
     def feed(self, data: bytes) -> None:
-        """Takes what has come; nothing: the other side has ended."""
+        """Parse received bytes. Empty `data` means that the peer closed the connection."""
         if not data:
-            self._end()
+            self._handle_eof()
             return
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserError as error:
-            raise BadAnswer(f"no answer in HTTP: {error}") from error
+            raise BadAnswer(f"the response is not valid HTTP: {error}") from error
 
     def take(self) -> bytes:
-        """The part of the body that has come since the last time."""
+        """Return the body bytes that have arrived since the last call."""
         if len(self._chunks) == 1:
             return self._chunks.pop()
         data = b"".join(self._chunks)
         self._chunks.clear()
         return data
 
-    def _end(self) -> None:
-        """Without a length the body goes until the end of the connection."""
+    def _handle_eof(self) -> None:
+        """Handle end-of-file, which completes only a body without a declared length."""
         head = self.head
         if head is None or not {"content-length", "transfer-encoding"}.isdisjoint(head.headers):
-            raise BadAnswer("the connection broke off")
+            raise BadAnswer("the connection was closed unexpectedly")
         self.is_whole = True
 
-    # -- httptools calls these
+    # Callbacks for httptools.
 
     def on_header(self, name: bytes, value: bytes) -> None:
         self._headers[name.decode("latin-1").lower()] = value.decode("latin-1")

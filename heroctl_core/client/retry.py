@@ -1,8 +1,8 @@
-"""Which node a call goes to, for how long, and what follows when that fails. Pure: times come in.
+"""The retry and failover policy of a request. It does no I/O, and takes the time as an argument.
 
-A call has one deadline. Within it each try has its own, short one, so that a node that hangs costs
-a second. After that the next try waits twice as long, for a connection or an answer that takes its
-time: where all of them take more than a second, none would ever come.
+A request has one overall deadline. Each attempt has its own short timeout, so a node that hangs
+costs only a second. After a timeout, the next attempt waits twice as long; otherwise a request
+could never succeed where every connection or response takes more than a second.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ from .wire import Call, ForeignResponse, Lost, Undialled
 
 CALL_S: Final = 15.0
 FIRST_BYTE_S: Final = 1.0
-LAST_DIAL_S: Final = 5.0  # a person waits so long for the only node that is left
-_LEFT_ALONE_S: Final = 1.0
-_HUNG_UP: Final = (BadAnswer, ConnectionError)
-_NAME_OTHERS: Final = (
-    'see that a node runs there, or name others: HEROCTL_ADDR, or Client("https://HOST:7100")'
-)
-_LOOK: Final = "look whether it was done, before you do it again"
+LAST_DIAL_S: Final = 5.0  # How long an interactive user waits for the last remaining node.
+_COOLDOWN_S: Final = 1.0
+_DISCONNECT_ERRORS: Final = (BadAnswer, ConnectionError)
+_UNREACHABLE_HINT: Final = 'check that a node runs there, or set other addresses: HEROCTL_ADDR, Client("https://HOST:7100")'
+_CHECK_OUTCOME_HINT: Final = "check whether it took effect before you repeat it"
 _PAUSE_MIN_S: Final = 0.05
 _PAUSE_MAX_S: Final = 1.0
 
 
 class Nodes:
-    """The nodes of one cluster, in one order that chance makes: clients spread. A client stays with
-    the first node until that fails. Any thread."""
+    """The nodes of a cluster in order of preference. Thread-safe.
+
+    The order is random, to spread the clients. A client uses its first node until that one fails.
+    """
 
     def __init__(self, targets: Iterable[Target], *, is_shuffled: bool = True) -> None:
         self.order = list(dict.fromkeys(targets))
@@ -41,34 +41,36 @@ class Nodes:
         self.alone_until_s = dict.fromkeys(self.order, 0.0)
 
     def leave(self, node: Target, now_s: float) -> None:
-        """It fails: for about a second others are asked, if there are any, and then it is the
-        last."""
-        self.alone_until_s[node] = now_s + _LEFT_ALONE_S * random.uniform(0.8, 1.2)
+        """Avoid a failed node for about a second, if there are others, and move it to the end."""
+        self.alone_until_s[node] = now_s + _COOLDOWN_S * random.uniform(0.8, 1.2)
         first, *others = self.order
         if first == node:
             self.order = [*others, node]
 
     def prefer(self, node: Target) -> None:
-        """It is asked next."""
+        """Make `node` the first choice for the next request."""
         self.alone_until_s[node] = 0.0
-        self.order = [node, *(each for each in self.order if each != node)]
+        self.order = [node, *(other for other in self.order if other != node)]
 
-    def have_rested(self, now_s: float, fitting: Iterable[Target]) -> bool:
-        """Whether one of those that fit did not fail a moment ago."""
-        return any(self.alone_until_s[node] <= now_s for node in fitting)
+    def have_rested(self, now_s: float, candidates: Iterable[Target]) -> bool:
+        """Return whether any of the `candidates` has not failed recently."""
+        return any(self.alone_until_s[node] <= now_s for node in candidates)
 
-    def choose(self, now_s: float, fitting: Sequence[Target] | None = None) -> Target:
-        """Whom to ask now, of those that fit."""
-        fitting = fitting or self.order
-        rested = (node for node in fitting if self.alone_until_s[node] <= now_s)
-        return next(rested, fitting[0])
+    def choose(self, now_s: float, candidates: Sequence[Target] | None = None) -> Target:
+        """Return the first candidate that has not failed recently, or else the first of all."""
+        candidates = candidates or self.order
+        available = (node for node in candidates if self.alone_until_s[node] <= now_s)
+        return next(available, candidates[0])
 
 
 class Tries:
-    """What becomes of one call. `next_node`, then one of the others with what went wrong: it gives
-    the seconds until the next try, or raises what the caller is told.
+    """The retry state of one request.
 
-    A person at a terminal is not patient: each node is asked once, and then hears why not."""
+    Call `next_node` before each attempt, and one of the `handle_*` methods after a failure. They
+    return the delay until the next attempt, or raise the final error.
+
+    Without `is_patient`, which suits interactive use, each node is tried only once.
+    """
 
     def __init__(
         self,
@@ -79,164 +81,177 @@ class Tries:
         is_patient: bool = True,
         overload_retries: int = 0,
     ) -> None:
-        """`overload_retries` is how often a caller that is not patient retries after a 429."""
+        """Start a request. Without `is_patient`, a 429 is retried `overload_retries` times."""
         self._overload_retries = overload_retries
         self._call, self._nodes, self.until_s = call, nodes, until_s
         self._is_patient = is_patient
-        self._silence_s = FIRST_BYTE_S
+        self._attempt_timeout_s = FIRST_BYTE_S
         self._pause_s = 2 * _PAUSE_MIN_S
-        self._node: Target | None = None  # that got it last
-        self.may_be_done = False  # of a write: its answer was lost
-        self._said: tuple[Target, HeroctlError] | None = None  # by a node, last
-        self._silent: dict[Target, Unreachable] = {}
-        self._over: set[Target] = set()  # these are not asked again
+        self._node: Target | None = None  # The node of the last attempt.
+        self.may_be_done = False  # Whether a write's response was lost.
+        self._last_rejection: tuple[Target, HeroctlError] | None = None  # The last error response.
+        self._unreachable: dict[Target, Unreachable] = {}
+        self._excluded: set[Target] = set()  # These nodes are not tried again.
 
     def next_node(self, now_s: float) -> Target:
-        """The node that is asked now."""
+        """Return the node for the next attempt."""
         if self._node is None or not self._call.is_bound:
-            self._node = self._nodes.choose(now_s, self._left)
+            self._node = self._nodes.choose(now_s, self._candidates)
         return self._node
 
     @property
-    def _left(self) -> list[Target]:
-        """Who may be asked. Over a socket comes another caller, whose request ids are their own."""
-        left = [node for node in self._nodes.order if node not in self._over]
+    def _candidates(self) -> list[Target]:
+        """The nodes that may still be tried.
+
+        A write with an unknown outcome cannot move between a unix socket and TCP, because the
+        caller would differ and request ids are per caller.
+        """
+        left = [node for node in self._nodes.order if node not in self._excluded]
         if self.may_be_done and self._node is not None:
             left = [node for node in left if node.is_local == self._node.is_local]
         return left
 
     def left_s(self, now_s: float) -> float:
-        """Until the deadline of the call."""
+        """Return the seconds until the request's deadline."""
         return max(0.0, self.until_s - now_s)
 
     def dial_s(self, now_s: float) -> float:
-        """How long a connection to the node may take, with its TLS handshake."""
-        is_last = not self._is_patient and len(self._left) == 1
-        return min(self.left_s(now_s), LAST_DIAL_S if is_last else self._silence_s)
+        """Return the timeout for connecting, including the TLS handshake."""
+        is_last = not self._is_patient and len(self._candidates) == 1
+        return min(self.left_s(now_s), LAST_DIAL_S if is_last else self._attempt_timeout_s)
 
     def silence_s(self, now_s: float) -> float:
-        """How long the node may take for the first byte of its answer."""
-        can_move = self._call.may_repeat and not self._call.is_bound and len(self._left) > 1
-        return min(self.left_s(now_s), self._silence_s if can_move else self.left_s(now_s))
+        """Return the timeout for the first byte of the response."""
+        can_move = self._call.may_repeat and not self._call.is_bound and len(self._candidates) > 1
+        return min(self.left_s(now_s), self._attempt_timeout_s if can_move else self.left_s(now_s))
 
     def undialled(self, node: Target, error: Undialled, now_s: float) -> float:
-        """Nobody is there, and nothing was sent."""
+        """Handle a failure to connect, and return the delay until the next attempt."""
         self._node = None if not self.may_be_done else self._node
-        self._silent[node] = error.why
+        self._unreachable[node] = error.why
         self._nodes.leave(node, now_s)
-        self._over |= {node} if error.is_lasting or not self._is_patient else set()
-        self._wait_longer(error)
-        return self._again(now_s)
+        self._excluded |= {node} if error.is_lasting or not self._is_patient else set()
+        self._extend_timeout(error)
+        return self._schedule_retry(now_s)
 
     def lost(self, node: Target, error: Lost, now_s: float) -> float:
-        """The answer did not come, or broke off."""
+        """Handle a missing or incomplete response, and return the delay until the next attempt."""
         is_lasting = False
         if isinstance(error, ForeignResponse):
             if not error.may_have_reached_node:
-                return self._not_forwarded(node, error, now_s)
+                return self._handle_proxy_refusal(node, error, now_s)
             is_lasting = error.is_lasting
         hint = error.hint or port_hint(node, error.__cause__)
-        told = Unreachable(f"{node.text} did not answer: {error}", hint=hint)
-        is_first = node not in self._silent and isinstance(error.__cause__, _HUNG_UP)
-        asks_again = is_first and not self._is_patient  # it is asked once more
-        self._silent[node] = told
+        unreachable = Unreachable(f"{node.text} did not respond: {error}", hint=hint)
+        is_first = node not in self._unreachable and isinstance(error.__cause__, _DISCONNECT_ERRORS)
+        retries_same_node = is_first and not self._is_patient  # The node gets one more attempt.
+        self._unreachable[node] = unreachable
         self.may_be_done |= self._call.request_id is not None
         if not self._call.may_repeat:
-            self._give_up()
-        if error.is_old:  # the node may be well: it closed what nobody had used for long
+            self._raise_final_error()
+        if error.is_old:  # The node may be healthy and have closed an idle connection.
             return 0.0
-        if not asks_again:
+        if not retries_same_node:
             self._nodes.leave(node, now_s)
-            self._over |= set() if self._is_patient and not is_lasting else {node}
+            self._excluded |= set() if self._is_patient and not is_lasting else {node}
             if self._call.is_bound:
-                self._give_up()
-        self._wait_longer(error)
-        return self._again(now_s)
+                self._raise_final_error()
+        self._extend_timeout(error)
+        return self._schedule_retry(now_s)
 
-    def _not_forwarded(self, node: Target, response: ForeignResponse, now_s: float) -> float:
+    def _handle_proxy_refusal(self, node: Target, response: ForeignResponse, now_s: float) -> float:
         """Handle a request that a proxy refused: like a failed connection, it had no effect."""
         error = response.to_error(node.text)
         if not isinstance(error, Unreachable):
-            raise self._unknown(error) if self.may_be_done else error
+            raise self._build_unknown_outcome(error) if self.may_be_done else error
         return self.undialled(node, Undialled(error, is_lasting=response.is_lasting), now_s)
 
     def refused(self, node: Target, error: HeroctlError, now_s: float) -> float:
-        """The answer is an error."""
+        """Handle an error response: return the delay until the next attempt, or raise the error."""
         is_unknown = isinstance(error, OutcomeUnknown) and self._call.request_id is not None
-        # Who may not ask any more is not told what became of the write.
+        # A caller that has lost its permission cannot learn the outcome of its earlier attempt.
         is_unknown |= self.may_be_done and error.reason == "denied"
         self.may_be_done |= is_unknown
-        is_passing = isinstance(error, NotApplied) or (
+        is_transient = isinstance(error, NotApplied) or (
             isinstance(error, NodeFault | OutcomeUnknown) and self._call.may_repeat
         )
         has_quorum = isinstance(error, Overloaded)
-        if not is_passing or (self._call.is_bound and not has_quorum):
-            raise self._unknown(error) if is_unknown else error
-        self._said = node, error
-        pause_s = max(getattr(error, "retry_after_s", 0), self._pause())
+        if not is_transient or (self._call.is_bound and not has_quorum):
+            raise self._build_unknown_outcome(error) if is_unknown else error
+        self._last_rejection = node, error
+        pause_s = max(getattr(error, "retry_after_s", 0), self._next_backoff_s())
         if has_quorum and not self._is_patient:
             self._overload_retries -= 1
             if self._overload_retries < 0 or pause_s >= self.left_s(now_s):
-                raise self._unknown(error) if self.may_be_done else error
+                raise self._build_unknown_outcome(error) if self.may_be_done else error
             return pause_s
         if not has_quorum:
             self._nodes.leave(node, now_s)
-            self._over |= set() if self._is_patient else {node}
-        return self._again(now_s, pause_s)
+            self._excluded |= set() if self._is_patient else {node}
+        return self._schedule_retry(now_s, pause_s)
 
-    def _wait_longer(self, error: Lost | Undialled) -> None:
-        """The next time, when it was time that lacked: who hangs up says nothing of others."""
+    def _extend_timeout(self, error: Lost | Undialled) -> None:
+        """Double the attempt timeout after a timeout. Other failures say nothing about latency."""
         if isinstance(error.__cause__, TimeoutError):
-            self._silence_s *= 2
+            self._attempt_timeout_s *= 2
 
-    def _pause(self) -> float:
+    def _next_backoff_s(self) -> float:
         pause_s = random.uniform(_PAUSE_MIN_S, self._pause_s)
         self._pause_s = min(2 * self._pause_s, _PAUSE_MAX_S)
         return pause_s
 
-    def _again(self, now_s: float, pause_s: float | None = None) -> float:
-        if not self._left:
-            self._give_up()
+    def _schedule_retry(self, now_s: float, pause_s: float | None = None) -> float:
+        if not self._candidates:
+            self._raise_final_error()
         if not self._is_patient:
             return 0.0
         if pause_s is None:
-            pause_s = 0.0 if self._nodes.have_rested(now_s, self._left) else self._pause()
+            pause_s = (
+                0.0 if self._nodes.have_rested(now_s, self._candidates) else self._next_backoff_s()
+            )
         if pause_s >= self.left_s(now_s):
-            self._give_up()
+            self._raise_final_error()
         return pause_s
 
-    def _give_up(self) -> NoReturn:
-        silent = list(self._silent.values())
-        if self._said is None:
-            hint = silent[0].hint or (_NAME_OTHERS if self._is_patient else None)
-            told: HeroctlError = Unreachable("; ".join(map(str, silent)), hint=hint)
+    def _raise_final_error(self) -> NoReturn:
+        failures = list(self._unreachable.values())
+        if self._last_rejection is None:
+            hint = failures[0].hint or (_UNREACHABLE_HINT if self._is_patient else None)
+            error: HeroctlError = Unreachable("; ".join(map(str, failures)), hint=hint)
         else:
-            node, told = self._said
-            self._nodes.prefer(node)  # for its copy
-        raise self._unknown(silent[0] if silent else told) if self.may_be_done else told
+            node, error = self._last_rejection
+            self._nodes.prefer(node)  # It is reachable, so it can serve a stale read.
+        raise (
+            self._build_unknown_outcome(failures[0] if failures else error)
+            if self.may_be_done
+            else error
+        )
 
-    def _unknown(self, error: HeroctlError) -> OutcomeUnknown:
+    def _build_unknown_outcome(self, error: HeroctlError) -> OutcomeUnknown:
         request_id = self._call.request_id
         assert request_id is not None
-        told = error.message.removesuffix(f", request id {request_id.hex()}")
+        message = error.message.removesuffix(f", request id {request_id.hex()}")
         if isinstance(error, OutcomeUnknown):
             hints = [error.hint]
         else:
-            hints = [OutcomeUnknown.default_hint if self._call.may_repeat else _LOOK, error.hint]
+            hints = [
+                OutcomeUnknown.default_hint if self._call.may_repeat else _CHECK_OUTCOME_HINT,
+                error.hint,
+            ]
         return OutcomeUnknown(
-            f"{told}, request id {request_id.hex()}",
+            f"{message}, request id {request_id.hex()}",
             hint="; ".join(filter(None, hints)),
             request_id=request_id,
         )
 
 
-def port_hint(node: Target, lost: BaseException | None) -> str | None:
-    """What may be wrong with an address where somebody hangs up without a word of HTTP."""
+def port_hint(node: Target, cause: BaseException | None) -> str | None:
+    """Return a hint about a wrong port or scheme if the peer closed without speaking HTTP."""
     if node.is_local:
         return None
-    is_this = f"is this the Raft port? The API listens on api.listen ({API_PORT})"
-    if hasattr(lost, "library"):  # OpenSSL's: it asks for a certificate
-        return is_this
-    hung_up = isinstance(lost, _HUNG_UP) and not node.has_tls
+    question = f"is this the Raft port? The API listens on api.listen ({API_PORT})"
+    if hasattr(cause, "library"):  # An OpenSSL error: the peer demands a client certificate.
+        return question
+    hung_up = isinstance(cause, _DISCONNECT_ERRORS) and not node.has_tls
     with_tls = node.with_scheme("https://")
-    return f"{is_this}; a node with tls speaks HTTPS: {with_tls}" if hung_up else None
+    return f"{question}; if the node has TLS enabled, use {with_tls}" if hung_up else None

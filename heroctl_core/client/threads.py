@@ -1,4 +1,4 @@
-"""What may wait for long, in a thread of its own."""
+"""Run a blocking function in its own daemon thread."""
 
 from __future__ import annotations
 
@@ -11,14 +11,17 @@ T = TypeVar("T")
 
 
 def begun(function: Callable[[], T]) -> Future[T]:
-    """Calls it, and goes on. Who gives up leaves the thread behind, which ends with the process."""
+    """Call `function` in a daemon thread, and return a future for its result.
+
+    If the caller stops waiting, the thread keeps running, at most until the process exits.
+    """
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()
 
     def run() -> None:
         try:
             future.set_result(function())
-        except BaseException as error:  # noqa: BLE001 – for who waits
+        except BaseException as error:  # noqa: BLE001 – the future passes it to the caller
             future.set_exception(error)
 
     threading.Thread(target=run, name="heroctl-client", daemon=True).start()

@@ -1,6 +1,6 @@
-"""What a client sends and hears, as values: calls, answers, events. Pure.
+"""Build the client's requests and parse its responses and events. This module does no I/O.
 
-docs/api.md says what they mean. What may be repeated is decided here, for every call alike.
+docs/api.md describes the protocol. This module also decides which requests are safe to retry.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from ..errors import (
 from .intermediaries import describe_response, is_from_node, parse_retry_after
 from .response_parser import BadAnswer, Head
 
-# Writes that a node does once, however often it gets them under one id; and what changes nothing
-# when it is told again. A test compares them with the server's routes.
-_REPEATED: Final = tuple(
+# Writes that a node applies once per request id, and requests that are idempotent anyway. A test
+# compares this list with the server's routes.
+_RETRYABLE_PATHS: Final = tuple(
     f"/v1/{path}"
     for path in (
         *("jobs/", "job-status/", "job-revert/", "secrets/", "secret-revert/", "settings/"),
@@ -40,14 +40,15 @@ _REPEATED: Final = tuple(
         *("backup/runs", "extensions/", "check", "node-heartbeat/", "lock-renewals"),
     )
 )
-# These concern the node that gets them, or have it ask its destinations, which takes long.
-_OF_ONE_NODE: Final = (
+# These requests concern the node that receives them, or make it query its destinations, which is
+# slow.
+_NODE_BOUND_PATHS: Final = (
     *("/v1/status", "/v1/restore", "/v1/cluster/resume", "/v1/cluster/yield"),
     *("/v1/backup/archives", "/v1/backup/retention", "/v1/backup/doctor"),
     *("/v1/backup/flush", "/v1/backup/position", "/v1/backup/timeline", "/v1/backup/verify"),
     *("/livez", "/readyz", "/metrics"),
 )
-_USUAL: Final = ("consistency", "linearizable")
+_DEFAULT_PARAMETER: Final = ("consistency", "linearizable")
 _METHODS: Final = ("GET", "PUT", "POST", "DELETE")
 _PATH: Final = re.compile(r"/[\x21-\x7e]*")
 _HEADER: Final = re.compile(r"[\x20-\x7e]*")
@@ -58,24 +59,28 @@ _RAISE_BODY_LIMIT: Final = "raise the proxy's limit (nginx: client_max_body_size
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One request, as every try sends it. `target` is the path with its query, `headers` are lines
-    of their own."""
+    """One HTTP request, which every attempt sends unchanged.
+
+    `target` is the path with its query, and `headers` consists of complete header lines.
+    """
 
     method: str
     target: str
     headers: str = ""
-    body: bytes | None = field(default=None, repr=False)  # may hold a secret
-    request_id: bytes | None = None  # of a write
-    may_repeat: bool = True  # when nobody knows whether it was done
-    is_bound: bool = False  # to the node that got it first
+    body: bytes | None = field(default=None, repr=False)  # May contain a secret.
+    request_id: bytes | None = None  # Set only for writes.
+    may_repeat: bool = True  # Whether it may be retried after an unknown outcome.
+    is_bound: bool = False  # Whether it must stay with the first node that received it.
 
 
 class Lost(Exception):
-    """A request was sent, and its answer did not come or broke off. `is_old`: the connection had
-    been kept from an earlier call."""
+    """A request was sent, but its response was missing or incomplete.
 
-    def __init__(self, what: str, *, is_old: bool = False, hint: str | None = None) -> None:
-        super().__init__(what)
+    `is_old` means that the connection was reused from an earlier request.
+    """
+
+    def __init__(self, message: str, *, is_old: bool = False, hint: str | None = None) -> None:
+        super().__init__(message)
         self.is_old, self.hint = is_old, hint
 
 
@@ -102,8 +107,10 @@ class ForeignResponse(Lost):
 
 
 class Undialled(Exception):
-    """Nobody is there, and nothing was sent; `why` is for people. `is_lasting`: time does not mend
-    it."""
+    """No connection could be made, so nothing was sent.
+
+    `why` is the error to report. `is_lasting` means that waiting will not help.
+    """
 
     def __init__(self, why: Unreachable, *, is_lasting: bool = False) -> None:
         super().__init__(why)
@@ -112,13 +119,22 @@ class Undialled(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a node answered: the decoded JSON body, and where its state stood."""
+    """A node's response to an API request.
+
+    Attributes:
+        body: The decoded JSON body, or the text of any other body.
+        revision: The revision of the node's state.
+        generation: The generation of the cluster.
+        leader: The current leader, if the node knows one.
+        age_s: The seconds since the node last heard from a quorum, or None if the response is not
+            stale.
+    """
 
     body: Any
     revision: int | None
     generation: int | None
     leader: str | None
-    age_s: float | None  # seconds since the node heard a quorum; None: the answer is not stale
+    age_s: float | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,11 +156,13 @@ def call_of(
     request_id: bytes | str | None = None,
     headers: Mapping[str, str] | None = None,
 ) -> Call:
-    """The call; UsageError for what HTTP cannot carry."""
+    """Build a request, or raise UsageError if the arguments cannot be sent over HTTP."""
     if method not in _METHODS:
         raise UsageError(f"method is {method!r}; allowed: {', '.join(_METHODS)}")
     is_read = method == "GET"
-    lines = "".join(f"{name}: {_line(name, value)}\r\n" for name, value in (headers or {}).items())
+    lines = "".join(
+        f"{name}: {_check_header_value(name, value)}\r\n" for name, value in (headers or {}).items()
+    )
     sent_id = None
     if not is_read:
         sent_id = new_request_id() if request_id is None else normalize_request_id(request_id)
@@ -157,53 +175,61 @@ def call_of(
         lines += f'If-Match: "{expect}"\r\n'
     data = None
     if not _PATH.fullmatch(path):
-        raise UsageError(f"path is {path[:80]!r}, not that of a request: path_of quotes names")
+        raise UsageError(
+            f"path is {path[:80]!r}, not a valid request path; percent-encode the names in it"
+        )
     if body is not None:
         try:
             data = json.dumps(body, ensure_ascii=False, separators=(",", ":")).encode()
         except (RecursionError, TypeError, ValueError) as error:
-            raise UsageError(f"the body is nothing that JSON can hold: {error}") from error
-    makes_token = method == "PUT" and path.startswith("/v1/acl/tokens/")  # told once, and lost
+            raise UsageError(f"the body cannot be encoded as JSON: {error}") from error
+    # A new token's text is returned only once, so a retry could not recover it.
+    makes_token = method == "PUT" and path.startswith("/v1/acl/tokens/")
     return Call(
         method,
         with_query(path, query),
         lines,
         data,
         sent_id,
-        may_repeat=is_read or (path.startswith(_REPEATED) and not makes_token),
-        is_bound=path.startswith(_OF_ONE_NODE),
+        may_repeat=is_read or (path.startswith(_RETRYABLE_PATHS) and not makes_token),
+        is_bound=path.startswith(_NODE_BOUND_PATHS),
     )
 
 
-def _line(name: str, value: str) -> str:
+def _check_header_value(name: str, value: str) -> str:
     if not _HEADER.fullmatch(value):
         raise UsageError(f"{name} is not one line of ASCII")
     return value
 
 
 def new_request_id() -> bytes:
-    """A random id under which a write may be repeated for ten minutes. It begins so that no node
-    takes it for one with a time in it: that of a wrong clock would make every write too late."""
+    """Return a random request id, under which a write can be retried for ten minutes.
+
+    The first byte keeps nodes from reading a timestamp from it. With a wrong clock, a timestamp
+    would make every write appear expired.
+    """
     return b"\xff" + os.urandom(15)
 
 
 def path_of(*parts: str) -> str:
-    """An API path of parts, each quoted: names may have a slash in them."""
+    """Join `parts` into an API path, quoting each one because names may contain slashes."""
     if "" in parts:
-        raise UsageError("the name is empty", hint="is a variable of the command line not set?")
+        raise UsageError("the name is empty", hint="check for an unset shell variable")
     try:
         return "/v1/" + "/".join(quote(part, safe="") for part in parts)
-    except UnicodeEncodeError as error:  # bytes of the command line that are no text
+    except UnicodeEncodeError as error:  # A command-line argument can contain arbitrary bytes.
         raise UsageError(f"the name {error.object!r} is not UTF-8") from error
 
 
 def with_query(path: str, query: Mapping[str, object] | None) -> str:
-    """`path` with a query; what is None, or what a node takes anyway, is left out; true is 1."""
-    given = [each for each in (query or {}).items() if each[1] is not None and each != _USUAL]
-    if not given:
-        return path  # nearly every call: quoting takes longer than all the rest of it
+    """Append a query string to `path`, omitting None and defaults, and sending True as 1."""
+    parameters = [
+        item for item in (query or {}).items() if item[1] is not None and item != _DEFAULT_PARAMETER
+    ]
+    if not parameters:
+        return path  # This is the common case, and quoting would dominate its cost.
     try:
-        text = urlencode([(k, int(v) if isinstance(v, bool) else v) for k, v in given])
+        text = urlencode([(k, int(v) if isinstance(v, bool) else v) for k, v in parameters])
     except UnicodeEncodeError as error:
         raise UsageError(f"{quoting.quote(error.object)} is not UTF-8") from error
     except (RecursionError, ValueError) as error:
@@ -212,7 +238,7 @@ def with_query(path: str, query: Mapping[str, object] | None) -> str:
 
 
 def answer_of(head: Head, body: bytes, target: str = "") -> Answer:
-    """What an answer says; raises the error that it describes, or ForeignResponse."""
+    """Parse a response, or raise the error that it describes or ForeignResponse."""
     read = head.headers.get
     if head.status >= 300:
         raise problem_of(head, body)
@@ -220,10 +246,10 @@ def answer_of(head: Head, body: bytes, target: str = "") -> Answer:
         is_json, text = "json" in read("content-type", ""), body.decode()
         answer = Answer(
             json.loads(text) if is_json and text else text,
-            _number(read("x-heroctl-revision"), int),
-            _number(read("x-heroctl-generation"), int),
+            _parse_number(read("x-heroctl-revision"), int),
+            _parse_number(read("x-heroctl-generation"), int),
             read("x-heroctl-leader") or None,
-            _number(read("x-heroctl-age"), float),
+            _parse_number(read("x-heroctl-age"), float),
         )
     except (ValueError, RecursionError) as error:
         raise ForeignResponse(head) from error
@@ -232,7 +258,7 @@ def answer_of(head: Head, body: bytes, target: str = "") -> Answer:
     return answer
 
 
-def _number(text: str | None, kind: Callable[[str], Any]) -> Any:
+def _parse_number(text: str | None, kind: Callable[[str], Any]) -> Any:
     return None if text is None else kind(text)
 
 
@@ -266,52 +292,52 @@ def check_base_path(call: Call, base_path: str, head: Head, body: bytes) -> None
         raise ForeignResponse(head, f"no proxy removed the path {base_path} from the request")
 
 
-def error_of(told: Any) -> HeroctlError:
-    """The error of a decoded problem document; KeyError or TypeError for anything else."""
-    reason, detail = str(told["reason"]), str(told["detail"])
-    hint = told.get("hint")
+def error_of(document: Any) -> HeroctlError:
+    """Convert a decoded problem document to an error. Raise KeyError or TypeError if invalid."""
+    reason, detail = str(document["reason"]), str(document["detail"])
+    hint = document.get("hint")
     if reason in REJECT_REASONS:
         return CommandRejected(reason, detail, hint=hint)
-    error = _classes().get(reason, HeroctlError)(detail, hint=hint)
+    error = _index_error_classes().get(reason, HeroctlError)(detail, hint=hint)
     error.hint = hint
-    if reason != error.reason:  # from a newer node: its own words about what it means
-        error.reason, error.exit_code = reason, int(told.get("exit_code", 1))
+    if reason != error.reason:  # A newer node sent an unknown reason; use its exit code.
+        error.reason, error.exit_code = reason, int(document.get("exit_code", 1))
     return error
 
 
-def _classes() -> dict[str, type[HeroctlError]]:
-    """Reason → class, for every class but CommandRejected, which has many reasons."""
-    found: dict[str, type[HeroctlError]] = {}
+def _index_error_classes() -> dict[str, type[HeroctlError]]:
+    """Return the error class for each reason, except CommandRejected, which has several."""
+    classes: dict[str, type[HeroctlError]] = {}
     waiting: list[type[HeroctlError]] = [HeroctlError]
     while waiting:
         kind = waiting.pop()
         waiting += kind.__subclasses__()
         if kind is not CommandRejected:
-            found.setdefault(kind.reason, kind)
-    return found
+            classes.setdefault(kind.reason, kind)
+    return classes
 
 
 class Events:
-    """Reads server-sent events (WHATWG HTML) from the pieces of a body."""
+    """An incremental parser for server-sent events (WHATWG HTML)."""
 
     def __init__(self) -> None:
         self._rest = b""
 
     def feed(self, data: bytes) -> list[Event]:
-        """Those that are whole by now. With `end` comes a problem document, and nothing more."""
+        """Parse `data` and return the completed events. An `end` event carries the final error."""
         *blocks, self._rest = (self._rest + data).split(b"\n\n")
         if len(self._rest) > limits.EVENT_BYTES:
-            raise BadAnswer(f"an event of more than {limits.EVENT_BYTES} bytes")
+            raise BadAnswer(f"an event is larger than {limits.EVENT_BYTES} bytes")
         fields = [
             dict(line.partition(": ")[::2] for line in b.decode().split("\n")) for b in blocks
         ]
-        return [  # the others are comments, which only say that the node is there
-            Event(each["event"], each.get("id", ""), json.loads(each["data"]))
-            for each in fields
-            if "data" in each
+        return [  # Blocks without data are keep-alive comments.
+            Event(event["event"], event.get("id", ""), json.loads(event["data"]))
+            for event in fields
+            if "data" in event
         ]
 
 
 def repr_digest(sha256: bytes) -> str:
-    """The value of the Repr-Digest header (RFC 9530)."""
+    """Format a SHA-256 digest as the value of a Repr-Digest header (RFC 9530)."""
     return f"sha-256=:{binascii.b2a_base64(sha256, newline=False).decode()}:"

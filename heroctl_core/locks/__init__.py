@@ -1,1 +1,1 @@
-"""The locks of one process: taken, renewed by a thread, given back; and elections on top."""
+"""The holder's side of distributed locks: acquisition, renewal, release and elections."""

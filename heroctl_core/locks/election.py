@@ -1,4 +1,4 @@
-"""Work that one process at a time does, for as long as it holds a lock."""
+"""Leader election: run a function in one process at a time, while it holds a lock."""
 
 from __future__ import annotations
 
@@ -15,63 +15,71 @@ from ..state.names import name_fault
 from .lock import Lock
 from .session import Session
 
-_PAUSE_S: Final = 1.0  # after work that ended, so that another process has its turn
+_PAUSE_S: Final = 1.0  # A pause after the work ends gives another process a chance.
 
 log = logging.getLogger("heroctl.locks")
 
 
 class Election:
-    """A candidacy: a thread that waits for a lock, does the work while it has it, and waits anew
-    when the work has ended or the lock is lost."""
+    """This process's candidacy in a leader election.
+
+    A background thread waits for the lock and runs the work while it holds it. When the work ends
+    or the lock is lost, the thread waits for the lock again.
+    """
 
     def __init__(self, session: Session, name: str, work: Callable[[Lock], object]) -> None:
-        if fault := name_fault(name):  # nobody could ever take it
-            raise CommandRejected("invalid", f"lock name {as_text(name)[:40]!r} {fault}")
+        if problem := name_fault(name):  # Such a lock could never be acquired.
+            raise CommandRejected("invalid", f"lock name {as_text(name)[:40]!r} {problem}")
         self._session, self._name, self._work = session, name, work
-        self._ended = threading.Event()
+        self._closed = threading.Event()
         self._lock: Lock | None = None
-        self._over_s = math.inf  # once it is closed: when another process may begin
-        self._thread = threading.Thread(target=self._run, name=f"heroctl-elect-{name}", daemon=True)
+        self._takeover_s = math.inf  # After closing: when another process may take over.
+        self._thread = threading.Thread(
+            target=self._run_candidacy, name=f"heroctl-elect-{name}", daemon=True
+        )
         self._thread.start()
 
-    def _stand_down(self) -> None:
-        self._ended.set()
+    def _withdraw(self) -> None:
+        self._closed.set()
         if (lock := self._lock) is not None:
-            self._over_s = min(self._over_s, time.monotonic() + lock.ttl_s)
+            self._takeover_s = min(self._takeover_s, time.monotonic() + lock.ttl_s)
             lock.lose("the election was closed")
         self._session.wake()
 
     def close(self) -> None:
-        """Stands no more. Work that is under way loses its lock, `lost` is set, and this returns
-        when it has ended, at the latest when another process may begin. Idempotent."""
-        self._stand_down()
+        """Withdraw from the election. Idempotent.
+
+        Running work loses its lock, and `lock.lost` is set. This blocks until the work has ended,
+        but no longer than until another process may take over.
+        """
+        self._withdraw()
         if self._thread is not threading.current_thread():
-            left_s = max(0.0, self._over_s - time.monotonic())
+            left_s = max(0.0, self._takeover_s - time.monotonic())
             self._thread.join(min(left_s, threading.TIMEOUT_MAX))
 
-    def _run(self) -> None:
-        while not self._ended.is_set():
+    def _run_candidacy(self) -> None:
+        while not self._closed.is_set():
             try:
-                with self._session.take(self._name, goes_on=self._goes_on) as lock:
+                with self._session.take(self._name, keep_waiting=self._is_open) as lock:
                     self._lock = lock
-                    if self._goes_on():
-                        log.info("elected for %s, fence %s", self._name, lock.fence)
+                    if self._is_open():
+                        log.info("elected for %s with fencing token %s", self._name, lock.fence)
                         self._work(lock)
             except HeroctlError as error:
-                if self._goes_on():
-                    log.warning("work of %s ended: %s", self._name, error)
-            except BaseException:  # of somebody's code: another process may be luckier
-                log.exception("work of %s failed", self._name)
+                if self._is_open():
+                    log.warning("the work of election %s ended: %s", self._name, error)
+            except BaseException:  # The work is user code, and may succeed in another process.
+                log.exception("the work of election %s failed", self._name)
             self._lock = None
-            self._ended.wait(_PAUSE_S)
+            self._closed.wait(_PAUSE_S)
 
-    def _goes_on(self) -> bool:
-        return not self._ended.is_set()
+    def _is_open(self) -> bool:
+        return not self._closed.is_set()
 
 
 def close_all(elections: Sequence[Election]) -> None:
-    """Closes them at the same time, so that nobody waits for the work of one after the other."""
+    """Close several elections together, so that their work shuts down in parallel."""
     for election in elections:
-        election._stand_down()
+        election._withdraw()
     for election in elections:
         election.close()

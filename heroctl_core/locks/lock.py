@@ -1,4 +1,4 @@
-"""One lock as its holder sees it."""
+"""A distributed lock from its holder's point of view."""
 
 from __future__ import annotations
 
@@ -9,14 +9,15 @@ from typing import Final, Protocol, runtime_checkable
 from ..base.clock import awake_s
 from ..errors import LockLost
 
-# Of the ttl, from when the last renewal was sent. Clocks differ, and the leader's begins later.
+# The fraction of the TTL for which the holder trusts the lock, counted from when it sent the last
+# renewal. Clock rates differ, and the leader starts counting later.
 USABLE: Final = 0.8
-RENEWALS: Final = 5  # in one ttl: three may get lost
+RENEWALS: Final = 5  # Three of these renewals may be lost without losing the lock.
 
 
 @runtime_checkable
 class Fenced(Protocol):
-    """A lock of this process, as it is: what is written under it needs no more."""
+    """The parts of a lock that a fenced write needs: its name, fencing token and `check`."""
 
     name: str
     fence: int
@@ -25,13 +26,22 @@ class Fenced(Protocol):
 
 
 class Lock:
-    """A lock that this process has; `cp.lock` takes it. Leaving the `with` block gives it back.
+    """A distributed lock that this process holds, as returned by `cp.lock`.
 
-    It ends by this machine's own clock, before anybody else can have it, when it could not be
-    renewed in time. `lost` is set soon after that, `is_held` and `check()` know it at once. What no
-    program can see is a pause between a look and what follows: for that there is `fence`, a number
-    that rises with each holder. Give it along, and let who stores something refuse a lower one;
-    `cp.transaction(parts, under=lock)` does. Any thread; after a fork the child has no lock.
+    Leaving its `with` block releases it. If it cannot be renewed in time, it expires by this
+    machine's own clock before any other process can acquire it. `is_held` and `check()` report that
+    immediately, and `lost` is set shortly afterwards.
+
+    No check can detect a pause between the check and the next step. To guard against that, send
+    `fence` with each write and have the storage reject lower values, as `cp.transaction(parts,
+    under=lock)` does.
+
+    The lock is thread-safe. After a fork, the child does not hold it.
+
+    Attributes:
+        name: The name of the lock.
+        fence: The fencing token, which increases with each new holder.
+        lost: An event that is set when the lock is lost.
     """
 
     def __init__(
@@ -42,7 +52,7 @@ class Lock:
         sent_s: float,
         give_back: Callable[[Lock], None],
     ) -> None:
-        """`sent_s` is when it was asked for, by `clock.awake_s`."""
+        """Create the lock. `sent_s` is the `clock.awake_s` time at which it was requested."""
         self.name = name
         self.fence = 0
         self.lost = threading.Event()
@@ -50,14 +60,14 @@ class Lock:
         self.ttl_s = ttl_s
         self.until_s = sent_s + ttl_s * USABLE
         self.renew_s = sent_s + ttl_s / RENEWALS
-        self._give_back = give_back
+        self._on_release = give_back
         self._is_released = False
-        self._why = ""
+        self._loss_reason = ""
 
     @property
     def is_held(self) -> bool:
-        """Whether it is still this process's; looks at the clock, and waits for nobody."""
-        if self._why or self._is_released:
+        """Whether this process still holds the lock, judged by the local clock. Never blocks."""
+        if self._loss_reason or self._is_released:
             return False
         if awake_s() >= self.until_s:
             self.lose(f"it could not be renewed within {self.ttl_s * USABLE:g} s")
@@ -65,17 +75,23 @@ class Lock:
         return True
 
     def check(self) -> None:
-        """Raises LockLost unless it is held: before each step that must not be done twice."""
+        """Verify that the lock is still held. Call this before each step that must not run twice.
+
+        Raises:
+            LockLost: The lock was lost or released.
+        """
         if not self.is_held:
-            why = self._why or "it was given back"
-            raise LockLost(f"lock {self.name} is not held any more: {why}")
+            reason = self._loss_reason or "it was released"
+            raise LockLost(f"lock {self.name} is not held any more: {reason}")
 
     def release(self) -> None:
-        """Gives it back; the next one can have it when this returns. Idempotent. Without a quorum
-        it waits some seconds, and the lock is free after its ttl."""
+        """Release the lock, so that another process can acquire it. Idempotent.
+
+        Without a quorum this blocks for a few seconds, and the lock becomes free after its TTL.
+        """
         if not self._is_released:
             self._is_released = True
-            self._give_back(self)
+            self._on_release(self)
 
     def __enter__(self) -> Lock:
         return self
@@ -83,22 +99,26 @@ class Lock:
     def __exit__(self, *_: object) -> None:
         self.release()
 
-    # -- for the session
+    # Methods for the lock session.
 
     def renewed(self, sent_s: float) -> None:
-        """A renewal that was sent then is confirmed. What was lost by then stays lost: somebody may
-        have been told so."""
+        """Extend the lock after the renewal that was sent at `sent_s` has been confirmed.
+
+        A lock that has already been lost stays lost, because a caller may have seen the loss.
+        """
         if self.is_held:
             self.until_s = max(self.until_s, sent_s + self.ttl_s * USABLE)
 
     def lose(self, why: str) -> None:
-        """It is not held from now on, for this reason."""
-        self._why = self._why or why
+        """Mark the lock as lost, with `why` as the reason in later LockLost errors."""
+        self._loss_reason = self._loss_reason or why
         self.lost.set()
 
     def leave_to_parent(self) -> None:
-        """In the child of a fork; its copy of `lost` may be in the hands of a thread that is not
-        there."""
-        self._why, self._is_released = "it belongs to the process that was forked", True
+        """Mark the lock as not held in the child of a fork.
+
+        `lost` is replaced, because a thread that does not exist in the child may hold its mutex.
+        """
+        self._loss_reason, self._is_released = "it belongs to the parent process", True
         self.lost = threading.Event()
         self.lost.set()

@@ -1,6 +1,6 @@
-"""The locks that one process holds or waits for: one thread renews all of them with one message.
+"""Track the locks that a process holds or waits for, and renew them all with one message.
 
-It needs no node of its own: a `Service` may be in this process or at the other end of HTTP.
+The process does not have to be a node: its `LockService` can be local or reached over HTTP.
 """
 
 from __future__ import annotations
@@ -29,62 +29,65 @@ from ..errors import (
 from ..raft.interface import Renewal, Waiter
 from .lock import RENEWALS, Lock
 
-ASK_S: Final = 1.0  # who waits says so this often
+ASK_S: Final = 1.0  # How often waiters report to the leader.
 _LEASE_BYTES: Final = 16
-_RELEASE_S: Final = 6.0
-_HOPELESS: Final = (CommandRejected, Unreachable)
+_RELEASE_TIMEOUT_S: Final = 6.0
+_PERMANENT_ERRORS: Final = (CommandRejected, Unreachable)
 
 log = logging.getLogger("heroctl.locks")
 
 
 class Service(Protocol):
-    """What gives locks. `look_s`: how often `changes` is worth a look."""
+    """The backend that grants locks. `poll_interval_s` is how often to poll `count_changes`."""
 
     look_s: float
 
     def take(
         self, name: str, lease: bytes, holder: str, ttl_s: float, note: str, request_id: bytes
     ) -> int:
-        """The fence of a lock that is now held. CommandRejected conflict, which names the holder;
-        other errors as of every write."""
+        """Try once to acquire a lock, and return its fencing token.
+
+        If the lock is held, this raises a CommandRejected conflict that names the holder. Otherwise
+        it fails like any other write.
+        """
 
     def renew(self, leases: Mapping[bytes, str], waiting: Collection[Waiter]) -> Future[Renewal]:
-        """See Replicator.renew; with the name of each lease's lock."""
+        """Renew `leases`, which maps lease ids to lock names; see `Replicator.renew`."""
 
     def release(self, name: str, lease: bytes) -> Future[Any]:
-        """Done when the lock is free."""
+        """Release a lock, and return a future that completes when it is free."""
 
     def new_request_id(self) -> bytes: ...
 
     def changes(self) -> int:
-        """Another number once a lock was seen to come or go."""
+        """Return a counter that changes whenever a lock is seen to be acquired or released."""
 
 
-class _Queued:
-    """Somebody who waits in this process."""
+class _LocalWaiter:
+    """A caller in this process that is waiting for a lock."""
 
     def __init__(self, lock: str, holder: str) -> None:
         self.waiter, self.lock, self.holder = os.urandom(_LEASE_BYTES), lock, holder
         self.since_s = awake_s()
         self.turn = threading.Event()
 
-    def said(self, now_s: float) -> Waiter:
+    def to_waiter(self, now_s: float) -> Waiter:
         waited_ms = int((now_s - self.since_s) * 1000)
         return Waiter(self.waiter, self.lock, self.holder, max(0, waited_ms))
 
 
 class Session:
-    """All locks of one process. Any thread; the thread of its own begins with the first lock."""
+    """All locks of one process. Thread-safe. The renewal thread starts with the first lock."""
 
     def __init__(self, service: Service, holder: str) -> None:
-        """`holder` says to people who this is."""
+        """Create a session. `holder` is a human-readable description of this process."""
         self._service, self._holder = service, holder
         self._lock = threading.Lock()
         self._held: dict[bytes, Lock] = {}
-        self._queue: dict[bytes, _Queued] = {}
+        self._queue: dict[bytes, _LocalWaiter] = {}
         self._wake = threading.Event()
-        self._wakes_s = -math.inf  # when the thread looks again by itself
-        self._asked_s = -math.inf  # when somebody who waits was last spoken for
+        self._next_wakeup_s = -math.inf  # When the thread next wakes up by itself.
+        self._reported_s = -math.inf  # When the waiters were last reported to the leader.
         self._thread: threading.Thread | None = None
         self._is_closed = False
         tell_of_forks(self)
@@ -96,34 +99,42 @@ class Session:
         ttl_s: float = 15.0,
         wait_s: float | None = None,
         note: str = "",
-        goes_on: Callable[[], bool] = lambda: True,
+        keep_waiting: Callable[[], bool] = lambda: True,
     ) -> Lock:
-        """The lock, as soon as it is free and those who waited longer had their turn. See
-        ControlPlane.lock; who waits gives up when `goes_on` says no, and `wake` was called."""
+        """Acquire a lock once it is free and all earlier waiters have had their turn.
+
+        See `ControlPlane.lock` for the arguments. To cancel the wait, make `keep_waiting` return
+        False and call `wake`.
+        """
         if not isinstance(name, str):
             raise CommandRejected("invalid", f"lock name {quote(name)} is not text")
-        for argument, given in (("ttl_s", ttl_s), ("wait_s", 0 if wait_s is None else wait_s)):
-            if not is_seconds(given):
-                raise UsageError(f"{argument} is {quote(given)}, not a number of seconds")
+        for argument, value in (("ttl_s", ttl_s), ("wait_s", 0 if wait_s is None else wait_s)):
+            if not is_seconds(value):
+                raise UsageError(f"{argument} is {quote(value)}, not a number of seconds")
         until_s = math.inf if wait_s is None else awake_s() + wait_s
-        queued, told = None, HeroctlError
+        queued, logged_type = None, HeroctlError
         try:
             while True:
                 try:
-                    return self._attempt(name, ttl_s, note)
+                    return self._try_acquire(name, ttl_s, note)
                 except (CommandRejected, NotApplied, OutcomeUnknown, Unreachable) as error:
                     left_s, is_held = until_s - awake_s(), error.reason == "conflict"
-                    # A wrong address is no reason to wait; a node that was there comes back.
-                    is_hopeless = isinstance(error, CommandRejected if queued else _HOPELESS)
-                    if is_hopeless and not is_held:
+                    # An unreachable address fails immediately, but a node that responded before is
+                    # expected to return.
+                    is_permanent = isinstance(
+                        error, CommandRejected if queued else _PERMANENT_ERRORS
+                    )
+                    if is_permanent and not is_held:
                         raise
-                    if left_s <= 0 or self._is_closed or not goes_on():
+                    if left_s <= 0 or self._is_closed or not keep_waiting():
                         raise
-                    if not is_held and type(error) is not told:
-                        told = type(error)  # its message may count seconds
+                    if not is_held and type(error) is not logged_type:
+                        # Compare types, because the message may contain a changing duration.
+                        logged_type = type(error)
                         log.warning("still waiting for lock %s: %s", name, error)
-                queued = queued or self._enqueue(name)
-                if goes_on() and not self._is_closed:  # looked at last: `wake` is not missed
+                queued = queued or self._enqueue_waiter(name)
+                # Check this last, so that a call of `wake` is not missed.
+                if keep_waiting() and not self._is_closed:
                     queued.turn.wait(min(left_s, threading.TIMEOUT_MAX))
                 queued.turn.clear()
         finally:
@@ -131,15 +142,18 @@ class Session:
                 self._queue.pop(queued.waiter, None)
 
     def wake(self) -> None:
-        """Lets everybody who waits look whether he still wants to."""
+        """Wake all waiters, so that each checks whether it should keep waiting."""
         with self._lock:
             queued = list(self._queue.values())
-        for each in queued:
-            each.turn.set()
+        for waiter in queued:
+            waiter.turn.set()
 
     def close(self) -> None:
-        """Ends the renewals. Locks that are still held are lost, and free after their ttl: what
-        their holders have begun may not be over."""
+        """Stop renewing, and mark the held locks as lost.
+
+        They are not released but expire after their TTL, because their holders may still be
+        working.
+        """
         self._is_closed = True
         with self._lock:
             held, self._held = list(self._held.values()), {}
@@ -151,17 +165,19 @@ class Session:
             self._thread.join()
 
     def leave_to_parent(self) -> None:
-        """See files.tell_of_forks."""
+        """Drop all locks and waiters in the child of a fork."""
         held, self._held, self._queue = self._held, {}, {}
         self._lock, self._thread = threading.Lock(), None
         for lock in held.values():
             lock.leave_to_parent()
 
-    def _attempt(self, name: str, ttl_s: float, note: str) -> Lock:
-        """The lock, by one lease and one request. Its time counts from the first sending: an answer
-        that comes later than that is worth nothing."""
+    def _try_acquire(self, name: str, ttl_s: float, note: str) -> Lock:
+        """Try to acquire the lock with a single lease and request id.
+
+        The TTL counts from the first request, so a response that arrives after it is useless.
+        """
         lease, request_id = os.urandom(_LEASE_BYTES), self._service.new_request_id()
-        lock = Lock(name, lease, ttl_s, awake_s(), self._give_back)
+        lock = Lock(name, lease, ttl_s, awake_s(), self._release)
         may_be_held = False
         while True:
             try:
@@ -173,98 +189,109 @@ class Session:
                 if is_unknown and lock.is_held:
                     continue
                 if may_be_held:
-                    self._abandon(lock)
+                    self._abandon_lock(lock)
                 raise
         with self._lock:
-            if lock.is_held and not self._is_closed:  # after `close` nobody renews it
+            if lock.is_held and not self._is_closed:  # After `close`, nothing would renew it.
                 self._held[lease] = lock
-                self._look_at(lock.renew_s)
+                self._schedule_wakeup(lock.renew_s)
                 return lock
-        self._abandon(lock)
+        self._abandon_lock(lock)
         if self._is_closed:
             raise UsageError("this control plane is closed")
-        raise NotApplied(f"lock {name} was given too late to be held: the cluster is slow")
+        raise NotApplied(f"lock {name} was granted too late to be used: the cluster is slow")
 
-    def _abandon(self, lock: Lock) -> None:
-        """Frees what nobody renews; without success it is free after its ttl."""
+    def _abandon_lock(self, lock: Lock) -> None:
+        """Release a lock that will not be renewed. If that fails, it expires after its TTL."""
         with suppress(HeroctlError):
             self._service.release(lock.name, lock.lease)
 
-    def _give_back(self, lock: Lock) -> None:
+    def _release(self, lock: Lock) -> None:
         with self._lock:
             self._held.pop(lock.lease, None)
-        with suppress(HeroctlError, TimeoutError):  # then it is free after its ttl
-            self._service.release(lock.name, lock.lease).result(_RELEASE_S)
+        with suppress(HeroctlError, TimeoutError):  # On failure, the lock expires after its TTL.
+            self._service.release(lock.name, lock.lease).result(_RELEASE_TIMEOUT_S)
 
-    def _enqueue(self, name: str) -> _Queued:
-        queued = _Queued(name, self._holder)
+    def _enqueue_waiter(self, name: str) -> _LocalWaiter:
+        queued = _LocalWaiter(name, self._holder)
         with self._lock:
             self._queue[queued.waiter] = queued
-            self._asked_s = -math.inf
-            self._look_at(-math.inf)
+            self._reported_s = -math.inf
+            self._schedule_wakeup(-math.inf)
         return queued
 
-    def _look_at(self, due_s: float) -> None:
-        """Has the thread look at that time, or sooner. Most locks are given back before that, and
-        wake nobody."""
+    def _schedule_wakeup(self, due_s: float) -> None:
+        """Make the renewal thread wake up by `due_s`, starting it if necessary.
+
+        Most locks are released before their first renewal, and never wake the thread.
+        """
         if self._thread is None:
-            self._thread = threading.Thread(target=self._run, name="heroctl-locks", daemon=True)
+            self._thread = threading.Thread(
+                target=self._run_renewals, name="heroctl-locks", daemon=True
+            )
             self._thread.start()
-        elif due_s < self._wakes_s:
+        elif due_s < self._next_wakeup_s:
             self._wake.set()
 
-    # -- its thread
+    # The methods below run on the renewal thread.
 
-    def _run(self) -> None:
+    def _run_renewals(self) -> None:
         changes = self._service.changes()
         while not self._is_closed:
             with self._lock:
                 now_s, queued = awake_s(), list(self._queue.values())
                 held = [lock for lock in self._held.values() if lock.is_held]
                 if queued and (seen := self._service.changes()) != changes:
-                    changes, self._asked_s = seen, -math.inf
+                    changes, self._reported_s = seen, -math.inf
                 due_s = min([lock.renew_s for lock in held], default=math.inf)
                 if queued:
-                    due_s = min(due_s, self._asked_s + ASK_S)
+                    due_s = min(due_s, self._reported_s + ASK_S)
                 if due_s <= now_s:
-                    due_s, self._asked_s = now_s, now_s
-                # When a lock is lost somebody may wait for that.
-                ends_s = min([lock.until_s for lock in held], default=math.inf)
-                looks_s = now_s + self._service.look_s if queued else math.inf
-                self._wakes_s = min(due_s, ends_s, looks_s)
+                    due_s, self._reported_s = now_s, now_s
+                # Also wake up when a lock expires, because a caller may be waiting on `lost`.
+                expiry_s = min([lock.until_s for lock in held], default=math.inf)
+                poll_s = now_s + self._service.look_s if queued else math.inf
+                self._next_wakeup_s = min(due_s, expiry_s, poll_s)
             if due_s == now_s:
-                self._ask(held, queued, now_s)
+                self._send_renewal(held, queued, now_s)
             else:
-                self._wake.wait(min(self._wakes_s - now_s, threading.TIMEOUT_MAX))
+                self._wake.wait(min(self._next_wakeup_s - now_s, threading.TIMEOUT_MAX))
                 self._wake.clear()
 
-    def _ask(self, held: Sequence[Lock], queued: Sequence[_Queued], now_s: float) -> None:
-        """Sends one message for all, and does not wait for the answer: during an election the next
-        one may be quicker."""
+    def _send_renewal(
+        self, held: Sequence[Lock], queued: Sequence[_LocalWaiter], now_s: float
+    ) -> None:
+        """Send one renewal for all locks and waiters, without waiting for the response.
+
+        During a leader election, the next renewal may complete sooner than this one.
+        """
         for lock in held:
             lock.renew_s = now_s + lock.ttl_s / RENEWALS
         leases = {lock.lease: lock.name for lock in held}
         try:
-            asked = self._service.renew(leases, [each.said(now_s) for each in queued])
+            response = self._service.renew(leases, [waiter.to_waiter(now_s) for waiter in queued])
         except HeroctlError as error:
             log.info("locks could not be renewed: %s", error)
             return
-        asked.add_done_callback(partial(self._answered, held, now_s))
+        response.add_done_callback(partial(self._handle_renewal, held, now_s))
 
-    def _answered(self, held: Sequence[Lock], sent_s: float, asked: Future[Renewal]) -> None:
-        if asked.cancelled():  # the service was closed
+    def _handle_renewal(
+        self, held: Sequence[Lock], sent_s: float, response: Future[Renewal]
+    ) -> None:
+        if response.cancelled():  # The service was closed.
             return
-        if (error := asked.exception()) is not None:
+        if (error := response.exception()) is not None:
             log.info("locks could not be renewed: %s", error)
-            if isinstance(error, CommandRejected):  # nobody's turn will come: each try says why
+            # No waiter will get a turn; each one's next attempt reports why.
+            if isinstance(error, CommandRejected):
                 self.wake()
             return
-        renewal = asked.result()
+        renewal = response.result()
         for lock in held:
             if lock.lease in renewal.alive:
                 lock.renewed(sent_s)
             else:
-                lock.lose("it was taken away, as heroctl lock break does")
+                lock.lose("it was revoked, for example by heroctl lock break")
         for waiter in renewal.may_try:
             if (queued := self._queue.get(waiter)) is not None:
                 queued.turn.set()

@@ -19,10 +19,10 @@ class Coordination(Coordinated, CatalogueParts):
 
     def __init__(self, catalogue: Catalogue, node: str) -> None:
         super().__init__(catalogue)
-        self._process = f"{node}, pid {os.getpid()}"
+        self._holder_name = f"{node}, pid {os.getpid()}"
 
-    def _service(self) -> Leases:
+    def _get_lock_service(self) -> Leases:
         return self.leases
 
-    def _desk(self) -> Tasks:
+    def _get_task_service(self) -> Tasks:
         return self.tasks

@@ -1,1 +1,1 @@
-"""Scheduled tasks, each once in the cluster: which run begins, what is kept, who does it."""
+"""Cluster-wide cron: scheduling decisions, stored run history and the task runner."""

@@ -1,7 +1,7 @@
-"""What a cluster remembers of a scheduled task, as values. Pure.
+"""The stored record of a scheduled task. This module does no I/O.
 
-Nobody registers a task: the process that holds its lock plans by its own schedule, and writes down
-here what it decided before anything runs.
+Tasks are not registered in the cluster in advance. The process that holds a task's lock follows its
+own schedule, and stores each decision in the record before anything runs.
 """
 
 from __future__ import annotations
@@ -15,59 +15,64 @@ from ..values.tasks import TaskRun as TaskRun
 from ..values.tasks import TaskRunState as TaskRunState
 from ..values.value import record_of
 
-RUNS: Final = 10  # are remembered of each task
+RUNS: Final = 10  # The number of runs that are kept for each task.
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """What is kept of one task. Every due time up to `settled_ms` has a run or a word, as was
-    decided at `noted_ms`; those since then are still to come, or missed."""
+    """The schedule and the run history of one task.
+
+    As of `noted_ms`, every due time up to `settled_ms` has either a run or an entry that explains
+    why not. Later due times are still to come, or were missed.
+    """
 
     cron: str
     zone: str
     settled_ms: int
     noted_ms: int
-    epoch: int = 0  # see StateMachine.epoch; another one after a restore
-    paused_by: str | None = None  # None: it is not paused
-    done_ms: int = 0  # when a run that was done ended last; 0: there was none
-    runs: tuple[TaskRun, ...] = ()  # the newest first
-    # Who asked for runs by hand, the newest first: the id of the request, and its run's due_ms.
+    epoch: int = 0  # See `StateMachine.epoch`. It changes with each restore.
+    paused_by: str | None = None  # None if the task is not paused.
+    done_ms: int = 0  # When the last successful run ended, or 0.
+    runs: tuple[TaskRun, ...] = ()  # Newest first.
+    # The requests for manual runs, newest first: the request id and the `due_ms` of its run.
     asked: tuple[tuple[bytes, int], ...] = ()
 
     @property
     def requested(self) -> TaskRun | None:
-        """The run by hand that still waits, None: there is none."""
+        """The manual run that is waiting to start, or None."""
         return next((run for run in self.runs if run.state is TaskRunState.REQUESTED), None)
 
     def asked_by(self, request_id: bytes) -> TaskRun | None:
-        """The run by hand for which that request asked, None: it did not, or that is forgotten."""
+        """Return the manual run for `request_id`, or None if it is unknown or no longer kept."""
         due_ms = dict(self.asked).get(request_id)
         return next((run for run in self.runs if run.by and run.due_ms == due_ms), None)
 
     def begun_by(self, fence: int) -> TaskRun | None:
-        """The run that is under way under that lock, None: there is none."""
-        mine = (
+        """Return the run that is in progress under this fencing token, or None."""
+        running = (
             run for run in self.runs if run.state is TaskRunState.RUNNING and run.fence == fence
         )
-        return next(mine, None)
+        return next(running, None)
 
     def to_bytes(self) -> bytes:
-        """As a row has it."""
+        """Encode the record for storage."""
         return pack_canonical({**asdict(self), "runs": [kept(run) for run in self.runs]})
 
     @classmethod
     def of_bytes(cls, data: bytes) -> Record:
-        """The record of `to_bytes`; what a newer release keeps beside it is left out."""
-        kept = unpack(data)
-        asked = tuple(map(tuple, kept.get("asked", ())))  # none of an older release
-        return record_of(cls, {**kept, "runs": tuple(map(run_of, kept["runs"])), "asked": asked})
+        """Decode a stored record, ignoring fields that a newer release has added."""
+        fields = unpack(data)
+        asked = tuple(map(tuple, fields.get("asked", ())))  # Older releases lack this field.
+        return record_of(
+            cls, {**fields, "runs": tuple(map(run_of, fields["runs"])), "asked": asked}
+        )
 
 
 def kept(run: TaskRun) -> dict[str, Any]:
-    """The run as a record has it, and as its process gets it."""
+    """Convert a run to the dict that is stored in records and sent to clients."""
     return {**asdict(run), "state": run.state.value}
 
 
-def run_of(kept: Mapping[str, Any]) -> TaskRun:
-    """The run that `kept` gave; KeyError, TypeError or ValueError for anything else."""
-    return record_of(TaskRun, {**kept, "state": TaskRunState(kept["state"])})
+def run_of(fields: Mapping[str, Any]) -> TaskRun:
+    """Parse a serialized task run. Raise KeyError, TypeError or ValueError if it is malformed."""
+    return record_of(TaskRun, {**fields, "state": TaskRunState(fields["state"])})

@@ -1,6 +1,6 @@
-"""One scheduled task of this process: while it has the lock it asks what is due, and runs it.
+"""Run one scheduled task in this process: while it holds the lock, claim and execute due runs.
 
-Where runs are claimed is not its matter: `Desk` may be this node or the other end of HTTP.
+Runs are claimed through a `TaskService`, which can be local or reached over HTTP.
 """
 
 from __future__ import annotations
@@ -26,25 +26,28 @@ from ..state.tasks import LOCK
 from ..values.tasks import TaskRun, TaskRunState
 from .scheduling import Holder, Plan
 
-_ASK_S: Final = 1.0
+_POLL_INTERVAL_S: Final = 1.0
 
 log = logging.getLogger("heroctl.tasks")
 
 
 class Desk(Protocol):
-    """Where runs are claimed, and their ends noted; see catalogue/tasks.py."""
+    """The backend that claims runs and records their results; see catalogue/tasks.py."""
 
     def claim(self, name: str, plan: Plan, holder: Holder) -> TaskRun | None: ...
     def note_end(self, name: str, run: TaskRun, state: TaskRunState, error: str | None) -> None: ...
 
 
 class ActiveRun:
-    """A run of a task that is under way, as its function gets it.
+    """The run in progress, which is passed to a task's function.
 
-    `due` is the time of the schedule for which it runs, in the zone of the task; of a run by hand
-    when it was asked for. `fence` rises with each process that has the task: let who stores
-    something refuse a lower one, as `cp.transaction(parts, under=run.lock)` does. `attempt` is 2
-    when the first process was lost, and so on.
+    Attributes:
+        due: The scheduled time in the task's time zone or, for a manual run, the time of the
+            request.
+        fence: The fencing token, which increases with each process that holds the task. Have the
+            storage reject lower values, as `cp.transaction(parts, under=run.lock)` does.
+        attempt: 1 for the first attempt, 2 after the first process was lost, and so on.
+        lock: The task's lock.
     """
 
     def __init__(self, run: TaskRun, zone: str, lock: Lock) -> None:
@@ -54,8 +57,11 @@ class ActiveRun:
         self.lock = lock
 
     def check(self) -> None:
-        """Raises LockLost when this run has to end, because another process may have the task or it
-        took longer than `max_s`: before each step that must not be done twice."""
+        """Verify that the run may continue. Call this before each step that must not run twice.
+
+        Raises:
+            LockLost: Another process may hold the task, or the run has exceeded `max_s`.
+        """
         self.lock.check()
 
 
@@ -63,81 +69,105 @@ Work = Callable[[ActiveRun], object]
 
 
 class TaskRunner:
-    """Runs one task, one run after the other, each in a thread of its own."""
+    """Executes the runs of one task sequentially, each in its own thread."""
 
     def __init__(
-        self, name: str, work: Work, plan: Plan, max_s: float | None, desk: Desk, runner: str
+        self, name: str, work: Work, plan: Plan, max_s: float | None, service: Desk, runner: str
     ) -> None:
-        """`runner` says to people which process this is."""
-        self.lock = LOCK + name  # who has it runs the task
+        """Create the runner. `runner` is a human-readable description of this process."""
+        self.lock = LOCK + name  # The holder of this lock runs the task.
         self._name, self._work, self._plan, self._max_s = name, work, plan, max_s
-        self._desk, self._runner = desk, runner
-        self._told = ""  # why nothing could be claimed
+        self._service, self._runner = service, runner
+        self._last_error = ""  # Why the last claim failed.
 
     def hold(self, lock: Lock) -> None:
-        """Does what is due for as long as the lock is held. When it is lost while a run is under
-        way this returns when that has ended: only then may this process have the task again."""
+        """Execute due runs for as long as the lock is held.
+
+        If the lock is lost during a run, this returns only after the run has ended, so that this
+        process cannot reacquire the task before then.
+        """
         holder = Holder(self._runner, lock.fence)
         while lock.is_held:
-            if (run := self._claimed(holder)) is not None:
-                self._do(run, lock)
-            lock.lost.wait(_ASK_S)
+            if (run := self._try_claim(holder)) is not None:
+                self._execute_run(run, lock)
+            lock.lost.wait(_POLL_INTERVAL_S)
 
-    def _claimed(self, holder: Holder) -> TaskRun | None:
+    def _try_claim(self, holder: Holder) -> TaskRun | None:
         try:
-            run = self._desk.claim(self._name, self._plan, holder)
-        except HeroctlError as error:  # it is asked again
-            if error.message != self._told:
-                log.warning("task %s has to wait: %s", self._name, error)
-            self._told = error.message
+            run = self._service.claim(self._name, self._plan, holder)
+        except HeroctlError as error:  # The next poll tries again.
+            if error.message != self._last_error:
+                log.warning("task %s could not claim a run: %s", self._name, error)
+            self._last_error = error.message
             return None
-        self._told = ""
+        self._last_error = ""
         return run
 
-    def _do(self, run: TaskRun, lock: Lock) -> None:
-        """Has the function run, and notes what became of it."""
+    def _execute_run(self, run: TaskRun, lock: Lock) -> None:
+        """Call the task's function in a new thread, and record the result."""
         active = ActiveRun(run, self._plan.schedule.timezone, lock)
-        ended: list[str | None] = []
+        results: list[str | None] = []
         thread = threading.Thread(
-            target=self._call, args=(active, ended), name=f"heroctl-task-{self._name}", daemon=True
+            target=self._call_work,
+            args=(active, results),
+            name=f"heroctl-task-{self._name}",
+            daemon=True,
         )
-        log.info("task %s: the run of %s begins, fence %s", self._name, active.due, run.fence)
+        log.info(
+            "task %s: starting the run due at %s with fencing token %s",
+            self._name,
+            active.due,
+            run.fence,
+        )
         thread.start()
         thread.join(None if self._max_s is None else min(self._max_s, threading.TIMEOUT_MAX))
         if thread.is_alive():
-            why = f"the run took longer than {self._max_s:g} s"
-            lock.lose(why)  # others have the next run; this one may hang for ever
-            self._note(run, why, lock)
+            reason = f"the run took longer than {self._max_s:g} s"
+            lock.lose(
+                reason
+            )  # This run may hang forever, so let another process take the next one.
+            self._record_result(run, reason, lock)
             thread.join()
-        elif ended:
-            self._note(run, ended[0], lock)
+        elif results:
+            self._record_result(run, results[0], lock)
 
-    def _call(self, active: ActiveRun, ended: list[str | None]) -> None:
-        """Adds why the function failed; None: it did its work. Nothing when it ended because the
-        task was lost: what becomes of the run is for the next process to say."""
+    def _call_work(self, active: ActiveRun, results: list[str | None]) -> None:
+        """Call the task's function, and append its error message, or None, to `results`.
+
+        Nothing is appended if the function stopped because the lock was lost. The next holder
+        decides what happens to that run.
+        """
         try:
             self._work(active)
-        except BaseException as error:  # of somebody's code, as a cancelled coroutine; on record
+        # User code can raise anything, such as CancelledError. The error is recorded.
+        except BaseException as error:
             if isinstance(error, LockLost) and not active.lock.is_held:
-                log.warning("task %s was lost in the middle of a run", self._name)
+                log.warning("task %s lost its lock in the middle of a run", self._name)
                 return
-            is_ours = isinstance(error, HeroctlError)  # which says what was wrong
-            told = str(error) if is_ours else f"{type(error).__name__}: {error}"
-            log.exception("task %s failed: %s", self._name, told, exc_info=not is_ours)
-            ended.append(escape_surrogates(told))  # It may quote a path that is not UTF-8.
+            is_heroctl_error = isinstance(error, HeroctlError)  # Its message needs no traceback.
+            message = str(error) if is_heroctl_error else f"{type(error).__name__}: {error}"
+            log.exception("task %s failed: %s", self._name, message, exc_info=not is_heroctl_error)
+            results.append(escape_surrogates(message))  # It may quote a path that is not UTF-8.
         else:
-            ended.append(None)
+            results.append(None)
 
-    def _note(self, run: TaskRun, error: str | None, lock: Lock) -> None:
-        """Tries until the cluster knows it. When that can never be, another process has to go on:
-        for the cluster this one still runs it."""
+    def _record_result(self, run: TaskRun, error: str | None, lock: Lock) -> None:
+        """Record a run's result, retrying until the cluster has it.
+
+        After a permanent error, give up the lock so that another process continues. The cluster
+        would otherwise consider the run to be in progress indefinitely.
+        """
         state = TaskRunState.DONE if error is None else TaskRunState.FAILED
         while True:
             try:
-                return self._desk.note_end(self._name, run, state, error)
-            except (NotApplied, OutcomeUnknown, Unreachable) as fault:
-                log.info("the end of task %s is noted later: %s", self._name, fault)
-                time.sleep(_ASK_S)
-            except HeroctlError as fault:
-                log.warning("nobody knows that task %s is %s: %s", self._name, state, fault)
-                return lock.lose(fault.message)
+                return self._service.note_end(self._name, run, state, error)
+            except (NotApplied, OutcomeUnknown, Unreachable) as failure:
+                log.info(
+                    "could not record the result of task %s yet; retrying: %s", self._name, failure
+                )
+                time.sleep(_POLL_INTERVAL_S)
+            except HeroctlError as failure:
+                log.warning(
+                    "could not record that task %s ended as %s: %s", self._name, state, failure
+                )
+                return lock.lose(failure.message)

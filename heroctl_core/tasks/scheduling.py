@@ -1,12 +1,11 @@
-"""What the holder of a task does at a moment: which run begins, and what is said of times without
-one. Pure.
+"""Decide which run of a task starts now, and record missed due times. This module does no I/O.
 
-All of it is one new record, written before anything begins and only if nobody wrote in between. So
-no due time begins twice, whatever became of the lock, and none passes without a word.
+Each decision is one new record, written with compare-and-swap before the run starts. No due time
+therefore runs twice, whatever happens to the lock, and none passes without an entry.
 
-Plans go by the clocks of most members, which can be wrong together and be put right. What such a
-clock decided for times that were still to come is taken back then; they have their runs when they
-really come. What has begun for a time that is past is never begun again.
+Scheduling uses the clocks of a majority of members, which can all be wrong and later be corrected.
+Decisions that such a clock made about future times are then undone, and those times run when they
+really arrive. A run that started for a time in the past is never started again.
 """
 
 from __future__ import annotations
@@ -23,15 +22,18 @@ from ..errors import CommandRejected
 from ..values.tasks import TaskRun, TaskRunState
 from .records import RUNS, Record
 
-IN_TIME_MS: Final = 60_000  # another process takes a task over in less
-STARTS_MAX: Final = 3  # the run itself may be what ends its processes, one after the other
-_CLOCK: Final = "a clock that was ahead"
+IN_TIME_MS: Final = 60_000  # Failing over to another process takes less than this.
+STARTS_MAX: Final = 3  # The run itself may be what crashes one process after another.
+_FAST_CLOCK_ACTOR: Final = "a clock that was ahead"
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """How a process wants a task to run. `late_s`: how late a missed time may still have its run;
-    None: however late. `is_repeated`: a run is begun again when its process was lost."""
+    """The schedule and options with which a process registered a task.
+
+    `late_s` is how late a missed time may still run, or None for no limit. `is_repeated` says
+    whether a run is restarted after its process was lost.
+    """
 
     schedule: Schedule
     late_s: int | None = None
@@ -39,12 +41,12 @@ class Plan:
 
 
 def plan_of(cron: object, zone: object, late_s: object, on_lost: object) -> Plan:
-    """The plan of these words; CommandRejected invalid for what is none."""
-    if not isinstance(cron, str) or (wrong := complaint(cron)):
-        wrong = wrong if isinstance(cron, str) else "is no text"
-        raise CommandRejected("invalid", f"cron is {quote(cron)}: it {wrong}")
-    if not isinstance(zone, str) or (wrong := zone_complaint(zone)):
-        raise CommandRejected("invalid", f"zone {quote(zone)} {wrong or 'is no text'}")
+    """Validate the arguments of `task` and return a plan, or raise CommandRejected."""
+    if not isinstance(cron, str) or (problem := complaint(cron)):
+        problem = problem if isinstance(cron, str) else "is not text"
+        raise CommandRejected("invalid", f"cron is {quote(cron)}: it {problem}")
+    if not isinstance(zone, str) or (problem := zone_complaint(zone)):
+        raise CommandRejected("invalid", f"zone {quote(zone)} {problem or 'is not text'}")
     if late_s is not None and (type(late_s) is not int or late_s < 0):
         raise CommandRejected(
             "invalid", f"late_s is {quote(late_s)}, not a number of seconds or None"
@@ -56,72 +58,87 @@ def plan_of(cron: object, zone: object, late_s: object, on_lost: object) -> Plan
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """The process that has the lock of the task: itself in words, and the fence."""
+    """The process that holds a task's lock: its description and its fencing token."""
 
     runner: str
     fence: int
 
 
 def decided(record: Record | None, plan: Plan, holder: Holder, now_ms: int, epoch: int) -> Record:
-    """The record as it is to be written now; the same one when there is nothing to do. A run in it
-    that is RUNNING by this holder begins once it is written: who asks runs none, so the answer to
-    an earlier claim may have got lost."""
+    """Return the task record with the next due run claimed for `holder`.
+
+    The record is unchanged if there is nothing to do. A run that is RUNNING under this holder
+    starts once the record is written. The holder calls this only while idle, so such a run may also
+    stem from an earlier claim whose response was lost.
+    """
     line, zone = plan.schedule.line, plan.schedule.timezone
     if record is None:
         return Record(line, zone, now_ms, now_ms, epoch)
     if is_misdated(record.noted_ms, now_ms):
-        record = _put_right(record, now_ms)
+        record = _undo_clock_error(record, now_ms)
     if (record.cron, record.zone) != (line, zone) and (problem := find_problem(record)):
         # The due times of the old schedule cannot be computed, which must not block the new one.
         run = TaskRun(now_ms, now_ms, now_ms, TaskRunState.UNKNOWN, error=problem)
-        record = _with(record, run, noted_ms=now_ms)
+        record = _add_run(record, run, noted_ms=now_ms)
         record = replace(record, cron=line, zone=zone, settled_ms=max(record.settled_ms, now_ms))
     if record.epoch != epoch:
-        record = replace(_restored(record, now_ms), epoch=epoch)
+        record = replace(_settle_after_restore(record, now_ms), epoch=epoch)
     if (record.cron, record.zone) != (line, zone):
-        told = f'its schedule was changed to "{line}" ({zone})'
-        record = replace(_settled(record, now_ms, TaskRunState.MISSED, told), cron=line, zone=zone)
-    return _begun(record, plan, holder, now_ms)
+        reason = f'its schedule was changed to "{line}" ({zone})'
+        record = replace(
+            _settle_due_times(record, now_ms, TaskRunState.MISSED, reason), cron=line, zone=zone
+        )
+    return _start_next_run(record, plan, holder, now_ms)
 
 
 def ended(record: Record, run: TaskRun) -> Record:
-    """With what became of a run. A record that was restored meanwhile does not know it: it is
-    added."""
+    """Return the record with the result of `run`.
+
+    If the record does not contain the run, as after a restore, the run is added.
+    """
     if run.state is TaskRunState.DONE:
         record = replace(record, done_ms=run.ended_ms or 0)
-    name, end = _name(run), (run.state, run.ended_ms, run.error)
-    if not any(_name(each) == name for each in record.runs):
-        return _with(record, run, noted_ms=record.noted_ms)
-    runs = (_over(each, *end) if _name(each) == name else each for each in record.runs)
+    key, result = _get_run_key(run), (run.state, run.ended_ms, run.error)
+    if not any(_get_run_key(other) == key for other in record.runs):
+        return _add_run(record, run, noted_ms=record.noted_ms)
+    runs = (
+        _finish_run(other, *result) if _get_run_key(other) == key else other
+        for other in record.runs
+    )
     return replace(record, runs=tuple(runs))
 
 
-def _over(run: TaskRun, state: TaskRunState, ended_ms: int | None, error: str | None) -> TaskRun:
+def _finish_run(
+    run: TaskRun, state: TaskRunState, ended_ms: int | None, error: str | None
+) -> TaskRun:
     return replace(run, state=state, ended_ms=ended_ms, error=error)
 
 
 def requested(record: Record, by: str, now_ms: int, request_id: bytes = b"") -> Record:
-    """With a run by hand, which begins as soon as no other is under way; one that waits already is
-    enough. A request that comes again asks for nothing more, whatever became of its run."""
+    """Return the record with a manual run that starts as soon as no other is in progress.
+
+    If a manual run is already waiting, no second one is added. A repeated `request_id` changes
+    nothing, whatever happened to its run.
+    """
     if request_id in dict(record.asked):
         return record
     run = record.requested
     if run is None:
         run = TaskRun(now_ms, now_ms, now_ms, TaskRunState.REQUESTED, by=by)
-        record = _with(record, run, noted_ms=now_ms)
+        record = _add_run(record, run, noted_ms=now_ms)
     if not request_id:
         return record
     return replace(record, asked=((request_id, run.due_ms), *record.asked)[:RUNS])
 
 
 def resumed(record: Record, now_ms: int) -> Record:
-    """No longer paused. What was due meanwhile was not wanted."""
+    """Return the record unpaused, skipping the times that were due during the pause."""
     return replace(record, paused_by=None, settled_ms=now_ms, noted_ms=now_ms)
 
 
 def next_ms(record: Record) -> int:
-    """The first due time that is not settled; one that is past is missed."""
-    return _next_ms(record.cron, record.zone, record.settled_ms)
+    """Return the first due time that is not settled. If it is in the past, it was missed."""
+    return _compute_next_due_ms(record.cron, record.zone, record.settled_ms)
 
 
 def find_problem(record: Record) -> str | None:
@@ -138,49 +155,53 @@ def find_problem(record: Record) -> str | None:
 
 
 @lru_cache(maxsize=2 * limits.TASKS)  # with fewer entries than tasks, every lookup would miss
-def _next_ms(line: str, zone: str, time_ms: int) -> int:
-    """Asked every second by each holder, and the answer changes once in a run."""
+def _compute_next_due_ms(line: str, zone: str, time_ms: int) -> int:
+    """Return the first due time after `time_ms`. Cached, as each holder asks every second."""
     return next(Schedule(line, zone).elapsed(time_ms))
 
 
-def _begun(record: Record, plan: Plan, holder: Holder, now_ms: int) -> Record:
-    """With the run that begins now, if there is one."""
+def _start_next_run(record: Record, plan: Plan, holder: Holder, now_ms: int) -> Record:
+    """Return the record with the run that should start now, if there is one."""
     new = TaskRun(now_ms, now_ms, now_ms, runner=holder.runner, fence=holder.fence)
     lost = next((run for run in record.runs if run.state is TaskRunState.RUNNING), None)
     if lost is not None and lost.fence == holder.fence:
         return record
     if lost is not None:
-        told = f"{lost.runner} ended, or lost the task, before the run was over"
-        record = ended(record, replace(lost, state=TaskRunState.LOST, ended_ms=now_ms, error=told))
+        reason = f"{lost.runner} exited or lost the task before the run finished"
+        record = ended(
+            record, replace(lost, state=TaskRunState.LOST, ended_ms=now_ms, error=reason)
+        )
         if plan.is_repeated and lost.attempt < STARTS_MAX and record.paused_by is None:
-            again = replace(new, due_ms=lost.due_ms, first_ms=lost.first_ms, by=lost.by)
-            return _with(record, replace(again, attempt=lost.attempt + 1), noted_ms=now_ms)
-    if (asked := record.requested) is not None:
-        rest = tuple(run for run in record.runs if run is not asked)
-        new = replace(new, due_ms=asked.due_ms, first_ms=asked.due_ms, by=asked.by)
-        return _with(replace(record, runs=rest), new, noted_ms=now_ms)
-    if record.paused_by is not None or (due := _due(record, now_ms)) is None:
+            retry = replace(new, due_ms=lost.due_ms, first_ms=lost.first_ms, by=lost.by)
+            return _add_run(record, replace(retry, attempt=lost.attempt + 1), noted_ms=now_ms)
+    if (manual_run := record.requested) is not None:
+        rest = tuple(run for run in record.runs if run is not manual_run)
+        new = replace(new, due_ms=manual_run.due_ms, first_ms=manual_run.due_ms, by=manual_run.by)
+        return _add_run(replace(record, runs=rest), new, noted_ms=now_ms)
+    if record.paused_by is not None or (due := _find_due_range(record, now_ms)) is None:
         return record
     first_ms, due_ms = due
     if plan.late_s is None or now_ms - due_ms <= max(plan.late_s * 1000, IN_TIME_MS):
         new = replace(new, due_ms=due_ms, first_ms=first_ms)
-        return replace(_with(record, new, noted_ms=now_ms), settled_ms=due_ms)
-    return _settled(record, now_ms, TaskRunState.MISSED, "no process could begin it in time")
+        return replace(_add_run(record, new, noted_ms=now_ms), settled_ms=due_ms)
+    return _settle_due_times(
+        record, now_ms, TaskRunState.MISSED, "no process could start it in time"
+    )
 
 
-def _restored(record: Record, now_ms: int) -> Record:
-    """After a restore nobody knows what was done since the archive was made."""
-    told = "the cluster was restored: nobody knows whether it was done"
+def _settle_after_restore(record: Record, now_ms: int) -> Record:
+    """Mark open runs and past due times as unknown, since they may have run after the backup."""
+    reason = "the cluster was restored, so it is unknown whether this run took place"
     open_states = (TaskRunState.REQUESTED, TaskRunState.RUNNING)
     runs = tuple(
-        replace(run, state=TaskRunState.UNKNOWN, error=told) if run.state in open_states else run
+        replace(run, state=TaskRunState.UNKNOWN, error=reason) if run.state in open_states else run
         for run in record.runs
     )
-    return _settled(replace(record, runs=runs), now_ms, TaskRunState.UNKNOWN, told)
+    return _settle_due_times(replace(record, runs=runs), now_ms, TaskRunState.UNKNOWN, reason)
 
 
-def _put_right(record: Record, now_ms: int) -> Record:
-    """Without what a clock decided that was ahead, but for the runs that it began."""
+def _undo_clock_error(record: Record, now_ms: int) -> Record:
+    """Undo the decisions made while the clock was ahead, but keep the runs that started."""
     runs, open_ms, begun_ms = [], [now_ms, record.settled_ms], [0]
     for run in record.runs:
         if run.by is None and is_misdated(run.noted_ms, now_ms):
@@ -190,7 +211,9 @@ def _put_right(record: Record, now_ms: int) -> Record:
                 open_ms.append(run.first_ms - 1)
                 if not run.has_begun:
                     continue
-                run = replace(run, by=_CLOCK)  # the schedule's own is still to come
+                run = replace(
+                    run, by=_FAST_CLOCK_ACTOR
+                )  # The regular run for this time is still to come.
         elif run.by is None and run.has_begun:
             begun_ms.append(run.due_ms)
         runs.append(run)
@@ -198,19 +221,19 @@ def _put_right(record: Record, now_ms: int) -> Record:
     return replace(record, runs=tuple(runs), settled_ms=settled_ms, noted_ms=now_ms)
 
 
-def _settled(record: Record, now_ms: int, state: TaskRunState, told: str) -> Record:
-    """With a word on what was due until now and has no run."""
-    due = _due(record, now_ms) if record.paused_by is None else None
+def _settle_due_times(record: Record, now_ms: int, state: TaskRunState, reason: str) -> Record:
+    """Add one entry in `state` for the times that were due by now and did not run."""
+    due = _find_due_range(record, now_ms) if record.paused_by is None else None
     if due is not None:
         first_ms, due_ms = due
-        record = _with(
-            record, TaskRun(due_ms, first_ms, now_ms, state, error=told), noted_ms=now_ms
+        record = _add_run(
+            record, TaskRun(due_ms, first_ms, now_ms, state, error=reason), noted_ms=now_ms
         )
     return replace(record, settled_ms=max(record.settled_ms, now_ms), noted_ms=now_ms)
 
 
-def _due(record: Record, now_ms: int) -> tuple[int, int] | None:
-    """The first and the newest time that is due and not settled."""
+def _find_due_range(record: Record, now_ms: int) -> tuple[int, int] | None:
+    """Return the first and the latest unsettled due time, or None if nothing is due."""
     first_ms, schedule = next_ms(record), Schedule(record.cron, record.zone)
     if first_ms > now_ms:
         return None
@@ -225,11 +248,11 @@ def _due(record: Record, now_ms: int) -> tuple[int, int] | None:
     return first_ms, newest_ms
 
 
-def _with(record: Record, run: TaskRun, *, noted_ms: int) -> Record:
-    """With one more run, the newest; the oldest is forgotten."""
+def _add_run(record: Record, run: TaskRun, *, noted_ms: int) -> Record:
+    """Return the record with `run` added as the newest, dropping the oldest if it is full."""
     return replace(record, runs=(run, *record.runs)[:RUNS], noted_ms=noted_ms)
 
 
-def _name(run: TaskRun) -> tuple[int, int, int]:
-    """Its own among all runs of a task."""
+def _get_run_key(run: TaskRun) -> tuple[int, int, int]:
+    """Return the key that identifies a run within its task."""
     return run.due_ms, run.attempt, run.fence

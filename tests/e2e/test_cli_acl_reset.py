@@ -25,7 +25,7 @@ def test_all_tokens_are_revoked_by_the_operator_of_the_machine(tmp_path: Path) -
         cluster.wait_ready()
         tokens = [heroctl("acl", "bootstrap", **here).stdout.strip()]
         denied = heroctl("acl", "reset", "--yes", "--addr", node.api, HEROCTL_TOKEN=tokens[0])
-        assert denied.returncode == 5 and "on its own machine" in denied.stderr
+        assert denied.returncode == 5 and "on the node's own machine" in denied.stderr
         tokens.append(heroctl("acl", "reset", "--yes", **here).stdout.strip())
         assert [opens(token) for token in tokens] == [False, True]
         cluster.stop("node-1")

@@ -140,10 +140,10 @@ def test_tls_is_told_to_use_plain_http() -> None:
         thread = threading.Thread(target=answer)
         thread.start()
         address = f"127.0.0.1:{listener.getsockname()[1]}"
-        with pytest.raises(Unreachable, match="speaks no TLS") as caught:
+        with pytest.raises(Unreachable, match="failed the TLS handshake") as caught:
             Client(f"https://{address}").get("/v1/jobs")
         thread.join()
-    assert caught.value.hint == f"without TLS: http://{address}"
+    assert caught.value.hint == f"to connect without TLS, use http://{address}"
 
 
 def test_a_new_certificate_is_shown_without_a_restart(lone: Lone, tmp_path: Path) -> None:
@@ -216,7 +216,7 @@ def test_a_proxy_may_ask_who_comes(tmp_path: Path) -> None:
 def test_files_that_are_no_certificates_are_named(tmp_path: Path) -> None:
     """Missing, or something else."""
     (tmp_path / "ca.crt").write_text("nonsense")
-    for name, said in (("nothing.crt", "no such file"), ("ca.crt", "no certificate in PEM")):
+    for name, said in (("nothing.crt", "no such file"), ("ca.crt", "not a PEM certificate")):
         with pytest.raises(ConfigError, match=said) as caught:
             Client("https://127.0.0.1:7100", tls=ClientTls(tmp_path / name)).get("/v1/jobs")
         assert name in str(caught.value)

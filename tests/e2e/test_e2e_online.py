@@ -154,7 +154,7 @@ def is_told(cluster: LocalCluster, archive: Path, small: Path) -> bool:
             client.upload("/v1/snapshot", query, source, size)
         except CommandRejected as error:
             assert error.reason == "conflict"
-            assert f"{sender} sends it" in (error.hint or ""), error
+            assert f"{sender} is sending it" in (error.hint or ""), error
         else:
             return False
     cluster.wait(lambda: again(cluster, other, archive), "room for another restore")

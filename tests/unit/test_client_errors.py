@@ -164,7 +164,7 @@ def test_a_download_that_breaks_off_is_damaged(node: Callable[..., ScriptedNode]
 def test_a_download_without_a_digest_is_refused(node: Callable[..., ScriptedNode]) -> None:
     """Nothing proves that it is what the node verified."""
     there = node(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc")
-    with pytest.raises(Damaged, match="the node said none"):
+    with pytest.raises(Damaged, match="the node reported none"):
         Client(there.address).download("/v1/snapshot", None, io.BytesIO())
 
 
@@ -236,7 +236,7 @@ def test_only_loopback_is_reached_without_tls() -> None:
 def test_a_host_that_nobody_can_look_up_is_no_address() -> None:
     """Two dots, or a part that is too long."""
     for host in ("node..example", "n" * 64):
-        with pytest.raises(UsageError, match="between two dots"):
+        with pytest.raises(UsageError, match="each part of a host name needs 1 to 63"):
             Client(f"https://{host}:7100")
 
 

@@ -78,7 +78,7 @@ def test_what_may_be_done_already_is_repeated_by_its_id_only(
         client.write("POST", "/v1/acl/tokens/ci", retry=False)
     assert second.requests == []
     with first_reachable([frozen, second.address]) as client:
-        with pytest.raises(OutcomeUnknown, match=f"{frozen} did not answer.*request id"):
+        with pytest.raises(OutcomeUnknown, match=f"{frozen} did not respond.*request id"):
             client.write("PUT", "/v1/jobs/web", {})
         assert len(second.requests) == 1
         assert client.target == second.address
@@ -87,7 +87,7 @@ def test_what_may_be_done_already_is_repeated_by_its_id_only(
 def test_the_socket_of_a_node_is_another_caller(frozen: str) -> None:
     """Its request ids are not those of a token: the write would be done twice."""
     with first_reachable([frozen, "unix:/none"]) as client:
-        with pytest.raises(OutcomeUnknown, match="did not answer") as caught:
+        with pytest.raises(OutcomeUnknown, match="did not respond") as caught:
             client.write("PUT", "/v1/jobs/web", {})
         assert "unix:" not in str(caught.value)  # it was not even tried
 
@@ -118,7 +118,7 @@ def test_without_any_the_error_says_most(frozen: str, node: Callable[..., Script
         assert client.get("/v1/jobs", {"consistency": "stale"}).body == {"revision": 1}
     with (
         first_reachable([frozen, second.address]) as client,
-        pytest.raises(Unreachable, match=f"{frozen} did not answer.*{second.address}"),
+        pytest.raises(Unreachable, match=f"{frozen} did not respond.*{second.address}"),
     ):
         client.get("/v1/jobs")
 

@@ -1,4 +1,4 @@
-"""Who somebody is, and what they may do: policies, roles and tokens put together."""
+"""Authentication and permission queries, based on policies, roles and tokens."""
 
 from __future__ import annotations
 
@@ -24,14 +24,16 @@ from .authorization import OPERATOR, Actor, check_actor, exposures, token_expire
 from .policies import Policies, Roles
 from .tokens import Tokens
 
-ANONYMOUS: Final = "anonymous"  # callers without a token have this policy, if it exists
-_TEXT: Final = re.compile(r"heroctl_([a-z0-9]{1,64})_([A-Za-z0-9_-]{43})")
+ANONYMOUS: Final = "anonymous"  # Callers without a token get this policy, if it exists.
+_TOKEN_PATTERN: Final = re.compile(r"heroctl_([a-z0-9]{1,64})_([A-Za-z0-9_-]{43})")
 
 
 class Acl:
-    """Policies, roles and tokens; tells who an actor is. Any thread.
+    """Access control: policies, roles, tokens and authentication. Thread-safe.
 
-    `put_policy`, `get_token` and their like are the calls of `policies` and `tokens`."""
+    `put_policy`, `get_token` and similar attributes are shortcuts for the methods of `policies` and
+    `tokens`.
+    """
 
     def __init__(
         self,
@@ -40,7 +42,7 @@ class Acl:
         time_ms: Callable[[], int],
         entropy: Callable[[int], bytes],
     ) -> None:
-        """`time_ms` returns the time by which tokens expire."""
+        """Create the service. `time_ms` returns the time against which tokens expire."""
         self._reader = reader
         self.time_ms = time_ms
         self.policies = Policies(writer, reader)
@@ -57,41 +59,72 @@ class Acl:
 
     @property
     def version(self) -> int:
-        """Another number once a policy, a role or a token has changed here; at once."""
+        """A number that changes whenever a policy, role or token changes on this node."""
         return self._reader.fingerprint("acl")
 
     def bootstrap(self, *, actor: Actor = OPERATOR) -> TokenWritten:
-        """Makes the first token, once, with a policy that allows everything. Waits at most 5 s for
-        a quorum. CommandRejected conflict the second time, and in a cluster that has an
-        administrator by other ways; denied for everybody but the operator of a node's machine.
-        NotApplied: repeat it; OutcomeUnknown: the token may exist, and `reset` makes another."""
+        """Create the first token, with a policy that allows everything.
+
+        This works only once, and waits at most 5 s for a quorum.
+
+        Args:
+            actor: The caller, who must be the local operator of a node.
+
+        Returns:
+            The new token, including its text.
+
+        Raises:
+            CommandRejected: The cluster was already bootstrapped or has another administrator
+                (`conflict`), or the actor is not the operator (`denied`).
+            NotApplied: Nothing was written. It is safe to retry.
+            OutcomeUnknown: The token may exist. Use `reset` to get a new one.
+        """
         check_actor(actor)
-        actor.check_operator("the first token is made")
+        actor.check_operator("the first token can be created")
         try:
             return self.tokens.put_first(revoke=False, actor=actor)
         except CommandRejected as error:
             if error.reason == "conflict":
                 error.hint = (
-                    "as root or the server's user on a node: heroctl acl token put -f FILE makes "
-                    "another one, heroctl acl reset revokes all tokens and makes a new first one"
+                    "as root or the server's user on a node, run heroctl acl token put -f FILE to "
+                    "create another token, or heroctl acl reset to revoke all tokens and start over"
                 )
             raise
 
     def reset(self, *, actor: Actor = OPERATOR) -> TokenWritten:
-        """Revokes every token and makes a new first one: the way back when all are lost, or one is
-        in wrong hands. Policies and roles stay. Waits at most 5 s for a quorum. CommandRejected
-        denied for everybody but the operator of a node's machine; NotApplied or OutcomeUnknown:
-        repeat it."""
+        """Revoke every token and create a new first token. Policies and roles are kept.
+
+        Use this when all tokens are lost or one has leaked. It waits at most 5 s for a quorum.
+
+        Args:
+            actor: The caller, who must be the local operator of a node.
+
+        Returns:
+            The new token, including its text.
+
+        Raises:
+            CommandRejected: The actor is not the operator (`denied`).
+            NotApplied: Nothing was written. It is safe to retry.
+            OutcomeUnknown: The reset may have happened. It is safe to retry.
+        """
         check_actor(actor)
-        actor.check_operator("all tokens are revoked")
+        actor.check_operator("all tokens can be revoked")
         return self.tokens.put_first(revoke=True, actor=actor)
 
     def authenticate(self, text: str, *, source: str = "") -> Actor:
-        """The actor of a token's text; CommandRejected denied for one that opens nothing.
+        """Return the actor that a token identifies.
 
-        A yes comes at once and needs no quorum, so that reads work without one. A no does: what
-        made the token may not be applied here yet, so this node makes sure, for at most 5 s, and
-        raises ReadOnly or NoLeader when it cannot.
+        A valid token is accepted immediately, so reads work without a quorum. Before it rejects a
+        token, the node catches up for at most 5 s, because it may not have applied the token's
+        creation yet.
+
+        Args:
+            text: The text of the token.
+            source: The caller's address, for the audit log.
+
+        Raises:
+            CommandRejected: The token is invalid or has expired (`denied`).
+            NotApplied: The node could not catch up, because there is no leader or no quorum.
         """
         try:
             return self.recognise(text, source=source)
@@ -100,40 +133,57 @@ class Acl:
             return self.recognise(text, source=source)
 
     def catch_up(self) -> Future[int]:
-        """Done when a denial by this node's rows counts: they show what the cluster had when this
-        was called. Fails as Replicator.read_barrier says."""
+        """Start a read barrier, after which a denial by `recognise` is authoritative.
+
+        Returns:
+            A future that completes when this node has applied everything that was committed before
+            the call. It fails as in `Replicator.read_barrier`.
+        """
         return self._reader.catch_up()
 
     def recognise(self, text: str, *, source: str = "") -> Actor:
-        """The actor of a token's text by the rows that are here now; never waits. CommandRejected
-        denied, which means little before `catch_up`; its message never says which part of a text
-        was wrong.
+        """Return the actor that a token identifies, using only local state. Never blocks.
+
+        Args:
+            text: The text of the token.
+            source: The caller's address, for the audit log.
+
+        Raises:
+            CommandRejected: The token is invalid or has expired (`denied`). This is authoritative
+                only after `catch_up`. The message never says which part of the text was wrong.
         """
-        if not isinstance(text, str):  # its value stays out of the message
+        if not isinstance(text, str):  # Keep the value out of the message.
             raise UsageError(f"text of the token is of type {type(text).__name__}, not str")
-        match = _TEXT.fullmatch(text)
-        fields = None if match is None else self._find(TOKEN_PREFIX + match[1])
+        match = _TOKEN_PATTERN.fullmatch(text)
+        fields = None if match is None else self._find_row(TOKEN_PREFIX + match[1])
         if match is None or fields is None:
-            raise _not_valid()
+            raise _build_invalid_token_error()
         secret = base64.urlsafe_b64decode(match[2] + "=")
         if not hmac.compare_digest(sha256(secret).digest(), fields["secret_hash"]):
-            raise _not_valid()
+            raise _build_invalid_token_error()
         expires_ms = fields["expires_ms"]
         if expires_ms is not None and self.time_ms() >= expires_ms:
             raise token_expired(fields["name"], expires_ms)
-        held, roles = tuple(self._held(fields)), tuple(fields.get("roles", ()))
-        return Actor(fields["name"], held, source=source, expires_ms=expires_ms, roles=roles)
+        policies, roles = tuple(self._collect_policies(fields)), tuple(fields.get("roles", ()))
+        return Actor(fields["name"], policies, source=source, expires_ms=expires_ms, roles=roles)
 
     def anonymous(self, *, source: str = "") -> Actor | None:
-        """The actor without a token, None when there is no policy `anonymous`; at once."""
-        if self._find(POLICY_PREFIX + ANONYMOUS) is None:
+        """Return the actor for callers without a token. Never blocks.
+
+        Args:
+            source: The caller's address, for the audit log.
+
+        Returns:
+            The actor, or None if there is no policy called `anonymous`.
+        """
+        if self._find_row(POLICY_PREFIX + ANONYMOUS) is None:
             return None
-        return Actor(ANONYMOUS, (self._policy(ANONYMOUS),), source=source, roles=())
+        return Actor(ANONYMOUS, (self._read_policy(ANONYMOUS),), source=source, roles=())
 
     def warnings(self) -> tuple[str, ...]:
-        """What everybody who reaches the API may do, and probably should not; at once."""
-        anybody = self.anonymous()
-        return () if anybody is None else tuple(exposures(anybody.policies[0]))
+        """Return a warning for each risky permission of callers without a token. Never blocks."""
+        anonymous_actor = self.anonymous()
+        return () if anonymous_actor is None else tuple(exposures(anonymous_actor.policies[0]))
 
     @reading
     def can(
@@ -146,14 +196,25 @@ class Acl:
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
     ) -> Decision:
-        """What is decided when the token of that name asks, and by which rule; `anonymous` is who
-        has none. For who may read the token."""
-        _check_asked(action, resource, name)
+        """Check whether a token may perform an action.
+
+        Args:
+            token: The name of the token, or `anonymous` for callers without one.
+            action: The action, such as "read" or "write".
+            resource: The resource type, such as "job".
+            name: The name of the resource.
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller, who must be allowed to read the token.
+
+        Returns:
+            The decision, with the rule that determined it.
+        """
+        _check_query(action, resource, name)
         if token == ANONYMOUS:
             policy = self.get_policy(ANONYMOUS, consistency=consistency, actor=actor)
             return Actor(ANONYMOUS, (policy,)).decide(action, resource, name)
-        held = self.get_token(token, consistency=consistency, actor=actor)
-        return self._decided(held, action, resource, name)
+        stored_token = self.get_token(token, consistency=consistency, actor=actor)
+        return self._decide_for_token(stored_token, action, resource, name)
 
     @reading
     def who(
@@ -165,72 +226,89 @@ class Acl:
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
     ) -> dict[str, Decision]:
-        """The tokens that may do it, by name, each with the rule that allows it; `anonymous` where
-        everybody may. Only of tokens that the actor may read."""
-        _check_asked(action, resource, name)
+        """Find the tokens that may perform an action.
+
+        Args:
+            action: The action, such as "read" or "write".
+            resource: The resource type, such as "job".
+            name: The name of the resource.
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller. Only tokens that it may read are included.
+
+        Returns:
+            The decision, with the allowing rule, by token name. It includes `anonymous` if callers
+            without a token are allowed.
+        """
+        _check_query(action, resource, name)
         check_actor(actor)
         if not actor.operator and not actor.may_some("read", "acl"):
             raise actor.denied("read acl")
-        found = {}
-        for held in self.list_tokens(consistency=consistency, actor=actor):
-            if actor.may("read", "acl", held.name):
+        decisions = {}
+        for stored_token in self.list_tokens(consistency=consistency, actor=actor):
+            if actor.may("read", "acl", stored_token.name):
                 # A token with too many rules, or one that was just deleted, may do nothing.
                 with suppress(CommandRejected):
-                    found[held.name] = self._decided(held, action, resource, name)
-        if (anybody := self.anonymous()) is not None and actor.may("read", "acl", ANONYMOUS):
-            found[ANONYMOUS] = anybody.decide(action, resource, name)
-        return {token: decision for token, decision in found.items() if decision.allowed}
+                    decisions[stored_token.name] = self._decide_for_token(
+                        stored_token, action, resource, name
+                    )
+        if (anonymous_actor := self.anonymous()) is not None and actor.may(
+            "read", "acl", ANONYMOUS
+        ):
+            decisions[ANONYMOUS] = anonymous_actor.decide(action, resource, name)
+        return {token: decision for token, decision in decisions.items() if decision.allowed}
 
-    def _decided(self, held: Token, action: str, resource: str, name: str) -> Decision:
-        if held.expires_ms is not None and self.time_ms() >= held.expires_ms:
+    def _decide_for_token(self, token: Token, action: str, resource: str, name: str) -> Decision:
+        if token.expires_ms is not None and self.time_ms() >= token.expires_ms:
             return Decision(allowed=False, expired=True)
-        by_role = {role: self._role(role)["policies"] for role in held.roles}
-        everything = self._held({"policies": held.policies, "roles": held.roles})
-        decided = Actor(held.name, tuple(everything)).decide(action, resource, name)
-        if decided.policy is None or decided.policy in held.policies:
-            return decided
-        return replace(decided, role=next(r for r in by_role if decided.policy in by_role[r]))
+        by_role = {role: self._read_role(role)["policies"] for role in token.roles}
+        policies = self._collect_policies({"policies": token.policies, "roles": token.roles})
+        decision = Actor(token.name, tuple(policies)).decide(action, resource, name)
+        if decision.policy is None or decision.policy in token.policies:
+            return decision
+        return replace(decision, role=next(r for r in by_role if decision.policy in by_role[r]))
 
-    def _held(self, fields: Fields) -> list[Policy]:
-        """The policies of a token's row, with those of its roles, once each."""
+    def _collect_policies(self, fields: Fields) -> list[Policy]:
+        """Return the policies of a token, including those of its roles, without duplicates."""
         names = dict.fromkeys(fields["policies"])
         for role in fields.get("roles", ()):
-            names |= dict.fromkeys(self._role(role)["policies"])
-        held: list[Policy] = []
-        left = limits.TOKEN_RULES
+            names |= dict.fromkeys(self._read_role(role)["policies"])
+        policies: list[Policy] = []
+        rules_left = limits.TOKEN_RULES
         for name in names:
-            held.append(self._policy(name))
-            left -= len(held[-1].rules)
-            if left < 0:  # all of them are made ready for each new caller
+            policies.append(self._read_policy(name))
+            rules_left -= len(policies[-1].rules)
+            if (
+                rules_left < 0
+            ):  # The limit exists because every rule is compiled for each new caller.
                 raise CommandRejected(
                     "denied", f"the policies of the token have more than {limits.TOKEN_RULES} rules"
                 )
-        return held
+        return policies
 
-    def _role(self, name: str) -> Fields:
-        return self._row(ROLE_PREFIX + name)
+    def _read_role(self, name: str) -> Fields:
+        return self._require_row(ROLE_PREFIX + name)
 
-    def _policy(self, name: str) -> Policy:
-        return self.policies.of_row(name, self._row(POLICY_PREFIX + name))
+    def _read_policy(self, name: str) -> Policy:
+        return self.policies.of_row(name, self._require_row(POLICY_PREFIX + name))
 
-    def _row(self, key: str) -> Fields:
-        fields = self._find(key)
-        if fields is None:  # deleted this very moment, with the token that used it
-            raise _not_valid()
+    def _require_row(self, key: str) -> Fields:
+        fields = self._find_row(key)
+        if fields is None:  # It was deleted just now, together with the token that used it.
+            raise _build_invalid_token_error()
         return fields
 
-    def _find(self, key: str) -> Fields | None:
+    def _find_row(self, key: str) -> Fields | None:
         return self._reader.find("acl", key, "stale")
 
 
-def _check_asked(action: object, resource: object, name: object) -> None:
-    """UsageError or CommandRejected invalid for a question that has no answer."""
-    for place, given in (("action", action), ("resource", resource), ("name", name)):
-        check_type(place, given, str)
+def _check_query(action: object, resource: object, name: object) -> None:
+    """Raise UsageError or CommandRejected if a permission query is malformed."""
+    for argument, value in (("action", action), ("resource", resource), ("name", name)):
+        check_type(argument, value, str)
     for word, allowed in ((action, ACTIONS), (resource, RESOURCES)):
         if word not in allowed:
-            raise invalid(f"{as_text(word)[:40]!r} is none of {', '.join(sorted(allowed))}")
+            raise invalid(f"{as_text(word)[:40]!r} is not one of {', '.join(sorted(allowed))}")
 
 
-def _not_valid() -> CommandRejected:
+def _build_invalid_token_error() -> CommandRejected:
     return CommandRejected("denied", "the token is not valid")

@@ -1,8 +1,8 @@
-"""Who may do what: actors, policies, rules, and the one decision.
+"""Actors, and the evaluation of policy rules.
 
-Deny wins; what no rule allows is denied. `list` shows the rows of a resource (never a secret's
-value); the right to read one implies the right to see it in a list. Whoever may write `acl` can
-hand on the rights that they have (grants.py).
+A deny rule always wins, and anything that no rule allows is denied. `list` shows the rows of a
+resource, but never a secret's value. Permission to read a row implies permission to see it in a
+list. An actor that may write `acl` can grant only the permissions that it has (see grants.py).
 """
 
 from __future__ import annotations
@@ -19,67 +19,101 @@ from ...values.permissions import Policy as Policy
 from ...values.permissions import Rule as Rule
 from ..resources.selectors import Globs
 
-_POLICIES_SHOWN: Final = 10
+_MAX_POLICIES_IN_HINT: Final = 10
 
 
 def exposures(policy: Policy) -> Iterator[str]:
-    """What a policy for everybody lets them do beyond looking, and that it shows secrets."""
+    """Yield a warning for each anonymous rule that allows writes or reveals secrets."""
     for number, rule in enumerate(policy.rules, 1):
-        looks_only = {"list", "read"}.issuperset(rule.actions)
+        is_read_only = {"list", "read"}.issuperset(rule.actions)
         shows_secrets = rule.resource in ("*", "secret") and rule.actions != ("list",)
-        if rule.effect == "allow" and (shows_secrets or not looks_only):
-            right = f"{', '.join(rule.actions)} {rule.resource} {rule.name}"
-            yield f"callers without a token may {right}: rule {number} of policy {policy.name}"
+        if rule.effect == "allow" and (shows_secrets or not is_read_only):
+            permission = f"{', '.join(rule.actions)} {rule.resource} {rule.name}"
+            yield f"callers without a token may {permission}: rule {number} of policy {policy.name}"
 
 
 @dataclass(frozen=True, slots=True)
 class Actor:
-    """Who asks, with the policies that they had when they were recognised."""
+    """An authenticated caller, with the policies that it had when it was authenticated.
+
+    Attributes:
+        name: The name of the token or the local user.
+        policies: The caller's policies, including those of its roles.
+        operator: Whether the caller is the local operator, who may do everything.
+        source: The caller's address, or `local:<uid>` for a local process.
+        expires_ms: When the token expires, in Unix milliseconds, or None.
+        roles: The names of the caller's roles, or None if they are unknown.
+    """
 
     name: str
     policies: tuple[Policy, ...] = ()
-    operator: bool = False  # may do everything
-    source: str = ""  # an address, or `local:<uid>` of the process that asks
-    expires_ms: int | None = None  # end of the token
-    roles: tuple[str, ...] | None = None  # that brought some of the policies; None: not known
-    # The names that rules allow and deny, by action and resource: once for all rows of a list.
-    _names: dict[tuple[str, str], tuple[Globs, Globs]] = field(
+    operator: bool = False
+    source: str = ""
+    expires_ms: int | None = None
+    roles: tuple[str, ...] | None = None
+    # The allowed and denied names by action and resource, compiled once for all rows of a list.
+    _name_patterns: dict[tuple[str, str], tuple[Globs, Globs]] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )
 
     def may(self, action: str, resource: str, name: str) -> bool:
-        """True when a rule allows it and none denies it."""
+        """Return whether a rule allows the action and no rule denies it.
+
+        Args:
+            action: The action, such as "read" or "write".
+            resource: The resource type, such as "job".
+            name: The name of the resource.
+        """
         if self.operator:
             return True
-        if (names := self._names.get((action, resource))) is None:
-            names = self._names[action, resource] = self._named(action, resource)
+        if (names := self._name_patterns.get((action, resource))) is None:
+            names = self._name_patterns[action, resource] = self._compile_name_patterns(
+                action, resource
+            )
         allowed, denied = names
         return name in allowed and name not in denied
 
-    def _named(self, action: str, resource: str) -> tuple[Globs, Globs]:
+    def _compile_name_patterns(self, action: str, resource: str) -> tuple[Globs, Globs]:
         rules = [rule for policy in self.policies for rule in policy.rules]
-        about = [rule for rule in rules if rule.is_about(action, resource)]
-        allowed = (rule.name for rule in about if rule.effect != "deny")
-        return Globs(allowed), Globs(rule.name for rule in about if rule.effect == "deny")
+        relevant = [rule for rule in rules if rule.is_about(action, resource)]
+        allowed = (rule.name for rule in relevant if rule.effect != "deny")
+        return Globs(allowed), Globs(rule.name for rule in relevant if rule.effect == "deny")
 
     def may_some(self, action: str, resource: str) -> bool:
-        """True when a rule allows it for some names, and none denies it for all."""
+        """Return whether a rule allows the action on some names, and none denies it on all.
+
+        Args:
+            action: The action, such as "read" or "write".
+            resource: The resource type, such as "job".
+        """
         rules = [rule for policy in self.policies for rule in policy.rules]
-        about = [rule for rule in rules if rule.is_about(action, resource)]
-        allows = any(rule.effect == "allow" for rule in about)
-        return allows and not any(rule.effect == "deny" and rule.name == "*" for rule in about)
+        relevant = [rule for rule in rules if rule.is_about(action, resource)]
+        allows = any(rule.effect == "allow" for rule in relevant)
+        return allows and not any(rule.effect == "deny" and rule.name == "*" for rule in relevant)
 
     def sees_all(self, resource: str) -> bool:
-        """True when every row may be shown in a list; false where nobody can say it without looking
-        at the names."""
+        """Return whether the actor may see every row of the type `resource` in a list.
+
+        This returns False if the answer depends on the names of the rows.
+        """
         rules = [rule for policy in self.policies for rule in policy.rules]
-        about = [r for r in rules if r.is_about("list", resource) or r.is_about("read", resource)]
-        allows = any(rule.effect == "allow" and rule.name == "*" for rule in about)
-        return self.operator or (allows and all(rule.effect == "allow" for rule in about))
+        relevant = [
+            r for r in rules if r.is_about("list", resource) or r.is_about("read", resource)
+        ]
+        allows = any(rule.effect == "allow" and rule.name == "*" for rule in relevant)
+        return self.operator or (allows and all(rule.effect == "allow" for rule in relevant))
 
     def decide(self, action: str, resource: str, name: str) -> Decision:
-        """Whether a rule allows it and none denies it, and which rule decided: the first deny, or
-        the first allow. For everybody but the operator, who needs no rule."""
+        """Evaluate the actor's policies for an action. This ignores the `operator` flag.
+
+        Args:
+            action: The action, such as "read" or "write".
+            resource: The resource type, such as "job".
+            name: The name of the resource.
+
+        Returns:
+            The decision, with the first matching deny rule or else the first matching allow rule.
+        """
         allowing: tuple[str, int] | None = None
         for policy in self.policies:
             for number, rule in enumerate(policy.rules, 1):
@@ -92,39 +126,63 @@ class Actor:
         return Decision(allowed=True, policy=allowing[0], rule=allowing[1])
 
     def may_see(self, resource: str, name: str) -> bool:
-        """True when the row may be shown in a list."""
+        """Return whether the actor may see the row `name` of the type `resource` in a list."""
         return self.may("list", resource, name) or self.may("read", resource, name)
 
     def rests_on(self, kind: str, name: str) -> bool:
-        """Whether these rights may be others once that policy, role or token was written."""
+        """Return whether a write to a policy, role or token can change this actor's permissions.
+
+        Args:
+            kind: "policy", "role" or "token".
+            name: The name of the row that is written.
+        """
         return not list_dependencies(self).isdisjoint([(kind, name), (kind, None)])
 
     def check(self, action: str, resource: str, name: str) -> None:
-        """Raises CommandRejected denied unless the actor may."""
+        """Require permission for an action.
+
+        Args:
+            action: The action, such as "read" or "write".
+            resource: The resource type, such as "job".
+            name: The name of the resource.
+
+        Raises:
+            CommandRejected: The actor lacks permission (`denied`).
+        """
         if not self.may(action, resource, name):
             raise self.denied(f"{action} {resource} {name}")
 
     def denied(self, what: str) -> CommandRejected:
-        """The error for what no rule allows; the hint names the policies that were asked."""
-        names = [policy.name for policy in self.policies[:_POLICIES_SHOWN]]
-        more = ["..."] if len(self.policies) > _POLICIES_SHOWN else []
+        """Return a permission error whose hint lists the actor's policies.
+
+        Args:
+            what: The refused operation, such as "write job web".
+        """
+        names = [policy.name for policy in self.policies[:_MAX_POLICIES_IN_HINT]]
+        more = ["..."] if len(self.policies) > _MAX_POLICIES_IN_HINT else []
         hint = f"policies of {self.name}: {', '.join(names + more) or 'none'}"
         return CommandRejected("denied", f"{self.name} may not {what}", hint=hint)
 
     def check_operator(self, what: str) -> None:
-        """Raises CommandRejected denied for everybody but the operator of a node's machine: `what`
-        is no matter of tokens."""
+        """Require the local operator of a node, for operations that no token may perform.
+
+        Args:
+            what: The start of the error message, such as "all tokens can be revoked".
+
+        Raises:
+            CommandRejected: The actor is not the operator (`denied`).
+        """
         if not self.operator:
             raise CommandRejected(
                 "denied",
-                f"{what} only for the operator on its own machine",
+                f"{what} only at the request of the operator on the node's own machine",
                 hint="run the command there, as root or as the server's user, without --addr and "
                 "HEROCTL_ADDR",
             )
 
 
 OPERATOR: Final = Actor("operator", operator=True, source="local")
-LEADER: Final = Actor("leader", operator=True, source="local")  # whoever leads, on its own
+LEADER: Final = Actor("leader", operator=True, source="local")  # The leader's background work.
 
 
 def token_expired(name: str, expires_ms: int) -> CommandRejected:
@@ -147,13 +205,12 @@ def list_dependencies(actor: Actor) -> set[tuple[str, str | None]]:
 
 
 def check_actor(actor: object) -> None:
-    """Raises UsageError for what is no Actor, such as the name of a token."""
+    """Raise UsageError if `actor` is not an Actor, for example if it is a token's name."""
     if not isinstance(actor, Actor):
         raise UsageError(f"actor is {quote(actor)}, not of type Actor")
 
 
 def check_right(actor: Actor, action: str, resource: str, name: str) -> None:
-    """What a call looks at first: UsageError for what is no Actor, CommandRejected denied for one
-    who may not."""
+    """Raise CommandRejected if the actor lacks permission, or UsageError if it is not an Actor."""
     check_actor(actor)
     actor.check(action, resource, name)

@@ -1,4 +1,4 @@
-"""Which rights each command needs."""
+"""The permissions that each command requires."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ...state.extensions import SETTINGS
 from ...state.rows import LOCKS
 from .authorization import Actor, check_actor
 
-_NEEDS: Final[dict[type[Command], tuple[str, str]]] = {
+_REQUIRED_PERMISSIONS: Final[dict[type[Command], tuple[str, str]]] = {
     c.PutJob: ("write", "job"),
     c.DeleteJob: ("delete", "job"),
     c.PutSecret: ("write", "secret"),
@@ -62,12 +62,12 @@ _NEEDS: Final[dict[type[Command], tuple[str, str]]] = {
 }
 
 
-_OF_ALL: Final = (
+_CLUSTER_WIDE_COMMANDS: Final = (
     *(c.ExpireMetrics, c.PutKeyring, c.CloseKeyring, acl.Bootstrap, cluster.SaveSnapshot),
     *(cluster.StageRows, cluster.StageEmptyRows, cluster.CommitRestore, cluster.AbortRestore),
 )
 
-# What an expectation may name, by table.
+# The resource type of each table that an expectation may refer to.
 _RESOURCES: Final = {
     "ingress": "ingress",
     "jobs": "job",
@@ -79,9 +79,9 @@ _RESOURCES: Final = {
 
 
 def check_command(actor: Actor, command: Command, token_name: str | None = None) -> None:
-    """Raises CommandRejected denied unless the actor may do all that the command does.
+    """Raise CommandRejected unless the actor has every permission that the command requires.
 
-    `token_name` is the name of the token that a DeleteToken, which has only its accessor, means.
+    A DeleteToken command carries only an accessor, so `token_name` supplies the token's name.
     """
     check_actor(actor)
     if actor.operator:
@@ -90,29 +90,29 @@ def check_command(actor: Actor, command: Command, token_name: str | None = None)
         for operation in command.operations:
             _check_operation(actor, operation)
         return
-    if type(command) not in _NEEDS:
-        raise CommandRejected("invalid", f"{type(command).__name__} is no command")
-    action, resource = _NEEDS[type(command)]
-    for name in _names_of(command, token_name):
+    if type(command) not in _REQUIRED_PERMISSIONS:
+        raise CommandRejected("invalid", f"{type(command).__name__} is not a command")
+    action, resource = _REQUIRED_PERMISSIONS[type(command)]
+    for name in _list_affected_names(command, token_name):
         actor.check(action, resource, name)
 
 
 def _check_operation(actor: Actor, operation: list[Any]) -> None:
     if operation[0] == c.EXPECT:
-        # Whoever may not read a row must not learn its revision by guessing.
+        # A caller who may not read a row must not be able to guess its revision.
         table, name, _ = operation[1]
         actor.check("write" if table == LOCKS else "read", _RESOURCES[table], name)
     else:
         check_command(actor, part_of(operation))
 
 
-def _names_of(command: Command, token_name: str | None) -> list[str]:
+def _list_affected_names(command: Command, token_name: str | None) -> list[str]:
     if isinstance(command, c.AppendMetrics):
         return sorted({str(sample[0]) for sample in command.samples})
     if isinstance(command, c.DeleteMetrics):
         return [command.series]
-    if isinstance(command, _OF_ALL):
-        return ["*"]  # of no single row: only a rule for every name fits
+    if isinstance(command, _CLUSTER_WIDE_COMMANDS):
+        return ["*"]  # The command concerns no single row, so it needs a rule for all names.
     if isinstance(command, c.Transaction):
         raise TypeError("a transaction has no single name")
     if isinstance(command, locks.DropLocks):

@@ -1,8 +1,8 @@
-"""What an actor may hand on: nobody gives, changes or takes away rights that they lack themselves.
+"""Prevent privilege escalation through writes to policies, roles and tokens.
 
-So the right to write some policies or tokens is no way to every right. Kubernetes decides the same
-for roles and bindings. Globs are compared without guessing: where it is not plain that one name
-pattern is within the other, it counts as not within.
+An actor cannot grant, change or revoke permissions that it lacks itself. Kubernetes applies the
+same rule to roles and bindings. Globs are compared conservatively: a name pattern counts as
+contained in another only if that is certain.
 """
 
 from __future__ import annotations
@@ -35,46 +35,56 @@ _Put = PutPolicy | PutRole | PutToken
 _Delete = DeletePolicy | DeleteRole | DeleteToken
 _PutOrDelete = _Put | _Delete
 ABOUT_RIGHTS: Final = _PutOrDelete | Bootstrap
-Find = Callable[[str], dict[str, Any] | None]  # a decoded row of the table `acl`, by key
+Find = Callable[[str], dict[str, Any] | None]  # Looks up a decoded `acl` row by key.
 
-_HINT: Final = "ask somebody who has these rights, or the operator of a node"
+_HINT: Final = "ask a user who has these permissions, or the operator of a node"
 
 
 def excess(actor: Actor, rules: Sequence[Rule]) -> Rule | None:
-    """The first of `rules` that lets its holder do what the actor may not, None for none."""
+    """Return the first of `rules` that allows something the actor may not do, or None."""
     if actor.operator:
         return None
     own = [rule for policy in actor.policies for rule in policy.rules]
     allows = [rule for rule in own if rule.effect == "allow"]
-    kept = [rule for rule in rules if rule.effect == "deny"]
-    lost = [r for r in own if r.effect == "deny" and not any(_covers(k, r) for k in kept)]
+    denials = [rule for rule in rules if rule.effect == "deny"]
+    dropped_denials = [
+        r for r in own if r.effect == "deny" and not any(_rule_covers(k, r) for k in denials)
+    ]
     for rule in rules:
         if rule.effect == "allow":
             parts = [replace(rule, actions=(action,)) for action in rule.actions]
-            has_all = all(any(_covers(mine, part) for mine in allows) for part in parts)
-            if not has_all or any(_overlap(rule, deny) for deny in lost):
+            has_all = all(
+                any(_rule_covers(own_rule, part) for own_rule in allows) for part in parts
+            )
+            if not has_all or any(_may_overlap(rule, deny) for deny in dropped_denials):
                 return rule
     return None
 
 
 @dataclass(frozen=True, slots=True)
-class _Change:
-    """The rules that a row of `acl` gives before and after a command. `seen` is the revision of the
-    row that was looked at, 0 for none."""
+class _RuleChange:
+    """The rules that an `acl` row grants before and after a command.
+
+    `revision` is the revision of the row that was inspected, or 0 if the row does not exist.
+    """
 
     noun: str
-    seen: int
+    revision: int
     before: Sequence[Rule]
     after: Sequence[Rule]
 
 
 def checked(actor: Actor, command: Command, find: Find) -> Command:
-    """The command, bound to the row that it was judged by; CommandRejected denied when it gives,
-    changes or takes away rights that the actor lacks."""
+    """Check a command for privilege escalation, and pin it to the inspected row revision.
+
+    Raises:
+        CommandRejected: The command grants, changes or revokes a permission that the actor lacks
+            (`denied`).
+    """
     if actor.operator:
         return command
     if isinstance(command, Bootstrap):
-        _check_held(actor, TOKEN_PREFIX + BOOTSTRAP, rules_of([EVERYTHING]), may_quote=True)
+        _check_actor_holds(actor, TOKEN_PREFIX + BOOTSTRAP, rules_of([EVERYTHING]), may_quote=True)
         return command
     if not isinstance(command, _PutOrDelete):
         return command
@@ -86,67 +96,75 @@ def checked(actor: Actor, command: Command, find: Find) -> Command:
         return find(key)
 
     if isinstance(command, PutPolicy | DeletePolicy):
-        change = _of_policy(command, find_and_record)
+        change = _describe_policy_change(command, find_and_record)
     elif isinstance(command, PutRole | DeleteRole):
-        change = _of_role(command, find_and_record)
+        change = _describe_role_change(command, find_and_record)
     else:
-        change = _of_token(command, find_and_record)
+        change = _describe_token_change(command, find_and_record)
     # A refusal quotes a rule only if the actor sent it, or may read the policies that it came from.
     is_readable = all(actor.may_see("acl", name) for name in policies)
     was_sent = isinstance(command, PutPolicy)
-    _check_held(actor, change.noun, change.before, may_quote=is_readable)
-    _check_held(actor, change.noun, change.after, may_quote=is_readable or was_sent)
-    return _bound(command, change.noun, change.seen)
+    _check_actor_holds(actor, change.noun, change.before, may_quote=is_readable)
+    _check_actor_holds(actor, change.noun, change.after, may_quote=is_readable or was_sent)
+    return _pin_to_revision(command, change.noun, change.revision)
 
 
-def _check_held(actor: Actor, noun: str, rules: Sequence[Rule], *, may_quote: bool) -> None:
+def _check_actor_holds(actor: Actor, noun: str, rules: Sequence[Rule], *, may_quote: bool) -> None:
     rule = excess(actor, rules)
     if rule is not None:
-        right = f"{', '.join(rule.actions)} {rule.resource} {rule.name}" if may_quote else HIDDEN
-        message = f"{label('acl', noun)} is about a right that {actor.name} lacks: {right}"
+        permission = (
+            f"{', '.join(rule.actions)} {rule.resource} {rule.name}" if may_quote else HIDDEN
+        )
+        message = (
+            f"{label('acl', noun)} involves a permission that {actor.name} lacks: {permission}"
+        )
         raise CommandRejected("denied", message, hint=_HINT)
 
 
-def _of_policy(command: PutPolicy | DeletePolicy, find: Find) -> _Change:
+def _describe_policy_change(command: PutPolicy | DeletePolicy, find: Find) -> _RuleChange:
     noun = POLICY_PREFIX + str(command.name)
     old = find(noun) or {"rules": [], "revision": 0}
-    before = _without_denials(rules_of(old["rules"]))
-    after = _new_rules(command) if isinstance(command, PutPolicy) else ()
-    return _Change(noun, old["revision"], before, after)
+    before = _convert_denials_to_grants(rules_of(old["rules"]))
+    after = _parse_new_rules(command) if isinstance(command, PutPolicy) else ()
+    return _RuleChange(noun, old["revision"], before, after)
 
 
-def _of_role(command: PutRole | DeleteRole, find: Find) -> _Change:
+def _describe_role_change(command: PutRole | DeleteRole, find: Find) -> _RuleChange:
     noun = ROLE_PREFIX + str(command.name)
     old = find(noun) or {"policies": [], "revision": 0}
-    before = _without_denials(_held(old["policies"], find))
-    after = _held(command.policies, find) if isinstance(command, PutRole) else ()
-    return _Change(noun, old["revision"], before, after)
+    before = _convert_denials_to_grants(_collect_policy_rules(old["policies"], find))
+    after = _collect_policy_rules(command.policies, find) if isinstance(command, PutRole) else ()
+    return _RuleChange(noun, old["revision"], before, after)
 
 
-def _of_token(command: PutToken | DeleteToken, find: Find) -> _Change:
+def _describe_token_change(command: PutToken | DeleteToken, find: Find) -> _RuleChange:
     name = command.name if isinstance(command, PutToken) else ""
-    found = find(TOKEN_PREFIX + str(command.accessor))
-    old = found or {"name": name, "policies": [], "revision": 0}
-    before = _opened(old["policies"], old.get("roles", []), find)
-    after = _opened(command.policies, command.roles, find) if isinstance(command, PutToken) else ()
-    return _Change(TOKEN_PREFIX + str(old["name"]), old["revision"], before, after)
+    row = find(TOKEN_PREFIX + str(command.accessor))
+    old = row or {"name": name, "policies": [], "revision": 0}
+    before = _collect_token_rules(old["policies"], old.get("roles", []), find)
+    after = (
+        _collect_token_rules(command.policies, command.roles, find)
+        if isinstance(command, PutToken)
+        else ()
+    )
+    return _RuleChange(TOKEN_PREFIX + str(old["name"]), old["revision"], before, after)
 
 
-def _bound(command: _Put | _Delete, noun: str, seen: int) -> Command:
-    """The command for the row at revision `seen` only: another one was not judged."""
-    if command.expect not in (None, seen):
+def _pin_to_revision(command: _Put | _Delete, noun: str, revision: int) -> Command:
+    """Make the command conditional on `revision`, the only one that was checked."""
+    if command.expect not in (None, revision):
         raise CommandRejected(
-            "conflict", f"{label('acl', noun)} is at revision {seen}, not at {command.expect}"
+            "conflict", f"{label('acl', noun)} is at revision {revision}, not at {command.expect}"
         )
-    return replace(command, expect=seen)
+    return replace(command, expect=revision)
 
 
-def _without_denials(rules: Iterable[Rule]) -> list[Rule]:
-    """What a policy or role denied counts too: without that somebody may do more than before."""
+def _convert_denials_to_grants(rules: Iterable[Rule]) -> list[Rule]:
+    """Treat deny rules as allow rules, because removing a denial grants a permission."""
     return [replace(rule, effect="allow") for rule in rules]
 
 
-def _new_rules(command: PutPolicy) -> tuple[Rule, ...]:
+def _parse_new_rules(command: PutPolicy) -> tuple[Rule, ...]:
     try:
         return rules_of(
             checked_rule(f"policy {command.name}, rule {i}", rule)
@@ -156,44 +174,44 @@ def _new_rules(command: PutPolicy) -> tuple[Rule, ...]:
         raise CommandRejected(refusal.reason, refusal.message) from refusal
 
 
-def _opened(policies: Iterable[str], roles: Iterable[str], find: Find) -> list[Rule]:
-    """All rules of a token, those of its roles included."""
-    by_role = [_row(ROLE_PREFIX, role, find)["policies"] for role in _unique(roles)]
-    return _held([*policies, *chain.from_iterable(by_role)], find)
+def _collect_token_rules(policies: Iterable[str], roles: Iterable[str], find: Find) -> list[Rule]:
+    """Return all rules of a token, including those of its roles."""
+    by_role = [_require_row(ROLE_PREFIX, role, find)["policies"] for role in _deduplicate(roles)]
+    return _collect_policy_rules([*policies, *chain.from_iterable(by_role)], find)
 
 
-def _held(policies: Iterable[str], find: Find) -> list[Rule]:
-    """All rules of these policies."""
-    rows = (_row(POLICY_PREFIX, name, find) for name in _unique(policies))
+def _collect_policy_rules(policies: Iterable[str], find: Find) -> list[Rule]:
+    """Return the distinct rules of the named policies."""
+    rows = (_require_row(POLICY_PREFIX, name, find) for name in _deduplicate(policies))
     return [*dict.fromkeys(rule for row in rows for rule in rules_of(row["rules"]))]
 
 
-def _unique(names: Iterable[str]) -> Iterable[str]:
+def _deduplicate(names: Iterable[str]) -> Iterable[str]:
     """Drop repeated names: each would load all the rules behind it again."""
     return dict.fromkeys(map(str, names))
 
 
-def _row(prefix: str, name: str, find: Find) -> dict[str, Any]:
+def _require_row(prefix: str, name: str, find: Find) -> dict[str, Any]:
     row = find(f"{prefix}{name}")
     if row is None:
         raise CommandRejected("invalid", f"{label('acl', f'{prefix}{name}'[:60])} does not exist")
     return row
 
 
-def _covers(wide: Rule, narrow: Rule) -> bool:
-    """True when `wide` certainly says something about all that `narrow` does."""
+def _rule_covers(wide: Rule, narrow: Rule) -> bool:
+    """Return whether `wide` certainly matches every request that `narrow` matches."""
     return (
         wide.resource in ("*", narrow.resource)
         and ("*" in wide.actions or set(narrow.actions) <= set(wide.actions))
-        and _name_within(narrow.name, wide.name)
+        and _is_glob_subset(narrow.name, wide.name)
     )
 
 
-def _name_within(narrow: str, wide: str) -> bool:
-    """True when every name that fits `narrow` fits `wide`.
+def _is_glob_subset(narrow: str, wide: str) -> bool:
+    """Return whether every name that matches the glob `narrow` also matches `wide`.
 
-    A glob of * and ? fits, read as text, a glob of literals and * only if the latter's * take in
-    all of its wild parts. So other globs must be equal.
+    Read as plain text, a glob with * and ? matches a glob of literals and * only if the latter's *
+    absorb all of its wildcards. Globs of any other form must be equal.
     """
     if wide in ("*", narrow):
         return True
@@ -201,8 +219,8 @@ def _name_within(narrow: str, wide: str) -> bool:
     return comparable and fnmatchcase(narrow, wide)
 
 
-def _overlap(one: Rule, other: Rule) -> bool:
-    """False when no call is certainly meant by both."""
+def _may_overlap(one: Rule, other: Rule) -> bool:
+    """Return whether two rules may match the same request. False means they certainly cannot."""
     return (
         ("*" in (one.resource, other.resource) or one.resource == other.resource)
         and bool({"*"} & {*one.actions, *other.actions} or set(one.actions) & set(other.actions))

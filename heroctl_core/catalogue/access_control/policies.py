@@ -1,4 +1,4 @@
-"""Policies, and roles: named lists of policies."""
+"""Services for policies and for roles, which are named lists of policies."""
 
 from __future__ import annotations
 
@@ -21,30 +21,31 @@ from ..values import check_expect, check_new_name, check_typed, invalid
 from ..writes import writing
 from .authorization import OPERATOR, Actor, check_right
 
-_NEEDED: Final = frozenset({"actions", "name", "resource"})
+_REQUIRED_FIELDS: Final = frozenset({"actions", "name", "resource"})
 _ROW_ACTIONS: Final = frozenset({"*", "delete", "list", "read", "write"})
-_ACTIONS: Final = {  # of resources that have others
+_ACTIONS: Final = {  # The resource types whose actions differ from the default.
     "*": ACTIONS,
     "job": _ROW_ACTIONS | {"status"},
     "node": _ROW_ACTIONS | {"status"},
     "snapshot": frozenset({"*", "read", "restore", "save"}),
 }
-_RULE_FIELDS: Final = _NEEDED | {"effect"}
+_RULE_FIELDS: Final = _REQUIRED_FIELDS | {"effect"}
 
 
 class Rights(Resource[V]):
-    """Policies, roles or tokens."""
+    """The base class of the policy, role and token services."""
 
     right, table = "acl", "acl"
 
     def _write(self, command: Command, actor: Actor, request_id: bytes | str | None) -> Written:
-        if not actor.operator:  # judged by this node's rows (grants.py), so they must be new
+        # The checks in grants.py use this node's rows, which must be current.
+        if not actor.operator:
             self._reader.barrier("linearizable")
         return super()._write(command, actor, request_id)
 
 
 class Policies(Rights[Policy]):
-    """Puts, gets, lists and deletes policies; one that a role or a token uses stays. Any thread."""
+    """Access policies. One that a role or token uses cannot be deleted. Thread-safe."""
 
     noun, collection, prefix = "policy", "policies", POLICY_PREFIX
     deletion, value = DeletePolicy, Policy
@@ -53,13 +54,25 @@ class Policies(Rights[Policy]):
     def put_command(
         name: str, rules: Iterable[Rule | Mapping[str, Any]], *, expect: int | None = None
     ) -> Command:
-        """The validated command, for submit."""
+        """Build the command that writes a policy, for use with `submit`.
+
+        Args:
+            name: The name of the policy.
+            rules: The rules, as `Rule` objects or mappings. `effect` defaults to "allow".
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+
+        Returns:
+            The command. Nothing is written until it is submitted.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_new_name("policy", name)
         check_expect(expect)
         if isinstance(rules, str | bytes | Mapping) or not isinstance(rules, Iterable):
             raise invalid(f"rules of policy {name} must be a list")
-        place = f"policy {name}, rule"
-        checked = [_rule_fields(f"{place} {i}", rule) for i, rule in enumerate(rules, 1)]
+        field = f"policy {name}, rule"
+        checked = [_normalize_rule(f"{field} {i}", rule) for i, rule in enumerate(rules, 1)]
         return PutPolicy(name, checked, expect)
 
     @writing
@@ -72,23 +85,47 @@ class Policies(Rights[Policy]):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Writes a policy; `effect` of a rule may be left out: allow."""
+        """Create or replace a policy.
+
+        Args:
+            name: The name of the policy.
+            rules: The rules, as `Rule` objects or mappings. `effect` defaults to "allow".
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+        """
         check_right(actor, "write", "acl", as_text(name))
         return self._write(self.put_command(name, rules, expect=expect), actor, request_id)
 
     def of_row(self, name: str, fields: Fields) -> Policy:
+        """Build the policy called `name` from the decoded `fields` of its row."""
         return value_of(Policy, {**fields, "name": name, "rules": rules_of(fields["rules"])})
 
 
 class Roles(Rights[Role]):
-    """Puts, gets, lists and deletes roles; one that a token uses stays. Any thread."""
+    """Roles, which group policies. One that a token uses cannot be deleted. Thread-safe."""
 
     noun, collection, prefix = "role", "roles", ROLE_PREFIX
     deletion, value = DeleteRole, Role
 
     @staticmethod
     def put_command(name: str, policies: Iterable[str], *, expect: int | None = None) -> Command:
-        """The validated command, for submit."""
+        """Build the command that writes a role, for use with `submit`.
+
+        Args:
+            name: The name of the role.
+            policies: The names of its policies, which must all exist.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+
+        Returns:
+            The command. Nothing is written until it is submitted.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_new_name("role", name)
         check_expect(expect)
         return PutRole(name, names(f"policies of role {name}", policies), expect)
@@ -103,48 +140,63 @@ class Roles(Rights[Role]):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Writes a role; all its policies exist."""
+        """Create or replace a role.
+
+        Args:
+            name: The name of the role.
+            policies: The names of its policies, which must all exist.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+        """
         check_right(actor, "write", "acl", as_text(name))
         return self._write(self.put_command(name, policies, expect=expect), actor, request_id)
 
     def of_row(self, name: str, fields: Fields) -> Role:
+        """Build the role called `name` from the decoded `fields` of its row."""
         return value_of(Role, {**fields, "name": name, "policies": tuple(fields["policies"])})
 
 
-def names(place: str, given: Iterable[str]) -> list[str]:
-    """The names; CommandRejected invalid for what is no list of names."""
+def names(field: str, given: Iterable[str]) -> list[str]:
+    """Return `given` as a list of valid names, or raise CommandRejected."""
     if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
-        raise invalid(f"{place} must be a list")
-    found = list(given)
-    for name in found:
-        if (fault := name_fault(name)) is not None:
-            raise invalid(f"{place}: {as_text(name)[:40]!r} {fault}")
-    return found
+        raise invalid(f"{field} must be a list")
+    result = list(given)
+    for name in result:
+        if (problem := name_fault(name)) is not None:
+            raise invalid(f"{field}: {as_text(name)[:40]!r} {problem}")
+    return result
 
 
-def _rule_fields(place: str, rule: Rule | Mapping[str, Any]) -> dict[str, Any]:
-    """The four fields that the command carries; their values are the state's to check."""
+def _normalize_rule(field: str, rule: Rule | Mapping[str, Any]) -> dict[str, Any]:
+    """Return the four fields of a rule. The state machine validates their values."""
     if isinstance(rule, Rule):
         rule = rule.to_json()
     if not isinstance(rule, Mapping):
-        raise invalid(f"{place} is {type_of(rule)}, not a map")
+        raise invalid(f"{field} is {type_of(rule)}, not a map")
     unknown = sorted(as_text(key) for key in set(rule) - _RULE_FIELDS)
     if unknown:
         allowed = ", ".join(sorted(_RULE_FIELDS))
-        raise invalid(f"{place} has the unknown field {unknown[0]}, allowed: {allowed}")
-    if _NEEDED - set(rule):
-        raise invalid(f"{place} must have the fields {', '.join(sorted(_NEEDED))}")
-    check_typed(f"{place}: name", rule["name"])
+        raise invalid(f"{field} has the unknown field {unknown[0]}, allowed: {allowed}")
+    if _REQUIRED_FIELDS - set(rule):
+        raise invalid(f"{field} must have the fields {', '.join(sorted(_REQUIRED_FIELDS))}")
+    check_typed(f"{field}: name", rule["name"])
     if rule.get("effect") == "deny":
-        _check_actions(place, as_text(rule["resource"]), rule["actions"])
+        _check_actions(field, as_text(rule["resource"]), rule["actions"])
     return {"effect": "allow", **rule}
 
 
-def _check_actions(place: str, resource: str, actions: object) -> None:
-    """Refuses to deny a known action that the resource does not have: it would protect nothing. To
-    allow one is harmless. Not the state's to check: policies of before must still apply."""
+def _check_actions(field: str, resource: str, actions: object) -> None:
+    """Reject a deny rule for an action that the resource lacks, since it protects nothing.
+
+    Allowing such an action is harmless. The state machine cannot make this check, because older
+    policies must still apply.
+    """
     allowed = _ACTIONS.get(resource, _ROW_ACTIONS)
     for action in sorted(ACTIONS - allowed):
         if isinstance(actions, list | tuple) and action in actions:
-            told = ", ".join(sorted(allowed))
-            raise invalid(f"{place}: {resource} has no action {action}; allowed: {told}")
+            choices = ", ".join(sorted(allowed))
+            raise invalid(f"{field}: {resource} has no action {action}; allowed: {choices}")

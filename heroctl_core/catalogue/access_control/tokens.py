@@ -1,8 +1,8 @@
-"""Tokens: who may call over TCP.
+"""Tokens, which authenticate callers over TCP.
 
-A token's text is heroctl_ACCESSOR_SECRET. It is shown once; only sha256 of the secret is kept. The
-accessor follows from the token's name, so a name has one token, and two writers who make the same
-one at the same time meet in a conflict.
+A token's text has the form heroctl_ACCESSOR_SECRET. It is shown once, and only the SHA-256 of the
+secret is stored. The accessor is derived from the token's name, so each name has one token, and two
+writers that create it concurrently conflict.
 """
 
 from __future__ import annotations
@@ -34,12 +34,14 @@ from .authorization import LEADER, OPERATOR, Actor
 from .policies import Rights, names
 
 SECRET_BYTES: Final = 32
-_DELETED_AT_ONCE: Final = 500  # the log gets few entries of them
+_DELETE_BATCH_SIZE: Final = 500  # Batching keeps the number of log entries low.
 
 
 class Tokens(Rights[Token]):
-    """Puts, gets, lists and deletes tokens: a deleted one opens nothing any more on a node that has
-    applied that. Any thread."""
+    """Access tokens. Thread-safe.
+
+    A deleted token stops working on each node as soon as that node applies the deletion.
+    """
 
     noun, collection, prefix = "token", "tokens", TOKEN_PREFIX
     keyed_by_name = False
@@ -60,12 +62,28 @@ class Tokens(Rights[Token]):
         expires_ms: int | None = None,
         expect: int | None = None,
     ) -> tuple[Command, str | None]:
-        """The validated command, for submit, and the text of a token that it makes, which opens
-        nothing before. A conflict when somebody else writes the token after this look."""
+        """Build the command that creates or updates a token, for use with `submit`.
+
+        The command conflicts if another caller writes the token after this call.
+
+        Args:
+            name: The name of the token.
+            policies: The names of the token's policies.
+            roles: The names of the token's roles.
+            expires_ms: The expiry time in Unix milliseconds, or None for no expiry.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+
+        Returns:
+            The command, and the text of a new token or None for an existing one. The text works
+            only after the command has been applied.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_name("token", name)
         check_expect(expect)
         old = self._reader.find("acl", TOKEN_PREFIX + accessor_of(name), "stale")
-        return self._command(name, policies, roles, expires_ms, expect, old)
+        return self._build_put_command(name, policies, roles, expires_ms, expect, old)
 
     @writing
     def put(
@@ -79,27 +97,40 @@ class Tokens(Rights[Token]):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> TokenWritten:
-        """Makes the token of that name, or changes what the one that exists may do, and how long.
+        """Create a token, or replace the policies, roles and expiry of an existing one.
 
-        Only a new token has a text in the result. A token that somebody else made or changed in
-        between is a conflict.
+        Args:
+            name: The name of the token.
+            policies: The names of the token's policies.
+            roles: The names of the token's roles.
+            expires_ms: The expiry time in Unix milliseconds, or None for no expiry.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision and the accessor and, only for a new token, its text.
+
+        Raises:
+            CommandRejected: The token was written concurrently, or an earlier attempt created it
+                and its text is lost (`conflict`).
         """
-        self._check("write", name, expect, actor)
+        self._check_write("write", name, expect, actor)
         old = self._reader.find("acl", TOKEN_PREFIX + accessor_of(name), "linearizable")
-        command, text = self._command(name, policies, roles, expires_ms, expect, old)
-        with self._named(name):
-            written = self._write(command, actor, request_id)
-        made_before = old is not None and old["created_revision"] == written.revision
-        if made_before or (text is not None and not self._has(name, command.secret_hash)):
-            # A retry gets the outcome of its first try, which had another secret.
+        command, text = self._build_put_command(name, policies, roles, expires_ms, expect, old)
+        with self._use_name_in_errors(name):
+            result = self._write(command, actor, request_id)
+        is_retry = old is not None and old["created_revision"] == result.revision
+        if is_retry or (text is not None and not self._has_secret_hash(name, command.secret_hash)):
+            # A retry gets the outcome of the first attempt, which used a different secret.
             raise CommandRejected(
                 "conflict",
-                f"token {name} was made by an earlier try, its text is lost",
-                hint="delete the token and make it again",
+                f"token {name} was created by an earlier attempt, and its text is lost",
+                hint="delete the token and create it again",
             )
-        return TokenWritten(written.revision, command.accessor, text)
+        return TokenWritten(result.revision, command.accessor, text)
 
-    def _command(
+    def _build_put_command(
         self,
         name: str,
         policies: Iterable[str],
@@ -108,38 +139,56 @@ class Tokens(Rights[Token]):
         expect: int | None,
         old: Fields | None,
     ) -> tuple[PutToken, str | None]:
-        """The command that changes `old`, or makes a token with a new text."""
-        held = names(f"policies of token {name}", policies), names(f"roles of token {name}", roles)
+        """Return the command that updates `old` or creates a token, and the new text, if any."""
+        grants = (
+            names(f"policies of token {name}", policies),
+            names(f"roles of token {name}", roles),
+        )
         accessor, text = accessor_of(name), None
         if old is None:
             check_new_name("token", name)
-            secret_hash, text = self._new_secret(accessor)
+            secret_hash, text = self._generate_secret(accessor)
         else:
             secret_hash = old["secret_hash"]
         if expect is None:
             expect = old["revision"] if old else 0
-        return PutToken(accessor, name, secret_hash, held[0], expires_ms, expect, held[1]), text
+        return PutToken(accessor, name, secret_hash, grants[0], expires_ms, expect, grants[1]), text
 
     def put_first(self, *, revoke: bool, actor: Actor) -> TokenWritten:
-        """The first token, with a policy that allows everything; with `revoke` in place of all
-        others. Without it a second time is a conflict, also for one of two who ask at once."""
+        """Create the bootstrap token, with a policy that allows everything.
+
+        Args:
+            revoke: Revoke all other tokens.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The new token, including its text.
+
+        Raises:
+            CommandRejected: `revoke` is false and another call came first, even a concurrent one
+                (`conflict`).
+        """
         accessor = accessor_of(BOOTSTRAP)
-        secret_hash, text = self._new_secret(accessor)
-        written = self._write(Bootstrap(accessor, secret_hash, revoke), actor, None)
-        return TokenWritten(written.revision, accessor, text)
+        secret_hash, text = self._generate_secret(accessor)
+        result = self._write(Bootstrap(accessor, secret_hash, revoke), actor, None)
+        return TokenWritten(result.revision, accessor, text)
 
     def expire(self, before_ms: int) -> None:
-        """Drops the tokens that expired at `before_ms` or earlier; one that is changed meanwhile
-        stays. Only the leader's own work calls this."""
+        """Delete the tokens that expired at or before `before_ms`.
 
-        def deletion(key: str, row: bytes) -> DeleteToken | None:
+        A token that changes concurrently is kept. Only the leader's maintenance calls this.
+        """
+
+        def build_deletion(key: str, row: bytes) -> DeleteToken | None:
             fields = unpack(row)
             if fields["expires_ms"] is None or fields["expires_ms"] > before_ms:
                 return None
             return DeleteToken(key.removeprefix(TOKEN_PREFIX), fields["revision"])
 
-        found = iter(self._reader.page("acl", TOKEN_PREFIX, None, None, "stale", deletion))
-        while batch := list(islice(found, _DELETED_AT_ONCE)):
+        deletions = iter(
+            self._reader.page("acl", TOKEN_PREFIX, None, None, "stale", build_deletion)
+        )
+        while batch := list(islice(deletions, _DELETE_BATCH_SIZE)):
             for future in [self._writer.submit(command, LEADER) for command in batch]:
                 try:
                     written(future.result())
@@ -158,9 +207,18 @@ class Tokens(Rights[Token]):
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
     ) -> builtins.list[Token]:
-        """Those that the actor may see, by name, behind the name `after`."""
+        """Return the tokens that the actor may see, sorted by name.
+
+        Args:
+            prefix: Return only names that start with this prefix.
+            labels: Must be empty, because tokens have no labels.
+            limit: The maximum number of results, or None for all.
+            after: Return only names that sort after this one.
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller whose permissions are checked.
+        """
         may_list(actor, "acl")
-        self._selector(labels)
+        self._parse_selector(labels)
         check_page(prefix, after, limit)
         view = self._reader.view(consistency)
         index = self._index_by_name(view)
@@ -184,33 +242,34 @@ class Tokens(Rights[Token]):
             self._by_name = view.fingerprint("acl"), index
         return index
 
-    def _id(self, name: str) -> str:
+    def _to_row_id(self, name: str) -> str:
         return accessor_of(name)
 
     def name_of(self, key: str, row: bytes) -> str:
-        """In the row: keys have the accessor."""
+        """Return the token's name from its stored `row`, since `key` has only the accessor."""
         return str(unpack(row)["name"])
 
     def of_row(self, name: str, fields: Fields) -> Token:
-        held = {kind: tuple(fields.get(kind, ())) for kind in ("policies", "roles")}
-        return value_of(Token, {**fields, **held, "accessor": accessor_of(name)})
+        """Build the token called `name` from the decoded `fields` of its row."""
+        grants = {kind: tuple(fields.get(kind, ())) for kind in ("policies", "roles")}
+        return value_of(Token, {**fields, **grants, "accessor": accessor_of(name)})
 
-    def _new_secret(self, accessor: str) -> tuple[bytes, str]:
-        """The hash that is kept, and the text that is shown."""
+    def _generate_secret(self, accessor: str) -> tuple[bytes, str]:
+        """Generate a secret, and return its hash for storage and the token's text."""
         secret = self._entropy(SECRET_BYTES)
         return sha256(secret).digest(), token_text(accessor, secret)
 
-    def _has(self, name: str, secret_hash: bytes) -> bool:
-        """Whether the text with that secret opens something."""
+    def _has_secret_hash(self, name: str, secret_hash: bytes) -> bool:
+        """Return whether the stored token has this secret hash."""
         fields = self._reader.find("acl", TOKEN_PREFIX + accessor_of(name), "stale")
         return fields is not None and fields["secret_hash"] == secret_hash
 
 
 def accessor_of(name: str) -> str:
-    """The accessor of the token of that name: 16 hex digits."""
+    """Derive a token's accessor, 16 hex digits, from its name."""
     return sha256(b"heroctl token " + name.encode()).hexdigest()[:16]
 
 
 def token_text(accessor: str, secret: bytes) -> str:
-    """What a user keeps and sends as bearer token."""
+    """Format the text that a user stores and sends as the bearer token."""
     return f"heroctl_{accessor}_{base64.urlsafe_b64encode(secret).decode().rstrip('=')}"

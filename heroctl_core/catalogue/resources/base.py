@@ -1,6 +1,6 @@
-"""What every kind of named resource has: get, list and delete; how a row becomes a value.
+"""Base classes that provide get, list and delete for every type of named resource.
 
-A kind adds its own put, and a value class whose fields are called like those of the row.
+A subclass adds its own `put`, and a value class whose fields have the same names as the row's.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ from .selectors import Term, terms_of
 
 
 class Listed(Generic[V]):
-    """Gets and lists the rows of one kind. Any thread."""
+    """Read access to the resources of one type. Thread-safe."""
 
-    noun: ClassVar[str]  # "job" in the message "job web does not exist"
-    right: ClassVar[str]  # the resource that rules name
+    noun: ClassVar[str]  # For example "job", as in "job web does not exist".
+    right: ClassVar[str]  # The resource type in policy rules.
     table: ClassVar[str]
-    collection: ClassVar[str]  # the table as users see it, as in jobs/web
-    prefix: ClassVar[str] = ""  # all keys in the table begin with it
+    collection: ClassVar[str]  # The table's public name, as in jobs/web.
+    prefix: ClassVar[str] = ""  # The prefix of this type's keys in the table.
     keyed_by_name: ClassVar[bool] = True
     value: type[V]
-    followers: Followers  # the catalogue's
+    followers: Followers  # Set by the catalogue.
 
     def __init__(self, writer: Writer, reader: Reader) -> None:
         self._writer = writer
@@ -47,9 +47,18 @@ class Listed(Generic[V]):
     def get(
         self, name: str, *, consistency: Consistency = "linearizable", actor: Actor = OPERATOR
     ) -> V:
-        """The one of that name; CommandRejected not_found."""
-        found = self.of_row(name, self._row(name, consistency, actor))
-        return self._completed([found], consistency)[0]
+        """Return the resource with the given name.
+
+        Args:
+            name: The name of the resource.
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller whose permissions are checked.
+
+        Raises:
+            CommandRejected: It does not exist (`not_found`).
+        """
+        resource = self.of_row(name, self._read_row(name, consistency, actor))
+        return self._add_live_fields([resource], consistency)[0]
 
     @reading
     def list(
@@ -62,8 +71,17 @@ class Listed(Generic[V]):
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
     ) -> builtins.list[V]:
-        """Those that the actor may see, by name, behind the name `after`, which have all of
-        `labels` or fit them as a selector: `team in (shop, web), tier != db`."""
+        """Return the resources that the actor may see, sorted by name.
+
+        Args:
+            prefix: Return only names that start with this prefix.
+            labels: Labels that must all match, or a selector such as `team in (shop, web), tier !=
+                db`.
+            limit: The maximum number of results, or None for all.
+            after: Return only names that sort after this one.
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller whose permissions are checked.
+        """
         return self.page(
             prefix, labels=labels, limit=limit, after=after, consistency=consistency, actor=actor
         )
@@ -81,19 +99,30 @@ class Listed(Generic[V]):
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
     ) -> builtins.list[V]:
-        """As `list`, or the last ones in front of the name `before`. `fits` gets the fields of each
-        row, and says whether it is wanted."""
+        """Return one page of resources, sorted by name, with backward paging and a custom filter.
+
+        Args:
+            prefix: Return only names that start with this prefix.
+            labels: Labels that must all match, or a selector such as `team in (shop, web), tier !=
+                db`.
+            limit: The maximum number of results, or None for all.
+            after: Return only names that sort after this one.
+            before: Return the last results that sort before this name.
+            fits: A filter that receives the fields of each row and returns whether to include it.
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller whose permissions are checked.
+        """
         may_list(actor, self.right)
         check_page(prefix, after, limit)
         check_type("before", before, str | None)
-        wanted = self._selector(labels)
+        terms = self._parse_selector(labels)
 
-        def make(key: str, row: bytes) -> V | None:
+        def decode_if_matching(key: str, row: bytes) -> V | None:
             name = key.removeprefix(self.prefix)
             if not actor.may_see(self.right, name):
                 return None
             fields = unpack(row)
-            if wanted and not all(term.fits(fields["labels"]) for term in wanted):
+            if terms and not all(term.fits(fields["labels"]) for term in terms):
                 return None
             if fits is not None and not fits(fields):
                 return None
@@ -101,73 +130,85 @@ class Listed(Generic[V]):
 
         start = None if after is None else self.prefix + after
         end = None if before is None else self.prefix + before
-        found = self._reader.page(
-            self.table, self.prefix + prefix, start, limit, consistency, make, end
+        resources = self._reader.page(
+            self.table, self.prefix + prefix, start, limit, consistency, decode_if_matching, end
         )
-        return self._completed(found, consistency)
+        return self._add_live_fields(resources, consistency)
 
     def follow(self) -> LocalCopy[V]:
-        """A local copy of all of them by name, which is kept right: for who reads the same rows all
-        the time. What is in no row is left out, as in a stale read, and values of secrets."""
+        """Return a local cache of all resources by name, which is updated in the background.
+
+        Use it for resources that are read constantly. It omits secret values and, like a stale
+        read, the fields that are not stored in rows. This blocks until the rows have been loaded.
+        Close the cache when you are done.
+        """
         return self.followers.follow(self, lambda value: value)
 
-    def _completed(self, found: builtins.list[V], _: Consistency) -> builtins.list[V]:
-        """What was found, with what is in no row."""
-        return found
+    def _add_live_fields(self, resources: builtins.list[V], _: Consistency) -> builtins.list[V]:
+        """Add the fields that are not stored in rows. By default there are none."""
+        return resources
 
-    def _selector(self, labels: Mapping[str, str] | str | None) -> tuple[Term, ...]:
-        """What the labels of a row must fit; UsageError for a kind that has none."""
+    def _parse_selector(self, labels: Mapping[str, str] | str | None) -> tuple[Term, ...]:
+        """Parse a label selector. Raise UsageError if this resource type has no labels."""
         if labels and "labels" not in self.value.__dataclass_fields__:
             raise UsageError(f"a {self.noun} has no labels")
         return terms_of(labels)
 
     def expectation(self, name: str, revision: int) -> Expectation:
-        """A part of a transaction: the row must be at that revision; 0: it must not exist."""
+        """Build a precondition on a resource's revision, for use in `transaction`.
+
+        Args:
+            name: The name of the resource.
+            revision: The revision that it must have, or 0 if it must not exist.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_name(self.noun, name)
         check_expect(revision)
-        return Expectation(self.table, self.prefix + self._id(name), revision)
+        return Expectation(self.table, self.prefix + self._to_row_id(name), revision)
 
-    def _row(self, name: str, consistency: Consistency, actor: Actor) -> Fields:
+    def _read_row(self, name: str, consistency: Consistency, actor: Actor) -> Fields:
         try:
             actor.check("read", self.right, name)
-            fields = self._reader.find(self.table, self.prefix + self._id(name), consistency)
+            fields = self._reader.find(self.table, self.prefix + self._to_row_id(name), consistency)
         except (AttributeError, TypeError, UnicodeEncodeError):
-            # Looked at only now: reads come in great numbers.
+            # Reads are a hot path, so the arguments are validated only after a failure.
             check_actor(actor)
             check_name(self.noun, name)
             raise
         if fields is None:
-            fault = typed_fault(name)  # who copied it does not see why
+            problem = typed_fault(name)  # A copied name may contain invisible characters.
             raise CommandRejected(
                 "not_found",
                 f"{self.noun} {name} does not exist",
-                hint=None if fault is None else f"the name {fault}",
+                hint=None if problem is None else f"the name {problem}",
             )
         return fields
 
-    def _id(self, name: str) -> str:
-        """What a key has behind its prefix."""
+    def _to_row_id(self, name: str) -> str:
+        """Return the part of a row's key that follows the prefix."""
         return name
 
     def name_of(self, key: str, row: bytes) -> str:
-        """The name of the row under a key."""
+        """Return the name of the resource that is stored as `row` under `key`."""
         return key.removeprefix(self.prefix)
 
     def may_see(self, actor: Actor, key: str, row: bytes) -> bool:
-        """Whether the actor may see the row in a list or a watch."""
+        """Return whether `actor` may see the stored `row` under `key` in a list or a watch."""
         return actor.may_see(self.right, self.name_of(key, row))
 
     def of_bytes(self, key: str, row: bytes) -> V:
-        """The value of a row as it is stored."""
+        """Decode the stored `row` under `key` into a resource."""
         return self.of_row(self.name_of(key, row), unpack(row))
 
     def of_row(self, name: str, fields: Fields) -> V:
-        """The value of a decoded row."""
+        """Build the resource called `name` from the decoded `fields` of its row."""
         return value_of(self.value, {**fields, "name": name})
 
 
 class Resource(Listed[V]):
-    """Gets, lists and deletes the rows of one kind. Any thread."""
+    """Get, list and delete for the resources of one type. Thread-safe."""
 
     deletion: ClassVar[type[Deletion | DeleteToken]]
 
@@ -180,32 +221,56 @@ class Resource(Listed[V]):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Drops the one of that name. CommandRejected not_found, and conflict while others need it
-        or when it is not at revision `expect`."""
-        self._check("delete", name, expect, actor)
-        with self._named(name):
-            return self._write(self.deletion(self._id(name), expect), actor, request_id)
+        """Delete the resource with the given name.
+
+        Args:
+            name: The name of the resource.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: It does not exist (`not_found`), or it is in use or not at revision
+                `expect` (`conflict`).
+        """
+        self._check_write("delete", name, expect, actor)
+        with self._use_name_in_errors(name):
+            return self._write(self.deletion(self._to_row_id(name), expect), actor, request_id)
 
     def delete_command(self, name: str, *, expect: int | None = None) -> Command:
-        """The validated command, for submit and transactions."""
+        """Build the command that deletes a resource, for `submit` or `transaction`.
+
+        Args:
+            name: The name of the resource.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+
+        Returns:
+            The command. Nothing is written until it is submitted.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_name(self.noun, name)
         check_expect(expect)
-        return self.deletion(self._id(name), expect)
+        return self.deletion(self._to_row_id(name), expect)
 
-    def _check(self, action: str, name: str, expect: int | None, actor: Actor) -> None:
-        """What is checked first in every write: the right, so that nobody learns more than that."""
+    def _check_write(self, action: str, name: str, expect: int | None, actor: Actor) -> None:
+        """Check the permission before the arguments, so that a denied caller learns nothing."""
         check_right(actor, action, self.right, as_text(name))
         check_name(self.noun, name)
         check_expect(expect)
 
     @contextmanager
-    def _named(self, name: str) -> Iterator[None]:
-        """Puts the name into a refusal: the state knows a token by its accessor only."""
+    def _use_name_in_errors(self, name: str) -> Iterator[None]:
+        """Replace the row id with the name in rejections, which know a token only by accessor."""
         try:
             yield
         except CommandRejected as error:
-            told = error.message.replace(self._id(name), name)
-            raise CommandRejected(error.reason, told, hint=error.hint) from error
+            message = error.message.replace(self._to_row_id(name), name)
+            raise CommandRejected(error.reason, message, hint=error.hint) from error
 
     def _write(self, command: Command, actor: Actor, request_id: bytes | str | None) -> Written:
         return self._writer.write(command, actor, request_id)

@@ -1,4 +1,4 @@
-"""Ingress routes: a host and path that lead to a port of a job."""
+"""Ingress routes, which map a host and path to a port of a job."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .base import Resource
 
 
 class Ingress(Resource[IngressRoute]):
-    """Puts, gets, lists and deletes ingress routes. Any thread."""
+    """Ingress routes: put, get, list and delete them. Thread-safe."""
 
     noun = right = table = collection = "ingress"
     deletion, value = DeleteIngress, IngressRoute
@@ -29,7 +29,23 @@ class Ingress(Resource[IngressRoute]):
         tls: bool = True,
         expect: int | None = None,
     ) -> Command:
-        """The validated command, for submit and transactions."""
+        """Build the command that writes an ingress route, for `submit` or `transaction`.
+
+        Args:
+            name: The name of the route.
+            host: The host name that the route matches.
+            job: The job that receives the traffic. It must exist.
+            port: The port of that job.
+            path: The URL path that the route matches.
+            tls: Whether the route uses TLS.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+
+        Returns:
+            The command. Nothing is written until it is submitted.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_new_name("ingress", name)
         check_expect(expect)
         check_typed(f"ingress {name}: host", host)
@@ -51,7 +67,22 @@ class Ingress(Resource[IngressRoute]):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Writes a route to a job that exists."""
+        """Create or replace an ingress route.
+
+        Args:
+            name: The name of the route.
+            host: The host name that the route matches.
+            job: The job that receives the traffic. It must exist.
+            port: The port of that job.
+            path: The URL path that the route matches.
+            tls: Whether the route uses TLS.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+        """
         check_right(actor, "write", "ingress", as_text(name))
         command = self.put_command(
             name, host=host, job=job, port=port, path=path, tls=tls, expect=expect

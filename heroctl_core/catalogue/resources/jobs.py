@@ -1,4 +1,4 @@
-"""Declared jobs: free-form specs under a name."""
+"""Job definitions, which are named, free-form specs."""
 
 from __future__ import annotations
 
@@ -25,19 +25,18 @@ from .versions import Versioned
 
 
 def lacks_copies(fields: Fields) -> bool:
-    """Whether the status of a row tells fewer copies as `running` than its spec wants as
-    `replicas`."""
+    """Return whether a job's status reports fewer `running` than its spec's `replicas`."""
     if "status" not in fields:
         return False
     decoded = dict(fields)
     for name in ("spec", "status"):
         decode_stored(decoded, name, is_map=True)
-    running, wanted = decoded["status"].get("running"), decoded["spec"].get("replicas")
-    return type(running) is int and type(wanted) is int and running < wanted
+    running, desired = decoded["status"].get("running"), decoded["spec"].get("replicas")
+    return type(running) is int and type(desired) is int and running < desired
 
 
 class Jobs(Versioned[Job]):
-    """Puts, gets, lists and deletes jobs; one that an ingress points at stays. Any thread."""
+    """Job definitions. A job that an ingress route uses cannot be deleted. Thread-safe."""
 
     noun = right = "job"
     table, deletion, value = "jobs", DeleteJob, Job
@@ -52,7 +51,20 @@ class Jobs(Versioned[Job]):
         labels: Mapping[str, str] | None = None,
         expect: int | None = None,
     ) -> Command:
-        """The validated command, for submit and transactions."""
+        """Build the command that writes a job, for `submit` or `transaction`.
+
+        Args:
+            name: The name of the job.
+            spec: Any mapping that JSON can represent.
+            labels: Labels for selecting the job in lists.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+
+        Returns:
+            The command. Nothing is written until it is submitted.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_new_name("job", name)
         check_expect(expect)
         labels = labels_of(f"job {name}", labels)
@@ -69,14 +81,37 @@ class Jobs(Versioned[Job]):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Writes a job: its whole spec and labels, in place of what was there."""
+        """Create a job, or replace its whole spec and its labels.
+
+        Args:
+            name: The name of the job.
+            spec: Any mapping that JSON can represent.
+            labels: Labels for selecting the job in lists.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+        """
         check_right(actor, "write", "job", as_text(name))
         command = self.put_command(name, spec, labels=labels, expect=expect)
         return self._write(command, actor, request_id)
 
     @staticmethod
     def status_command(name: str, status: Mapping[str, Any]) -> Command:
-        """The validated command, for submit."""
+        """Build the command that writes a job's status, for use with `submit`.
+
+        Args:
+            name: The name of the job.
+            status: Any mapping that JSON can represent.
+
+        Returns:
+            The command. Nothing is written until it is submitted.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_name("job", name)
         return PutJobStatus(name, json_map_bytes(f"status of job {name}", status))
 
@@ -89,12 +124,24 @@ class Jobs(Versioned[Job]):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Writes what was observed of a job, in place of what was there. The job's own revision
-        stays: who changes the spec meets no conflict because of it."""
+        """Replace the observed status of a job.
+
+        The job's own revision does not change, so this never conflicts with an update of the spec.
+
+        Args:
+            name: The name of the job.
+            status: Any mapping that JSON can represent.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+        """
         check_right(actor, "status", "job", as_text(name))
         return self._write(self.status_command(name, status), actor, request_id)
 
     def of_row(self, name: str, fields: Fields) -> Job:
+        """Build the job called `name` from the decoded `fields` of its row."""
         fields["name"] = name
         decode_stored(fields, "spec", is_map=True)
         if "status" in fields:

@@ -1,7 +1,7 @@
-"""Catalogued nodes: machines that carry jobs. Raft's members are another thing (status).
+"""The catalogue of machines that run jobs. These nodes are unrelated to Raft members.
 
-The agent of a machine sends heartbeats. When one was last heard is in the leader's memory; only a
-change of state is written. Who marks silent ones lost is in catalogue/maintenance.py.
+Each machine's agent sends heartbeats. The leader keeps their times in memory, and only changes of
+state are written to the log. catalogue/maintenance.py marks silent machines as lost.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from ..values import check_expect, check_new_name, check_typed, invalid, labels_
 from ..writes import Writer, writing
 from .base import Resource
 
-_WAIT_S: Final = 12.0  # the engine ends every question to the leader after 10 s
+_TIMEOUT_S: Final = 12.0  # The engine times out every request to the leader after 10 s.
 
 
 class Nodes(Resource[Node]):
-    """Puts, gets, lists and deletes catalogued nodes, and hears them. Any thread.
+    """The machines in the catalogue, and their heartbeats. Thread-safe.
 
-    When a node was last heard is asked of the leader, for which `get` and `list` may wait another
-    12 s."""
+    `get` and `list` ask the leader for the latest heartbeats, which can take another 12 s.
+    """
 
     noun = right = "node"
     table, deletion, value = "nodes", DeleteNode, Node
@@ -49,7 +49,21 @@ class Nodes(Resource[Node]):
         resources: Mapping[str, int | float] | None = None,
         expect: int | None = None,
     ) -> Command:
-        """The validated command, for submit and transactions."""
+        """Build the command that writes a machine, for `submit` or `transaction`.
+
+        Args:
+            name: The name of the machine.
+            address: The network address of the machine.
+            labels: Labels for selecting the machine in lists.
+            resources: The amount of each resource that the machine offers, by name.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+
+        Returns:
+            The command. Nothing is written until it is submitted.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_new_name("node", name)
         check_expect(expect)
         check_typed(f"node {name}: address", address)
@@ -70,7 +84,20 @@ class Nodes(Resource[Node]):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Writes a node: its address, labels and resources, in place of what was there."""
+        """Register a machine, or replace its address, labels and resources.
+
+        Args:
+            name: The name of the machine.
+            address: The network address of the machine.
+            labels: Labels for selecting the machine in lists.
+            resources: The amount of each resource that the machine offers, by name.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+        """
         check_right(actor, "write", "node", as_text(name))
         command = self.put_command(
             name, address=address, labels=labels, resources=resources, expect=expect
@@ -78,13 +105,23 @@ class Nodes(Resource[Node]):
         return self._write(command, actor, request_id)
 
     def heartbeat(self, name: str, *, ttl_s: int | None = None, actor: Actor = OPERATOR) -> None:
-        """Tells the cluster, through any node, that a machine lives; its agent calls this every ten
-        seconds or so. With `ttl_s` the machine is dropped from the catalogue when it was lost for
-        so long. Waits at most 12 s for the leader. Raises CommandRejected not_found for one that
-        has to be put first, and NotApplied when no leader heard it: the next heartbeat tells."""
-        self._check("status", name, None, actor)
+        """Report that a machine is alive. Its agent calls this about every ten seconds.
+
+        Any node accepts the call, and waits at most 12 s for the leader.
+
+        Args:
+            name: The name of the machine.
+            ttl_s: Delete the machine from the catalogue once it has been lost for this many
+                seconds.
+            actor: The caller whose permissions are checked.
+
+        Raises:
+            CommandRejected: The machine has not been registered with `put` (`not_found`).
+            NotApplied: No leader received the heartbeat. The next one makes up for it.
+        """
+        self._check_write("status", name, None, actor)
         if ttl_s is not None and (type(ttl_s) is not int or ttl_s < 1):
-            raise invalid(f"ttl_s is {quote(ttl_s)}, not a number from 1")
+            raise invalid(f"ttl_s is {quote(ttl_s)}, not a positive integer")
         row = self._reader.find(self.table, name, "linearizable")
         if row is None:
             raise CommandRejected(
@@ -92,14 +129,15 @@ class Nodes(Resource[Node]):
                 f"node {name} does not exist",
                 hint="register it first: heroctl node put -f FILE",
             )
-        was = row.get("state")
-        if (was, row.get("ttl_s")) != ("ready", ttl_s):
-            # First: when this is in the log every voter knows what a heartbeat is.
-            self._write(PutNodeState(name, "ready", was, ttl_s), actor, None)
+        previous_state = row.get("state")
+        if (previous_state, row.get("ttl_s")) != ("ready", ttl_s):
+            # Write the state first: once it is in the log, every voter is known to support
+            # heartbeats.
+            self._write(PutNodeState(name, "ready", previous_state, ttl_s), actor, None)
         ask_leader(self._replicator, name)
 
-    def _completed(self, nodes: list[Node], consistency: Consistency) -> list[Node]:
-        """The nodes with their last heartbeats, when the leader can be asked and there are any."""
+    def _add_live_fields(self, nodes: list[Node], consistency: Consistency) -> list[Node]:
+        """Add each machine's last heartbeat time from the leader, unless the read is stale."""
         if consistency == "stale" or not any(node.state for node in nodes):
             return nodes
         ages, now_ms = self.ages(), self._replicator.time_ms()
@@ -111,16 +149,19 @@ class Nodes(Resource[Node]):
         ]
 
     def ages(self) -> Mapping[str, float]:
-        """Seconds since the leader heard each node; for the cluster's own work."""
+        """Ask the leader for the seconds since each machine's last heartbeat. For internal use."""
         return ask_leader(self._replicator).ages
 
 
 def ask_leader(replicator: Replicator, node: str = "") -> Heard:
-    """What the leader heard of the nodes; with a name it hears that one. NotApplied when nobody
-    answers."""
+    """Send a heartbeat for `node`, if given, and return the leader's heartbeat ages.
+
+    Raises:
+        NotApplied: No leader responded.
+    """
     try:
-        return replicator.heartbeat(node).result(_WAIT_S)
+        return replicator.heartbeat(node).result(_TIMEOUT_S)
     except TimeoutError as error:
-        raise NoLeader(f"no answer of the leader within {_WAIT_S:g} s") from error
-    except OutcomeUnknown as error:  # to ask again does no harm, whatever became of it
+        raise NoLeader(f"the leader did not respond within {_TIMEOUT_S:g} s") from error
+    except OutcomeUnknown as error:  # A heartbeat is safe to repeat, whatever its outcome was.
         raise NoLeader(error.message) from error

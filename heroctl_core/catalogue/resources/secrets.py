@@ -1,4 +1,7 @@
-"""Stored secrets: sealed here, before they are proposed; log, wire and archive hold cipher text."""
+"""Secrets, which are encrypted before they are proposed.
+
+The log, the network and archives carry only ciphertext.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ from .versions import Versioned
 
 
 class Secrets(Versioned[Secret]):
-    """Puts, gets, lists and deletes secrets; a list has no values. Any thread."""
+    """Encrypted secrets: put, get, list and delete them. Lists omit the values. Thread-safe."""
 
     noun = right = "secret"
     table, deletion, value = "secrets", DeleteSecret, Secret
@@ -31,7 +34,7 @@ class Secrets(Versioned[Secret]):
 
     def __init__(self, writer: Writer, reader: Reader, seals: Callable[[], Keyring]) -> None:
         super().__init__(writer, reader)
-        self._seals = seals
+        self._get_keyring = seals
 
     def put_command(
         self,
@@ -42,8 +45,21 @@ class Secrets(Versioned[Secret]):
         expect: int | None = None,
         actor: Actor = OPERATOR,
     ) -> Command:
-        """The validated command with the sealed value, for submit by `actor`, and transactions."""
-        # First: the first secret makes the keyring.
+        """Encrypt a secret and build the command that writes it, for `submit` or `transaction`.
+
+        The first secret of a cluster also creates the keyring, which waits for a quorum.
+
+        Args:
+            name: The name of the secret.
+            value: The secret value. Text is encoded as UTF-8.
+            metadata: Text fields that are stored with the secret and shown in lists.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            actor: The caller who will submit the command.
+
+        Raises:
+            CommandRejected: The actor lacks permission, or an argument is invalid or too large.
+        """
+        # Check the permission first, because the first secret creates the keyring.
         check_right(actor, "write", "secret", as_text(name))
         check_new_name("secret", name)
         check_expect(expect)
@@ -51,7 +67,7 @@ class Secrets(Versioned[Secret]):
         try:
             plain = value.encode() if isinstance(value, str) else value
         except UnicodeEncodeError:
-            raise invalid(f"value of secret {name} is not UTF-8: give its bytes") from None
+            raise invalid(f"value of secret {name} is not UTF-8: pass it as bytes") from None
         if not isinstance(plain, bytes):
             raise invalid(f"value of secret {name} is {type_of(plain)}, not text or bytes")
         if len(plain) > limits.ROW_BYTES:
@@ -59,7 +75,7 @@ class Secrets(Versioned[Secret]):
                 "too_large",
                 f"value of secret {name} has {len(plain)} bytes, the limit is {limits.ROW_BYTES}",
             )
-        return PutSecret(name, self._sealed(name, plain, actor), metadata, expect)
+        return PutSecret(name, self._seal_value(name, plain, actor), metadata, expect)
 
     @writing
     def put(
@@ -72,7 +88,19 @@ class Secrets(Versioned[Secret]):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Seals and writes a secret: its value and metadata, in place of what was there."""
+        """Encrypt and store a secret, replacing its value and its metadata.
+
+        Args:
+            name: The name of the secret.
+            value: The secret value. Text is encoded as UTF-8.
+            metadata: Text fields that are stored with the secret and shown in lists.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+        """
         command = self.put_command(name, value, metadata=metadata, expect=expect, actor=actor)
         return self._write(command, actor, request_id)
 
@@ -85,17 +113,33 @@ class Secrets(Versioned[Secret]):
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
     ) -> Secret:
-        """The secret with its value, that of a former version too; CommandRejected not_found."""
-        fields = self._version(name, version, consistency, actor)
-        return replace(self.of_row(name, fields), value=self._seals().open(name, fields["sealed"]))
+        """Return a secret with its decrypted value.
 
-    def _sealed(self, name: str, value: bytes, actor: Actor) -> bytes:
-        """The cipher text that is there if it holds the same value, so that a put which changes
-        nothing makes no new version. Not for who may not read it: a guess would be confirmed."""
-        seals, fields = self._seals(), self._reader.find("secrets", name, "stale")
+        Args:
+            name: The name of the secret.
+            version: An earlier version, or None for the current one.
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller whose permissions are checked.
+
+        Raises:
+            CommandRejected: The secret or the version does not exist (`not_found`).
+        """
+        fields = self._read_version(name, version, consistency, actor)
+        return replace(
+            self.of_row(name, fields), value=self._get_keyring().open(name, fields["sealed"])
+        )
+
+    def _seal_value(self, name: str, value: bytes, actor: Actor) -> bytes:
+        """Encrypt a value, reusing the stored ciphertext if the value is unchanged.
+
+        A put that changes nothing then creates no new version. The ciphertext is not reused for an
+        actor who may not read the secret, because that would confirm a guess.
+        """
+        keyring, fields = self._get_keyring(), self._reader.find("secrets", name, "stale")
         if fields is not None and actor.may("read", "secret", name):
-            there: bytes = fields["sealed"]
-            with suppress(ArchiveError):  # it does not open: this put mends it
-                if seals.open(name, there) == value:
-                    return there
-        return seals.seal(name, value)
+            stored: bytes = fields["sealed"]
+            # The stored value cannot be decrypted; this put repairs it.
+            with suppress(ArchiveError):
+                if keyring.open(name, stored) == value:
+                    return stored
+        return keyring.seal(name, value)

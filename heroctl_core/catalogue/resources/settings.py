@@ -1,4 +1,4 @@
-"""Settings: the configuration of services, as JSON values under a name."""
+"""Settings, which store the configuration of services as named JSON values."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .versions import Versioned
 
 
 class Settings(Versioned[Setting]):
-    """Puts, gets, lists and deletes settings. Any thread."""
+    """Configuration values: put, get, list and delete them. Thread-safe."""
 
     noun = right = "setting"
     table, deletion, value = SETTINGS, DeleteSetting, Setting
@@ -27,7 +27,19 @@ class Settings(Versioned[Setting]):
 
     @staticmethod
     def put_command(name: str, value: Any, *, expect: int | None = None) -> Command:
-        """The validated command, for submit and transactions."""
+        """Build the command that writes a setting, for `submit` or `transaction`.
+
+        Args:
+            name: The name of the setting.
+            value: Any value that JSON can represent, including None.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+
+        Returns:
+            The command. Nothing is written until it is submitted.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_new_name("setting", name)
         check_expect(expect)
         return PutSetting(name, json_bytes(f"value of setting {name}", value), expect)
@@ -42,11 +54,23 @@ class Settings(Versioned[Setting]):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Writes a setting: a map, a list, a text, a number, true, false or None."""
+        """Create or replace a setting.
+
+        Args:
+            name: The name of the setting.
+            value: Any value that JSON can represent, including None.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+        """
         check_right(actor, "write", "setting", as_text(name))
         return self._write(self.put_command(name, value, expect=expect), actor, request_id)
 
     def of_row(self, name: str, fields: Fields) -> Setting:
+        """Build the setting called `name` from the decoded `fields` of its row."""
         fields = {**fields, "name": name}
         decode_stored(fields, "value", is_map=False)
         return value_of(Setting, fields)

@@ -1,5 +1,4 @@
-"""What jobs, secrets and settings have beyond other resources: former versions, to look at and go
-back to."""
+"""Version history and rollback for jobs, secrets and settings."""
 
 from __future__ import annotations
 
@@ -22,7 +21,7 @@ from .base import Resource
 
 
 class Versioned(Resource[V]):
-    """A kind whose rows keep their last versions. Any thread."""
+    """A resource type that keeps the most recent versions of each row. Thread-safe."""
 
     reversion: ClassVar[type[c.RevertJob | c.RevertSecret | c.RevertSetting]]
 
@@ -35,27 +34,53 @@ class Versioned(Resource[V]):
         consistency: Consistency = "linearizable",
         actor: Actor = OPERATOR,
     ) -> V:
-        """The one of that name, as it is or as it was in a former version; CommandRejected
-        not_found."""
-        return self.of_row(name, self._version(name, version, consistency, actor))
+        """Return the current or an earlier version of a resource.
+
+        Args:
+            name: The name of the resource.
+            version: An earlier version, or None for the current one.
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller whose permissions are checked.
+
+        Raises:
+            CommandRejected: The resource or the version does not exist (`not_found`).
+        """
+        return self.of_row(name, self._read_version(name, version, consistency, actor))
 
     @reading
     def history(
         self, name: str, *, consistency: Consistency = "linearizable", actor: Actor = OPERATOR
     ) -> builtins.list[V]:
-        """The versions that are kept, the present one first. Secrets are without their values."""
-        fields = self._row(name, consistency, actor)
-        return [self.of_row(name, each) for each in _versions(fields)]
+        """Return the retained versions of a resource, newest first. Secret values are omitted.
+
+        Args:
+            name: The name of the resource.
+            consistency: "linearizable", or "stale" to read the node's local state.
+            actor: The caller whose permissions are checked.
+        """
+        fields = self._read_row(name, consistency, actor)
+        return [self.of_row(name, version_fields) for version_fields in _list_versions(fields)]
 
     def revert_command(
         self, name: str, *, to: int | None = None, expect: int | None = None
     ) -> Command:
-        """The validated command, for submit; without `expect` it goes back from what this node has
-        now."""
+        """Build the command that restores an earlier version, for use with `submit`.
+
+        Args:
+            name: The name of the resource.
+            to: The version to restore, or None for the previous one.
+            expect: The revision that the row must have. It defaults to the revision on this node.
+
+        Returns:
+            The command. Nothing is written until it is submitted.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_name(self.noun, name)
         check_expect(expect)
         if to is not None and (type(to) is not int or to < 1):
-            raise invalid(f"version is {quote(to)}, not a number from 1")
+            raise invalid(f"version is {quote(to)}, not a positive integer")
         if expect is None and (row := self._reader.find(self.table, name, "stale")) is not None:
             expect = row["revision"]
         return self.reversion(name, to, expect)
@@ -70,27 +95,44 @@ class Versioned(Resource[V]):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Writes a former version again, as a new one: that number, or the one before. Conflict
-        when somebody else writes at the same moment: two who go back must not go back twice."""
-        self._check("write", name, expect, actor)
+        """Restore an earlier version of a resource by writing it as a new version.
+
+        Args:
+            name: The name of the resource.
+            to: The version to restore, or None for the previous one.
+            expect: The revision that the row must have. It defaults to the current revision.
+            request_id: An idempotency key. Reuse it when you retry the write.
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The resource was written concurrently (`conflict`). This keeps two
+                simultaneous reverts from going back two versions.
+        """
+        self._check_write("write", name, expect, actor)
         if expect is None:
             self._reader.barrier("linearizable")
         return self._write(self.revert_command(name, to=to, expect=expect), actor, request_id)
 
-    def _version(
+    def _read_version(
         self, name: str, version: int | None, consistency: Consistency, actor: Actor
     ) -> Fields:
-        fields = self._row(name, consistency, actor)
+        fields = self._read_row(name, consistency, actor)
         if version is None:
             return fields
-        for each in _versions(fields):
-            if each["version"] == version:
-                return each
+        for version_fields in _list_versions(fields):
+            if version_fields["version"] == version:
+                return version_fields
         missing = as_text(version)
         raise CommandRejected("not_found", f"{self.noun} {name} has no version {missing} any more")
 
 
-def _versions(fields: Fields) -> builtins.list[Fields]:
-    """The fields of each version, the newest first."""
+def _list_versions(fields: Fields) -> builtins.list[Fields]:
+    """Return the fields of each version of a row, newest first."""
     former = [unpack(data) for data in reversed(fields.get(HISTORY, []))]
-    return [fields, *({"created_ms": fields["created_ms"], **each} for each in former)]
+    return [
+        fields,
+        *({"created_ms": fields["created_ms"], **version_fields} for version_fields in former),
+    ]

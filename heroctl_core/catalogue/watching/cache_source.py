@@ -1,4 +1,4 @@
-"""Local copies inside a node: its rows at one revision, and a watch from there."""
+"""Feed local caches inside a node: load the rows at one revision, then watch for changes."""
 
 from __future__ import annotations
 
@@ -15,77 +15,85 @@ from .subjects import Watched
 
 T = TypeVar("T")
 
-_LOOK_S: Final = 1.0  # how often the age of a copy without changes is told
+_REFRESH_INTERVAL_S: Final = 1.0  # How often the age of an idle cache is refreshed.
 
 
 class Followed(Watched, Protocol):
-    """A kind of rows that can be followed."""
+    """A resource type that supports local caches."""
 
     followers: Followers
 
 
 class Followers:
-    """Makes the local copies of one node. Any thread."""
+    """The factory for the local caches of one node. Thread-safe."""
 
     def __init__(self, replicator: Replicator, watches: Watches) -> None:
         self.replicator = replicator
         self.watches = watches
 
     def follow(self, kind: Watched, shown: Callable[[Any], T]) -> LocalCopy[T]:
-        """A copy of all rows of a kind, each as `shown` makes it of what a watcher gets."""
-        return begin(kind.noun, _Rows(self, kind, shown))
+        """Return a cache of all rows of `kind`, with the function `shown` applied to each."""
+        return begin(kind.noun, _LocalSource(self, kind, shown))
 
 
-class _Rows(Generic[T]):
-    """The rows of one kind for one copy; see copies.follower.Source."""
+class _LocalSource(Generic[T]):
+    """The `CacheSource` that reads one resource type from the local node."""
 
-    def __init__(self, node: Followers, kind: Watched, shown: Callable[[Any], T]) -> None:
+    def __init__(self, node: Followers, kind: Watched, convert: Callable[[Any], T]) -> None:
         self._node = node
         self._kind = kind
-        self._shown = shown
-        self._came = threading.Event()
+        self._convert = convert
+        self._wakeup = threading.Event()
         self._is_closed = False
 
-    def tell(self, contents: Contents[T], told: threading.Event) -> None:
-        """See Source. A node that stopped itself leaves the rows as they are; they grow older."""
+    def tell(self, contents: Contents[T], updated: threading.Event) -> None:
+        """Stream rows and changes into `contents`, as `CacheSource.stream_into` specifies.
+
+        If the node has stopped itself, the cached rows stay readable and their age grows.
+        """
         watches = self._node.watches
         try:
-            self._tell(contents, told)
+            self._stream_rows(contents, updated)
         except NodeFault as error:
             if watches.ended is watches.closed:
-                raise UsageError("the control plane of this copy is closed") from error
+                raise UsageError("the control plane of this local copy is closed") from error
             if watches.ended is None or contents.cursor is None:
                 raise
 
-    def _tell(self, contents: Contents[T], told: threading.Event) -> None:
-        """Every row as it is here now, then each change. No cursor is gone on from: what ends a
-        watch of the operator leaves nothing behind it, and the rows are at hand."""
-        place = f"{self._kind.collection}/"
-        since, rows = self._node.watches.rows(place)
+    def _stream_rows(self, contents: Contents[T], updated: threading.Event) -> None:
+        """Load every row from the local state, then apply each change.
+
+        This never resumes from a cursor. Whatever ends an operator's watch also makes its cursor
+        useless, and the rows are available locally anyway.
+        """
+        prefix = f"{self._kind.collection}/"
+        since, rows = self._node.watches.rows(prefix)
         contents.begin_rows()
         for row in rows:
-            contents.change(row.cursor, row.revision, row.name, self._shown(row.value))
-        # Only now: more changes are known to the node than wait for a watcher who reads rows.
-        with self._node.watches.open(place, since=since, notify=self._came.set) as watch:
-            contents.reach(since, self._age_s())
+            contents.change(row.cursor, row.revision, row.name, self._convert(row.value))
+        # Open the watch only now, because the node's history holds more changes than a watch's
+        # queue.
+        with self._node.watches.open(prefix, since=since, notify=self._wakeup.set) as watch:
+            contents.reach(since, self._measure_age_s())
             while not self._is_closed:
-                told.set()
-                self._came.wait(_LOOK_S)
-                self._came.clear()
-                age_s = self._age_s()  # first: what comes meanwhile is newer
+                updated.set()
+                self._wakeup.wait(_REFRESH_INTERVAL_S)
+                self._wakeup.clear()
+                # Read the age first: later changes only make the cache fresher.
+                age_s = self._measure_age_s()
                 for change in watch.take():
-                    value = None if change.action == "delete" else self._shown(change.value)
+                    value = None if change.action == "delete" else self._convert(change.value)
                     contents.change(change.cursor, change.revision, change.name, value)
                 contents.reach(watch.cursor, age_s)
 
     def wake(self) -> None:
-        """See Source."""
-        self._came.set()
+        """Make the streaming thread report its position now."""
+        self._wakeup.set()
 
     def close(self) -> None:
-        """See Source."""
+        """Make the streaming thread stop."""
         self._is_closed = True
-        self._came.set()
+        self._wakeup.set()
 
-    def _age_s(self) -> float:
+    def _measure_age_s(self) -> float:
         return self._node.replicator.status().last_contact_s

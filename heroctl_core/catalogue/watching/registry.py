@@ -1,7 +1,7 @@
-"""All watches of one node: every change of a row, as it is applied here, to those who want it.
+"""The registry of a node's watches, which delivers each applied change to its subscribers.
 
-One thread takes new events from the machine's history and puts them into the queues of the watches
-that want them. A watcher that does not keep up is cut off, nobody else notices.
+One thread reads new events from the state machine's history and adds them to the queues of the
+matching watches. A watcher that falls behind is disconnected without affecting the others.
 """
 
 from __future__ import annotations
@@ -42,41 +42,42 @@ from .watch import NOWHERE, Watch, parse_cursor, parse_marked
 
 K = TypeVar("K")
 
-_EVENTS_AT_ONCE: Final = 1000
+_EVENT_BATCH_SIZE: Final = 1000
 
 log = logging.getLogger("heroctl.watch")
 
 
 class _UnknownRevision(CommandRejected):
-    """No node has been at that revision."""
+    """A cursor refers to a revision that the cluster has not reached."""
 
 
 class Watches:
-    """All watches of one node. Any thread."""
+    """The registry of all watches on one node. Thread-safe."""
 
     def __init__(
         self, replicator: Replicator, resources: Iterable[Watched], time_ms: Callable[[], int]
     ) -> None:
         self._replicator = replicator
-        self.time_ms = time_ms  # the clock by which tokens expire
+        self.time_ms = time_ms  # The clock against which tokens expire.
         self.collections = Collections(resources)
         self._lock = threading.Lock()
         self._changed = threading.Event()
         self._history = replicator.machine.history
         self.epoch = replicator.machine.epoch
-        self.position = replicator.machine.revision  # everything up to there is in the queues
-        # Ends a watch whose node was closed in good order.
+        # Every event up to this revision has been queued.
+        self.position = replicator.machine.revision
+        # The error that ends the watches when the node is closed normally.
         self.closed: HeroctlError = NodeFault("this node is closed", hint="watch another node")
         self._watches: dict[Place, set[Watch]] = {}
         # For each table, how many watches have a prefix of each length.
-        self._lengths: defaultdict[str, Counter[int]] = defaultdict(Counter)
+        self._prefix_lengths: defaultdict[str, Counter[int]] = defaultdict(Counter)
         self._count = 0
-        self._held: Counter[str] = Counter()  # watches by the name of the actor
+        self._count_by_actor: Counter[str] = Counter()  # The number of watches, by actor name.
         # How many watches depend on each policy, role and token.
         self._dependents: Counter[tuple[str, str | None]] = Counter()
-        self._to_tell: deque[Watch] = deque()
+        self._to_notify: deque[Watch] = deque()
         self._thread: threading.Thread | None = None
-        self.ended: HeroctlError | None = None  # why no watch begins any more
+        self.ended: HeroctlError | None = None  # Why no more watches can be opened.
 
     def open(
         self,
@@ -86,16 +87,28 @@ class Watches:
         actor: Actor = OPERATOR,
         notify: Callable[[], None] | None = None,
     ) -> Watch:
-        """The changes under `prefix`: "" for all, "jobs/" for a kind, "jobs/web" for names that
-        begin so. `since`: the cursor from which to go on; None: from now on. `notify` is called, on
-        another thread, when something comes after a time with nothing to take.
+        """Open a watch on the changes under a prefix.
 
-        Comes at once, but for a cursor that this node has not reached yet: then it waits at most 5
-        s and raises ReadOnly or NoLeader. Raises Compacted or EpochChanged when what came since the
-        cursor is not known any more, and CommandRejected denied for an actor who may see nothing of
-        it.
+        This returns immediately, unless this node has not reached `since` yet. It then waits at
+        most 5 s.
+
+        Args:
+            prefix: "" for everything, "jobs/" for one collection, or "jobs/web" for the jobs whose
+                names start with "web".
+            since: The cursor to resume from, or None to start now.
+            actor: The caller whose permissions are checked.
+            notify: Called on another thread when a change arrives while none is waiting.
+
+        Returns:
+            The watch. Close it when you are done.
+
+        Raises:
+            CommandRejected: The actor may see nothing under the prefix (`denied`).
+            Compacted: The changes after the cursor are no longer available.
+            EpochChanged: The state was restored after the cursor was issued.
+            NotApplied: The node could not catch up to the cursor, or it has too many watches.
         """
-        return self._open(self.collections.place(prefix, actor), since, actor, notify)
+        return self._open_watch(self.collections.place(prefix, actor), since, actor, notify)
 
     def resume(
         self,
@@ -105,113 +118,158 @@ class Watches:
         actor: Actor = OPERATOR,
         notify: Callable[[], None] | None = None,
     ) -> Watch:
-        """The same for who keeps a copy of the rows and goes on from a cursor with its `mark`. When
-        what came since does not make the copy right again, or there is none, the watch `needs_rows`
-        and gets no changes, only what ends it: read `rows`, and open another one from there.
+        """Open a watch that continues to update a client's cache.
 
-        A node that is behind the cursor catches up first, so that no copy goes back.
+        If there is no cursor, or the changes since it cannot bring the cache up to date, the watch
+        has `needs_rows` set. It then delivers no changes, only the error that ends it: call `rows`,
+        and open another watch from that cursor. A node that is behind the cursor catches up first,
+        so a cache never moves backward.
+
+        Args:
+            prefix: "" for everything, "jobs/" for one collection, or "jobs/web" for the jobs whose
+                names start with "web".
+            since: The cache's cursor, including its `mark`, or None for an empty cache.
+            actor: The caller whose permissions are checked.
+            notify: Called on another thread when a change arrives while none is waiting.
+
+        Returns:
+            The watch. Close it when you are done.
         """
-        place, mark = self.collections.place(prefix, actor), self.mark(prefix, actor)
+        key_range, mark = self.collections.place(prefix, actor), self.mark(prefix, actor)
         watch = None
         if since is not None:
-            at, its_mark = parse_marked(since)
+            cursor, cursor_mark = parse_marked(since)
             with suppress(Compacted, EpochChanged, _UnknownRevision):
-                self._reached(*parse_cursor(at))
-                if its_mark == mark:
-                    watch = self._open(place, at, actor, notify)
-        watch = watch or self._open(NOWHERE, None, actor, notify)
+                self._wait_for_cursor(*parse_cursor(cursor))
+                if cursor_mark == mark:
+                    watch = self._open_watch(key_range, cursor, actor, notify)
+        watch = watch or self._open_watch(NOWHERE, None, actor, notify)
         watch.mark = mark
         return watch
 
     def rows(self, prefix: str = "", *, actor: Actor = OPERATOR) -> tuple[str, Iterator[Change]]:
-        """All rows under the prefix that the actor may see, as they are on this node, and the
-        cursor from which a watch goes on. The rows are held in memory until the last was taken;
-        Compacted or EpochChanged once no watch can go on from there. Where other rights are older
-        than the rows, the watches of the actor have ended by now."""
-        place = self.collections.place(prefix, actor)
+        """Read all rows under a prefix that the actor may see, from this node's state.
+
+        If the actor's permissions changed before the rows were read, its watches have ended by the
+        time this returns.
+
+        Args:
+            prefix: "" for everything, "jobs/" for one collection, or "jobs/web" for the jobs whose
+                names start with "web".
+            actor: The caller whose permissions are checked.
+
+        Returns:
+            The cursor from which to watch, and an iterator that keeps the rows in memory until it
+            is exhausted. The iterator raises Compacted or EpochChanged once a watch can no longer
+            start from the cursor.
+        """
+        key_range = self.collections.place(prefix, actor)
         replicator = self._replicator
         view = between_entries(replicator, replicator.machine.view, READ_TIMEOUT_S)
         with self._lock:
             self._catch_up()
 
-        def told() -> Iterator[Change]:
-            for change in self.collections.rows(view, place, actor):
+        def iterate_rows() -> Iterator[Change]:
+            for change in self.collections.rows(view, key_range, actor):
                 machine = replicator.machine
                 if machine.epoch != view.epoch:
-                    raise _epoch_changed(view.epoch, machine.epoch)
+                    raise _build_epoch_error(view.epoch, machine.epoch)
                 if machine.history.floor > view.revision:
-                    raise self._compacted(view.revision)
+                    raise self._build_compacted_error(view.revision)
                 yield change
 
-        return f"{view.epoch}.{view.revision}", told()
+        return f"{view.epoch}.{view.revision}", iterate_rows()
 
     def mark(self, prefix: str, actor: Actor) -> str:
-        """The third part of a copy's cursor. It is another one in another cluster, after a restore
-        that began a generation, and for who may see other rows under the prefix. NotApplied for a
-        node that is not in a cluster yet."""
-        place = self.collections.place(prefix, actor)
+        """Return the third part of a cache's cursor, which identifies the data that it covers.
+
+        The mark differs between clusters, after a restore that started a generation, and between
+        actors that may see different rows under the prefix.
+
+        Args:
+            prefix: The watched prefix.
+            actor: The caller whose permissions are checked.
+
+        Raises:
+            NotApplied: This node has not joined a cluster yet.
+        """
+        key_range = self.collections.place(prefix, actor)
         status = self._replicator.status()
         if not status.cluster_id:
-            raise NotApplied("this node belongs to no cluster yet", hint="ask another node")
+            raise NotApplied("this node has not joined a cluster yet", hint="use another node")
         restored = [link.restore_id for link in status.lineage[-1:]]
-        sight = self.collections.sight(place, actor)
-        return sha256(pack([status.cluster_id, restored, list(place), sight])).hexdigest()[:16]
+        visibility = self.collections.sight(key_range, actor)
+        return sha256(pack([status.cluster_id, restored, list(key_range), visibility])).hexdigest()[
+            :16
+        ]
 
-    def _open(
-        self, place: Place, since: str | None, actor: Actor, notify: Callable[[], None] | None
+    def _open_watch(
+        self, key_range: Place, since: str | None, actor: Actor, notify: Callable[[], None] | None
     ) -> Watch:
         if not (notify is None or callable(notify)):
-            raise UsageError(f"notify is {quote(notify)}, no function")
-        watch = Watch(self, place, actor, notify)
-        asked = None if since is None else self._reached(*parse_cursor(since))
+            raise UsageError(f"notify is {quote(notify)}, not a function")
+        watch = Watch(self, key_range, actor, notify)
+        cursor = None if since is None else self._wait_for_cursor(*parse_cursor(since))
         with self._lock:
             self._catch_up()
             history, position = self._history, self.position
-            after = position if asked is None else self._checked(*asked)
-        # A hundred thousand changes may be looked at: without the lock, or all others would wait.
-        watch.begin(after, self._between(history, after, position))
+            after = position if cursor is None else self._check_epoch(*cursor)
+        # This may scan 100,000 changes, so it runs without the lock to avoid blocking other
+        # watches.
+        watch.begin(after, self._read_events(history, after, position))
         with self._lock:
             self._catch_up()
             if history is not self._history:
-                raise self._compacted(after)
+                raise self._build_compacted_error(after)
             if self._count >= limits.WATCHERS:
-                raise Overloaded(f"{limits.WATCHERS} watchers are here already")
+                raise Overloaded(f"this node already has the maximum of {limits.WATCHERS} watchers")
             self._check_share(actor)
-            late = self._between(history, max(after, position), self.position)
-            if self._concerns(late)(watch):
-                raise RightsChanged(f"what {actor.name} may do was written at this moment")
+            late = self._read_events(history, max(after, position), self.position)
+            if self._build_permission_filter(late)(watch):
+                raise RightsChanged(
+                    f"the permissions of {actor.name} changed while the watch was opened"
+                )
             watch.go_on(late)
             self._watches.setdefault(watch.place, set()).add(watch)
             self._count += 1
-            self._held[actor.name] += 1
+            self._count_by_actor[actor.name] += 1
             self._dependents.update(list_dependencies(actor))
             table, prefix = watch.place
-            self._lengths[table][len(prefix)] += 1
+            self._prefix_lengths[table][len(prefix)] += 1
         return watch
 
     def forget(self, watch: Watch) -> None:
-        """The watcher does not want any more."""
+        """Unregister `watch`, so that it receives no more changes."""
         with self._lock:
-            self._drop(watch)
+            self._unregister(watch)
 
     def tell(self, watch: Watch) -> None:
-        """Its `notify` is called soon."""
-        self._to_tell.append(watch)
+        """Schedule a call of the `notify` callback of `watch` on the dispatch thread."""
+        self._to_notify.append(watch)
         self._changed.set()
 
     def close(self, fault: HeroctlError | None = None) -> None:
-        """Ends every watch and the thread; `fault` is why the node stopped itself. Idempotent."""
+        """End every watch and stop the dispatch thread. Idempotent.
+
+        Args:
+            fault: The error that stopped the node, or None for a normal shutdown.
+        """
         ended = NodeFault(fault.message, hint=fault.hint) if fault else self.closed
         with self._lock:
-            self._end_all(ended)
-            self.ended = self.ended or ended  # last: the thread may look now, and notifies them all
+            self._end_watches(ended)
+            # Set this last: the thread may now exit, and it notifies all watchers when it does.
+            self.ended = self.ended or ended
         self._changed.set()
         if self._thread not in (None, threading.current_thread()):
             self._thread.join()
 
-    def _reached(self, epoch: int, revision: int) -> tuple[int, int]:
-        """The cursor, once this node has come as far. CommandRejected invalid for one of which the
-        cluster knows nothing: its watcher would wait for ever. ReadOnly, NoLeader."""
+    def _wait_for_cursor(self, epoch: int, revision: int) -> tuple[int, int]:
+        """Wait until this node has reached a cursor, and return the cursor.
+
+        Raises:
+            CommandRejected: The cluster has not reached it either, so the watch would wait forever.
+            NotApplied: The cluster has no leader or no quorum.
+        """
         machine = self._replicator.machine
         if (epoch, revision) > (machine.epoch, machine.revision):
             self._replicator.read_barrier().result()
@@ -223,12 +281,12 @@ class Watches:
                 )
         return epoch, revision
 
-    def _between(self, history: History, after: int, until: int) -> list[Event]:
-        """The events of these revisions; Compacted when not all of them are known any more."""
-        found = history.after(after, 2 * limits.WATCH_EVENTS)
+    def _read_events(self, history: History, after: int, until: int) -> list[Event]:
+        """Return the events in the revisions (`after`, `until`], or raise Compacted."""
+        events = history.after(after, 2 * limits.WATCH_EVENTS)
         if after < history.floor:
-            raise self._compacted(after)
-        return [event for event in found if event[0] <= until]
+            raise self._build_compacted_error(after)
+        return [event for event in events if event[0] <= until]
 
     def may_see(self, event: Event, actor: Actor) -> bool:
         """Call `collections.may_see`. This name is deprecated."""
@@ -236,153 +294,161 @@ class Watches:
         return self.collections.may_see(event, actor)
 
     def change(self, event: Event, seen: int) -> Change:
-        """See Collections.change."""
+        """Convert an event to the change that a watcher receives.
+
+        Args:
+            event: An event from the state machine's history.
+            seen: The revision for the change's cursor.
+        """
         return self.collections.change(self.epoch, event, seen)
 
-    # -- one thread, or whoever holds the lock
+    # The methods below run on the dispatch thread or with the lock held.
 
     def _catch_up(self) -> None:
-        """Everything that was applied is in the queues; NodeFault once the node is closed."""
+        """Queue every event that has been applied. Raise NodeFault if the node is closed."""
         if self.ended is not None:
             raise self.ended.with_traceback(None)
-        self._start()
-        self._advance()
+        self._start_dispatcher()
+        self._dispatch_new_events()
 
-    def _run(self) -> None:
+    def _run_dispatcher(self) -> None:
         try:
             while self.ended is None:
                 self._changed.wait()
                 self._changed.clear()
                 with self._lock:
-                    self._advance()
-                self._notify()
-        except Exception as error:  # or every watcher would wait for ever
-            log.exception("watching ended")
+                    self._dispatch_new_events()
+                self._run_callbacks()
+        except Exception as error:  # End all watches, or they would wait forever.
+            log.exception("the watch dispatcher failed")
             with self._lock:
-                self.ended = NodeFault(f"watching ended: {error!r}")
-                self._end_all(self.ended)
-        self._notify()
+                self.ended = NodeFault(f"the watch dispatcher failed: {error!r}")
+                self._end_watches(self.ended)
+        self._run_callbacks()
 
-    def _notify(self) -> None:
-        """Calls who asked for it; without the lock, so that they may open and close watches."""
-        while self._to_tell:
-            watch = self._to_tell.popleft()
+    def _run_callbacks(self) -> None:
+        """Run pending `notify` callbacks without the lock, so they can open and close watches."""
+        while self._to_notify:
+            watch = self._to_notify.popleft()
             try:
                 if watch.notify is not None and not watch.is_closed:
                     watch.notify()
-            except Exception:  # of somebody's code, as when its event loop is closed
+            # The callback is user code; for example, its event loop may be closed.
+            except Exception:
                 log.exception("a watcher of %s could not be notified", watch.place)
 
-    def _start(self) -> None:
+    def _start_dispatcher(self) -> None:
         if self._thread is None:
             self._replicator.on_change(self._changed.set)
-            self._thread = threading.Thread(target=self._run, name="heroctl-watch", daemon=True)
+            self._thread = threading.Thread(
+                target=self._run_dispatcher, name="heroctl-watch", daemon=True
+            )
             self._thread.start()
 
-    def _advance(self) -> None:
-        """Gives every new event to whoever wants it."""
+    def _dispatch_new_events(self) -> None:
+        """Deliver every new event to the watches that match it."""
         machine = self._replicator.machine
         if machine.history is not self._history:
-            self._switch(machine.history, machine.epoch)
-        while events := self._history.after(self.position, _EVENTS_AT_ONCE):
+            self._switch_history(machine.history, machine.epoch)
+        while events := self._history.after(self.position, _EVENT_BATCH_SIZE):
             if self.position < self._history.floor:
-                self._end_all(self._compacted(self.position))
-            for _, of_one in groupby(events, itemgetter(0)):
-                self._give(list(of_one))
+                self._end_watches(self._build_compacted_error(self.position))
+            for _, revision_events in groupby(events, itemgetter(0)):
+                self._dispatch_revision(list(revision_events))
             self.position = events[-1][0]
 
-    def _switch(self, history: History, epoch: int) -> None:
-        """The machine's content was replaced: by a restore, or by a snapshot from the leader."""
+    def _switch_history(self, history: History, epoch: int) -> None:
+        """End all watches after a restore or a Raft snapshot has replaced the state."""
         if epoch != self.epoch:
-            self._end_all(_epoch_changed(self.epoch, epoch))
+            self._end_watches(_build_epoch_error(self.epoch, epoch))
         else:
-            self._end_all(self._compacted(self.position))
+            self._end_watches(self._build_compacted_error(self.position))
         self._history, self.epoch, self.position = history, epoch, history.floor
 
-    def _give(self, events: list[Event]) -> None:
-        """All events of one revision."""
+    def _dispatch_revision(self, events: list[Event]) -> None:
+        """Deliver the events of one revision to the watches that match them."""
         if any(event[1] == "acl" and self._has_dependents(event) for event in events):
-            changed = RightsChanged("a policy, a role or the token of this watch was written")
-            self._end_all(changed, self._concerns(events))
-        wanted: dict[Watch, list[Event]] = {}
+            changed = RightsChanged("a policy, a role or the token of this watch was changed")
+            self._end_watches(changed, self._build_permission_filter(events))
+        events_by_watch: dict[Watch, list[Event]] = {}
         for event in events:
-            for watch in self._watching(event):
-                wanted.setdefault(watch, []).append(event)
-        for watch, theirs in wanted.items():
-            if watch.has_room(len(theirs)):
-                watch.push(theirs)
+            for watch in self._find_matching_watches(event):
+                events_by_watch.setdefault(watch, []).append(event)
+        for watch, matching in events_by_watch.items():
+            if watch.has_room(len(matching)):
+                watch.push(matching)
             else:
-                self._cut(watch)
+                self._disconnect_slow_watch(watch)
 
     def _has_dependents(self, event: Event) -> bool:
         kind, name = self.collections.named(event)
         return (kind, name) in self._dependents or (kind, None) in self._dependents
 
-    def _concerns(self, events: list[Event]) -> Callable[[Watch], bool]:
-        """Tells the watches whose rights may be others after these events."""
+    def _build_permission_filter(self, events: list[Event]) -> Callable[[Watch], bool]:
+        """Return a predicate for the watches whose permissions these events may change."""
         written = [self.collections.named(event) for event in events if event[1] == "acl"]
         return lambda watch: any(watch.actor.rests_on(kind, name) for kind, name in written)
 
-    def _watching(self, event: Event) -> Iterator[Watch]:
+    def _find_matching_watches(self, event: Event) -> Iterator[Watch]:
         _, table, key, *_ = event
-        for place_table in (table, ""):
-            for length in self._lengths_up_to(place_table, len(key)):
+        for watched_table in (table, ""):
+            for length in self._list_prefix_lengths(watched_table, len(key)):
                 yield from filter(
                     lambda watch: watch.wants(event),
-                    self._watches.get((place_table, key[:length]), ()),
+                    self._watches.get((watched_table, key[:length]), ()),
                 )
 
-    def _lengths_up_to(self, table: str, longest: int) -> list[int]:
+    def _list_prefix_lengths(self, table: str, longest: int) -> list[int]:
         """Return the watched prefix lengths that a key of length `longest` can match."""
-        lengths = self._lengths[table]
+        lengths = self._prefix_lengths[table]
         if len(lengths) > longest:
             return [length for length in range(longest + 1) if length in lengths]
         return [length for length in lengths if length <= longest]
 
-    def _cut(self, watch: Watch) -> None:
-        self._drop(watch)
-        watch.end(SlowConsumer(f"{limits.WATCH_QUEUE} changes wait to be taken"))
-        log.warning("a watcher of %s was cut off: it does not take its changes", watch.place)
+    def _disconnect_slow_watch(self, watch: Watch) -> None:
+        self._unregister(watch)
+        watch.end(SlowConsumer(f"{limits.WATCH_QUEUE} changes are waiting to be read"))
+        log.warning("a watcher of %s was disconnected: it reads changes too slowly", watch.place)
 
-    def _end_all(
-        self, error: HeroctlError, chosen: Callable[[Watch], bool] = lambda _: True
+    def _end_watches(
+        self, error: HeroctlError, should_end: Callable[[Watch], bool] = lambda _: True
     ) -> None:
         for watches in list(self._watches.values()):
-            for watch in filter(chosen, list(watches)):
-                self._drop(watch)
+            for watch in filter(should_end, list(watches)):
+                self._unregister(watch)
                 watch.end(error)
 
-    def _drop(self, watch: Watch) -> None:
+    def _unregister(self, watch: Watch) -> None:
         watches = self._watches.get(watch.place, set())
         if watch in watches:
             watches.remove(watch)
             self._count -= 1
             table, prefix = watch.place
-            _decrement(self._held, watch.actor.name)
+            _decrement(self._count_by_actor, watch.actor.name)
             for dependency in list_dependencies(watch.actor):
                 _decrement(self._dependents, dependency)
-            _decrement(self._lengths[table], len(prefix))
+            _decrement(self._prefix_lengths[table], len(prefix))
             if not watches:
                 del self._watches[watch.place]
 
     def _check_share(self, actor: Actor) -> None:
-        """Overloaded for one whose watchers would be more than those that others may still open."""
-        own, free = self._held[actor.name], limits.WATCHERS - self._count
+        """Raise Overloaded if the actor would have more watches than remain free for others."""
+        own, free = self._count_by_actor[actor.name], limits.WATCHERS - self._count
         if not actor.operator and own + 1 > free - 1:
             raise Overloaded(
                 f"{actor.name} has {own} of {limits.WATCHERS} watchers, and {free} are free: the "
-                "rest is for others"
+                "rest is reserved for other tokens"
             )
 
-    def _checked(self, epoch: int, revision: int) -> int:
-        """The revision of a cursor."""
+    def _check_epoch(self, epoch: int, revision: int) -> int:
+        """Return a cursor's revision, or raise EpochChanged if it is from another epoch."""
         if epoch != self.epoch:
-            raise _epoch_changed(epoch, self.epoch)
+            raise _build_epoch_error(epoch, self.epoch)
         return revision
 
-    def _compacted(self, revision: int) -> Compacted:
+    def _build_compacted_error(self, revision: int) -> Compacted:
         return Compacted(
-            f"the changes after revision {revision} are not known here any more: the oldest is "
+            f"the changes after revision {revision} are no longer available: the oldest is "
             f"{self._replicator.machine.history.floor + 1}"
         )
 
@@ -393,5 +459,7 @@ def _decrement(counts: Counter[K], key: K) -> None:
         del counts[key]
 
 
-def _epoch_changed(old: int, new: int) -> EpochChanged:
-    return EpochChanged(f"the state was restored: the cursor is of epoch {old}, this is {new}")
+def _build_epoch_error(old: int, new: int) -> EpochChanged:
+    return EpochChanged(
+        f"the state was restored: the cursor is from epoch {old}, but the current epoch is {new}"
+    )

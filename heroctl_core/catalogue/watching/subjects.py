@@ -1,4 +1,4 @@
-"""What can be watched: which rows belong to a prefix, who may see them, and what they look like."""
+"""Map watch prefixes to rows, check who may see them, and convert events to changes."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ if TYPE_CHECKING:
     from ...state.machine import View
 
 _SHARED_CHANGES: Final = 128
-_SHARED_ROW_BYTES: Final = 16 * limits.KIB  # a larger row is decoded for each watcher
+_SHARED_ROW_BYTES: Final = 16 * limits.KIB  # Larger rows are decoded for each watcher.
 
-Place = tuple[str, str]  # (table, prefix of its keys); ("", "") is everything
+Place = tuple[str, str]  # A table and a key prefix; ("", "") covers everything.
 
 
 class Watched(Protocol):
-    """What can be watched: a Resource, or an ExtensionTable."""
+    """A resource type that can be watched: a Resource or an ExtensionTable."""
 
     @property
     def noun(self) -> str: ...
@@ -47,60 +47,67 @@ class Watched(Protocol):
 
 
 class Collections:
-    """All that can be watched. Any thread."""
+    """All resource types that can be watched. Thread-safe."""
 
     def __init__(self, resources: Iterable[Watched]) -> None:
         self._resources = tuple(resources)
-        self._shared = lru_cache(_SHARED_CHANGES)(self.change)
+        self._cached_change = lru_cache(_SHARED_CHANGES)(self.change)
 
     def place(self, prefix: str, actor: Actor) -> Place:
-        """Where the rows of a prefix are. CommandRejected invalid for one that is none, denied for
-        an actor who may see nothing there."""
+        """Resolve a watch prefix to a table and a key prefix.
+
+        Raises:
+            CommandRejected: The prefix is invalid, or the actor may see nothing under it.
+        """
         if not isinstance(prefix, str):
-            raise invalid(f"watch is {quote(prefix)}, not the begin of a name")
+            raise invalid(f"the watch prefix is {quote(prefix)}, not text")
         if prefix == "":
             if not any(may_list_any(actor, resource.right) for resource in self._resources):
-                raise CommandRejected("denied", f"{actor.name} may list nothing")
+                raise CommandRejected("denied", f"{actor.name} may not list any resource")
             return "", ""
         collection, slash, rest = prefix.partition("/")
         for resource in self._resources:
             if slash and resource.collection == collection:
                 may_list(actor, resource.right)
                 if rest and not resource.keyed_by_name:
-                    raise invalid(f'watch {prefix[:40]!r}: allowed: all of "{collection}/"')
+                    raise invalid(
+                        f'watch {prefix[:40]!r}: only the whole of "{collection}/" can be watched'
+                    )
                 return resource.table, resource.prefix + rest
         allowed = ", ".join(
             f'"{r.collection}/"' for r in self._resources if may_see_table(actor, r.collection)
         )
-        raise invalid(f'watch {prefix[:40]!r}: allowed: "", {allowed}, with the begin of a name')
+        raise invalid(
+            f'watch {prefix[:40]!r}: allowed: "", {allowed}, plus an optional name prefix'
+        )
 
     def may_see(self, event: Event, actor: Actor) -> bool:
-        """Whether the actor may see the row."""
+        """Return whether the actor may see the row that an event changed."""
         _, table, key, row, _ = event
-        return self._of(table, key).may_see(actor, key, row)
+        return self._find_resource(table, key).may_see(actor, key, row)
 
     def named(self, event: Event) -> tuple[str, str]:
-        """Kind and name of the row."""
+        """Return the resource type and the name of the row that an event changed."""
         change = self.shared_change(0, event, 0)
         return change.kind, change.name
 
     def change(self, epoch: int, event: Event, seen: int) -> Change:
-        """The event as a watcher gets it, who has then seen everything up to revision `seen`."""
+        """Convert an event to a Change whose cursor is at revision `seen`."""
         revision, table, key, row, is_gone = event
-        resource = self._of(table, key)
+        resource = self._find_resource(table, key)
         value = resource.of_bytes(key, row)
         action: Literal["put", "delete"] = "delete" if is_gone else "put"
         return Change(f"{epoch}.{seen}", revision, action, resource.noun, value.name, value)
 
     def shared_change(self, epoch: int, event: Event, seen: int) -> Change:
-        """The same, for a thousand who take it one after another and change nothing in it."""
-        made = self._shared if len(event[3]) <= _SHARED_ROW_BYTES else self.change
-        return made(epoch, event, seen)
+        """Convert an event to a cached Change, which many watchers share and must not modify."""
+        build = self._cached_change if len(event[3]) <= _SHARED_ROW_BYTES else self.change
+        return build(epoch, event, seen)
 
     def rows(self, view: View, place: Place, actor: Actor) -> Iterator[Change]:
-        """Each row of a place that the actor may see, as a `put` at the revision of the view."""
-        only, prefix = place
-        tables = (only,) if only else dict.fromkeys(r.table for r in self._resources)
+        """Yield each visible row in the key range as a `put` at the view's revision."""
+        only_table, prefix = place
+        tables = (only_table,) if only_table else dict.fromkeys(r.table for r in self._resources)
         for table in tables:
             for key, row in view.items(table, prefix):
                 event: Event = (view.revision, table, key, row, False)
@@ -108,18 +115,21 @@ class Collections:
                     yield self.change(view.epoch, event, view.revision)
 
     def sight(self, place: Place, actor: Actor) -> list[list[str]] | None:
-        """What decides which rows of a place the actor sees: equal for two who see the same."""
+        """Return the rules that determine which rows in the key range the actor may see.
+
+        Two actors with equal results see the same rows.
+        """
         if actor.operator:
             return None
         table, _ = place
-        rights = {r.right for r in self._resources if table in ("", r.table)}
+        resource_types = {r.right for r in self._resources if table in ("", r.table)}
         rules = [rule for policy in actor.policies for rule in policy.rules]
-        about = {
-            (action, right, rule.effect, rule.name)
-            for action, right, rule in product(("list", "read"), rights, rules)
-            if rule.is_about(action, right)
+        relevant = {
+            (action, resource_type, rule.effect, rule.name)
+            for action, resource_type, rule in product(("list", "read"), resource_types, rules)
+            if rule.is_about(action, resource_type)
         }
-        return [list(each) for each in sorted(about)]
+        return [list(entry) for entry in sorted(relevant)]
 
-    def _of(self, table: str, key: str) -> Watched:
+    def _find_resource(self, table: str, key: str) -> Watched:
         return next(r for r in self._resources if r.table == table and key.startswith(r.prefix))

@@ -1,8 +1,8 @@
-"""One watch: the changes of rows that somebody wants, waiting until they are taken.
+"""A single watch, which queues the changes of rows until its consumer reads them.
 
-A cursor is `EPOCH.REVISION`: everything up to that revision was seen. Who keeps a copy of the rows
-has one with a third part, see Watches.mark. Who fills the queues is in registry.py; decoding is the
-watcher's work.
+A cursor has the form `EPOCH.REVISION` and means that everything up to that revision has been seen.
+The cursor of a cache has a third part; see `Watches.mark`. registry.py fills the queues, and the
+consumer's thread decodes the events.
 """
 
 from __future__ import annotations
@@ -27,51 +27,62 @@ if TYPE_CHECKING:
     from .registry import Watches
 
 
-NOWHERE: Final = ("-", "")  # a place without rows
+NOWHERE: Final = ("-", "")  # A key range that contains no rows.
 
 
 class Watch:
-    """The changes that one watcher wants, in the order of the log. For one thread; an iterator, and
-    a context manager."""
+    """A stream of changes in log order, usable as an iterator and as a context manager.
+
+    Only one thread may read from it.
+    """
 
     def __init__(
         self, hub: Watches, place: tuple[str, str], actor: Actor, notify: Callable[[], None] | None
     ) -> None:
-        self.place = place  # (table, prefix of its keys); ("", "") is everything
-        self._hub = hub
+        self.place = place  # A table and a key prefix; ("", "") covers everything.
+        self._registry = hub
         self.actor = actor
         self.notify = notify
-        self.change_of = hub.collections.change  # what `take` makes of an event
-        self.mark = ""  # the third part of the cursors of who keeps a copy, see Watches.mark
-        self._queue: deque[tuple[Event, int]] = deque()  # with what is seen once it was taken
-        self._most = limits.WATCH_QUEUE
-        self._filled = threading.Event()
+        self.change_of = hub.collections.change  # `take` converts each event with this.
+        self.mark = ""  # The third part of a cache's cursors; see `Watches.mark`.
+        # Each event with the revision that counts as seen once it has been read.
+        self._queue: deque[tuple[Event, int]] = deque()
+        self._capacity = limits.WATCH_QUEUE
+        self._ready = threading.Event()
         self._error: HeroctlError | None = None
         self.is_closed = False
         self._epoch = 0
-        self._after = 0  # events up to this revision are not for this watcher
+        self._after = 0  # Events up to this revision are skipped.
         self._seen = 0
 
-    # -- the watcher's side
+    # Methods for the consumer.
 
     @property
     def cursor(self) -> str:
-        """Where to go on later: everything up to there was taken, or did not concern this watch."""
-        position = self._hub.position  # first: what is up to there was pushed before it was set
+        """The position to resume from. Every matching change up to it has been read."""
+        # Read the position first: it is set only after its events have been queued.
+        position = self._registry.position
         behind = bool(self._queue) or self._error is not None
         return f"{self._epoch}.{self._seen if behind else max(position, self._seen)}"
 
     @property
     def needs_rows(self) -> bool:
-        """Whether no changes come, because all rows have to be read first."""
+        """Whether the consumer must reload all rows, in which case no changes are delivered."""
         return self.place is NOWHERE
 
     def take(self, most: int | None = None, most_bytes: int | None = None) -> list[Change]:
-        """The next changes that came and were not taken yet, without waiting: at most so many, and
-        about so many bytes of rows. When there is nothing any more because the watch has ended, its
-        reason: another WatchEnded or NodeFault. Once the actor's token has expired, this raises
-        CommandRejected denied and delivers nothing more."""
-        self._filled.clear()
+        """Return the changes that are waiting, without blocking.
+
+        Args:
+            most: The maximum number of changes.
+            most_bytes: The approximate maximum size of their rows.
+
+        Raises:
+            WatchEnded: The watch has ended and no changes are left.
+            NodeFault: The node has stopped and no changes are left.
+            CommandRejected: The actor's token has expired (`denied`). Nothing more is delivered.
+        """
+        self._ready.clear()
         # Count first: a change that arrives after the check may have been written after the expiry.
         count = len(self._queue) if most is None else min(most, len(self._queue))
         self._check_expiry()
@@ -82,40 +93,51 @@ class Watch:
             size += len(event[3])
             changes.append(self.change_of(self._epoch, event, self._seen))
         if self._queue or self._error is not None:
-            self._filled.set()
+            self._ready.set()
         if not changes and not self._queue and self._error is not None:
             raise self._error
         return changes
 
     def _check_expiry(self) -> None:
         expires_ms = self.actor.expires_ms
-        if expires_ms is not None and self._hub.time_ms() >= expires_ms:
+        if expires_ms is not None and self._registry.time_ms() >= expires_ms:
             error = token_expired(self.actor.name, expires_ms)
             self.end(error)
-            self._hub.forget(self)
+            self._registry.forget(self)
             raise error
 
     def wait(self, timeout_s: float | None = None) -> bool:
-        """Whether there is something to take, or the watch has ended, within that time."""
-        return self._filled.wait(timeout_s)
+        """Block until changes are waiting or the watch has ended.
+
+        Args:
+            timeout_s: The longest time to wait, or None for no limit.
+
+        Returns:
+            False if the timeout passed first.
+        """
+        return self._ready.wait(timeout_s)
 
     def __iter__(self) -> Iterator[Change]:
-        """Each change as it comes. The loop ends with the watch or the node that is closed, and
-        raises what ended it otherwise: see `take`."""
+        """Yield each change as it arrives, until the watch or the node is closed.
+
+        If the watch ends for another reason, this raises the same errors as `take`.
+        """
         while not self.is_closed:
             self.wait()
             try:
                 yield from self.take()
             except HeroctlError as error:
-                if not self.is_closed and error is not self._hub.closed:
+                if not self.is_closed and error is not self._registry.closed:
                     raise
                 return
 
     def close(self) -> None:
-        """Ends the watch; an iteration that waits ends too. Idempotent, from any thread."""
+        """End the watch, and any iteration that is waiting on it. Idempotent and thread-safe."""
         self.is_closed = True
-        self.end(WatchEnded("this watch is closed"))  # first: `cursor` must not go on without it
-        self._hub.forget(self)
+        # End the watch first, so that `cursor` does not advance past changes that it no longer
+        # receives.
+        self.end(WatchEnded("this watch is closed"))
+        self._registry.forget(self)
 
     def __enter__(self) -> Watch:
         return self
@@ -123,61 +145,67 @@ class Watch:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    # -- the hub's side, under its lock; `begin` and `go_on` before anybody else has the watch
+    # Methods for the registry. They run under its lock, except `begin` and `add_missed`, which run
+    # before the watch is shared.
 
     def begin(self, after: int, missed: Iterable[Event]) -> None:
-        """The watcher has seen everything up to `after`; `missed` came since."""
-        self._epoch = self._hub.epoch
+        """Start after the revision `after`, and queue the `missed` events that followed it."""
+        self._epoch = self._registry.epoch
         self._after = self._seen = after
         self.go_on(missed)
 
     def go_on(self, missed: Iterable[Event]) -> None:
-        """More that came before anybody else knew of this watch."""
+        """Queue the `missed` events that were applied before the watch was registered."""
         before = len(self._queue)
-        wanted = (event for event in missed if self.wants(event))
-        for _, events in groupby(wanted, itemgetter(0)):
+        matching = (event for event in missed if self.wants(event))
+        for _, events in groupby(matching, itemgetter(0)):
             self.push(list(events))
-        self._most += len(self._queue) - before
+        self._capacity += len(self._queue) - before
 
     def wants(self, event: Event) -> bool:
-        """Whether an event is under the watch's prefix, and the watcher may see it."""
+        """Return whether `event` is under the watch's prefix and visible to its actor."""
         table, prefix = self.place
-        under = table in ("", event[1]) and event[2].startswith(prefix)
-        return under and (self.is_operators or self._hub.collections.may_see(event, self.actor))
+        is_in_range = table in ("", event[1]) and event[2].startswith(prefix)
+        return is_in_range and (
+            self.is_operators or self._registry.collections.may_see(event, self.actor)
+        )
 
     def push(self, events: list[Event]) -> None:
-        """All that the watch wants of one revision. Only with the last of them it is seen: whoever
-        stops in between and goes on later gets the others again, and misses none."""
+        """Queue all matching `events` of one revision.
+
+        The revision counts as seen only with its last event. A consumer that stops partway and
+        resumes gets the earlier events again, and misses none.
+        """
         revision = events[-1][0]
         if revision <= self._after:
             return
         self._queue.extend((event, revision - 1) for event in events[:-1])
         self._queue.append((events[-1], revision))
-        self._wake()
+        self._wake_consumer()
 
     @property
     def is_operators(self) -> bool:
-        """Whether no rule decides what comes."""
+        """Whether the watch belongs to the operator, so that no permission filter applies."""
         return self.actor.operator
 
     def has_room(self, count: int) -> bool:
-        """Whether so many changes more may wait."""
-        return len(self._queue) + count <= self._most
+        """Return whether the queue has room for `count` more changes."""
+        return len(self._queue) + count <= self._capacity
 
     def end(self, error: HeroctlError) -> None:
-        """Nothing more comes, for this reason."""
+        """End the watch with `error`, which the consumer receives after the queued changes."""
         self._error = self._error or error
-        self._wake()
+        self._wake_consumer()
 
-    def _wake(self) -> None:
-        if not self._filled.is_set():
-            self._filled.set()
+    def _wake_consumer(self) -> None:
+        if not self._ready.is_set():
+            self._ready.set()
             if self.notify is not None:
-                self._hub.tell(self)
+                self._registry.tell(self)
 
 
 def parse_cursor(text: str) -> tuple[int, int]:
-    """(epoch, revision) of a cursor; CommandRejected invalid for any other text."""
+    """Parse a cursor into its epoch and revision, or raise CommandRejected."""
     parts = text.split(".") if isinstance(text, str) else []
     if len(parts) != 2 or not all(p.isascii() and p.isdigit() and len(p) < 19 for p in parts):
         raise invalid(f"cursor {as_text(text)[:40]!r} is not EPOCH.REVISION")
@@ -185,7 +213,7 @@ def parse_cursor(text: str) -> tuple[int, int]:
 
 
 def parse_marked(text: str) -> tuple[str, str]:
-    """The cursor without its third part, and that, or "" when it has none."""
+    """Split a cache's cursor into the plain cursor and its mark, which is "" if absent."""
     start, _, mark = text.rpartition(".")
     if not re.fullmatch("[0-9a-f]{16}", mark) or "." not in start:
         start, mark = text, ""

@@ -1,1 +1,1 @@
-"""The client of asyncio, from which the blocking one is made."""
+"""The client's services and transport. The blocking package is generated from the asyncio one."""

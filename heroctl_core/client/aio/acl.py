@@ -1,4 +1,4 @@
-"""Who may do what: policies, roles and tokens."""
+"""The client's access control services: policies, roles and tokens."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .resources import Consistency, Request, Resource
 
 
 class Policies(Resource[Policy]):
-    """Puts, gets, lists and deletes policies; one that a role or a token uses stays."""
+    """Access policies. One that a role or token uses cannot be deleted."""
 
     noun, place, value = "policy", "acl/policies", Policy
 
@@ -26,16 +26,32 @@ class Policies(Resource[Policy]):
         expect: int | None = None,
         request_id: bytes | str | None = None,
     ) -> Written:
-        """Writes a policy; `effect` of a rule may be left out: allow."""
-        given = listed(rules)
-        if isinstance(given, list):
-            given = [rule.to_json() if isinstance(rule, Rule) else rule for rule in given]
-        document = {"rules": plain(f"rules of policy {as_text(name)}", given)}
-        return await self._write(self._put(name, document, expect), request_id)
+        """Create or replace a policy.
+
+        Args:
+            name: The name of the policy.
+            rules: The rules, as `Rule` objects or mappings. `effect` defaults to "allow".
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
+        items = listed(rules)
+        if isinstance(items, list):
+            items = [rule.to_json() if isinstance(rule, Rule) else rule for rule in items]
+        document = {"rules": plain(f"rules of policy {as_text(name)}", items)}
+        return await self._write(self._build_put(name, document, expect), request_id)
 
 
 class Roles(Resource[Role]):
-    """Puts, gets, lists and deletes roles; one that a token uses stays."""
+    """Roles, which group policies. One that a token uses cannot be deleted."""
 
     noun, place, value = "role", "acl/roles", Role
 
@@ -47,13 +63,29 @@ class Roles(Resource[Role]):
         expect: int | None = None,
         request_id: bytes | str | None = None,
     ) -> Written:
-        """Writes a role; all its policies exist."""
+        """Create or replace a role.
+
+        Args:
+            name: The name of the role.
+            policies: The names of its policies, which must all exist.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
         document = {"policies": plain(f"policies of role {as_text(name)}", listed(policies))}
-        return await self._write(self._put(name, document, expect), request_id)
+        return await self._write(self._build_put(name, document, expect), request_id)
 
 
 class Tokens(Resource[Token]):
-    """Puts, gets, lists and deletes tokens."""
+    """Access tokens: put, get, list and delete them."""
 
     noun, place, value = "token", "acl/tokens", Token
 
@@ -67,21 +99,39 @@ class Tokens(Resource[Token]):
         expect: int | None = None,
         request_id: bytes | str | None = None,
     ) -> TokenWritten:
-        """Makes the token of that name, or changes what the one that exists may do, and how long.
+        """Create a token, or replace the policies, roles and expiry of an existing one.
 
-        Only a new token has a text in the result. It is asked for once: when the answer is lost,
-        the token is there and its text is not."""
+        The request is sent only once. If the response is lost, the token may exist, but its text
+        cannot be recovered.
+
+        Args:
+            name: The name of the token.
+            policies: The names of the token's policies.
+            roles: The names of the token's roles.
+            expires_ms: The expiry time in Unix milliseconds, or None for no expiry.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision and the accessor and, only for a new token, its text.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The request had no effect. It is safe to retry.
+            OutcomeUnknown: The request may have been applied.
+            Unreachable: No node responded.
+        """
         document = {
             "policies": plain(f"policies of token {as_text(name)}", listed(policies)),
             "roles": plain(f"roles of token {as_text(name)}", listed(roles)),
             "expires": expires_ms,
         }
-        told = await self._send(self._put(name, document, expect), request_id)
-        return TokenWritten(told["revision"], told["accessor"], told.get("token"))
+        body = await self._send(self._build_put(name, document, expect), request_id)
+        return TokenWritten(body["revision"], body["accessor"], body.get("token"))
 
 
 class Acl:
-    """Policies, roles and tokens; tells what a token may do."""
+    """Access control: policies, roles, tokens and permission queries."""
 
     def __init__(self, request: Request, copying: Copying) -> None:
         self._request = request
@@ -106,17 +156,32 @@ class Acl:
         *,
         consistency: Consistency = "linearizable",
     ) -> Decision:
-        """What is decided when the token of that name asks, and by which rule; `anonymous` is who
-        has none. For who may read the token."""
-        asked = {"token": token, "action": action, "resource": resource, "name": name}
-        query = {**asked, "consistency": consistency}
-        told = (await self._request("GET", "/v1/acl/can", query=query)).body
-        expired = told["why"] == Decision(allowed=False, expired=True).why
-        return Decision(**{k: v for k, v in told.items() if k != "why"}, expired=expired)
+        """Check whether a token may perform an action. The caller must be allowed to read it.
+
+        Args:
+            token: The name of the token, or `anonymous` for callers without one.
+            action: The action, such as "read" or "write".
+            resource: The resource type, such as "job".
+            name: The name of the resource.
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Returns:
+            The decision, with the rule that determined it.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
+        question = {"token": token, "action": action, "resource": resource, "name": name}
+        query = {**question, "consistency": consistency}
+        body = (await self._request("GET", "/v1/acl/can", query=query)).body
+        expired = body["why"] == Decision(allowed=False, expired=True).why
+        return Decision(**{k: v for k, v in body.items() if k != "why"}, expired=expired)
 
 
 def listed(given: object) -> object:
-    """A list of them; what is none is refused as it is."""
+    """Convert an iterable to a list. Return anything else unchanged, for validation to reject."""
     if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
         return given
     return list(given)

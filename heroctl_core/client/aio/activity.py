@@ -1,4 +1,4 @@
-"""What goes on in a cluster: metric history, locks that are held, scheduled tasks."""
+"""The client's services for metric history, held locks and scheduled tasks."""
 
 from __future__ import annotations
 
@@ -19,39 +19,93 @@ Batch = Iterable[tuple[str, Mapping[str, str] | None, Sequence[Sample]]]
 
 
 class Locks(Listed[HeldLock]):
-    """Gets and lists the locks that are held, and takes them away."""
+    """The locks that are currently held: get, list and break them."""
 
     noun, place, value = "lock", "locks", HeldLock
 
     async def drop(
         self, name: str, *, now: bool = False, request_id: bytes | str | None = None
     ) -> Written:
-        """Takes a lock from its holder, who hears of it with the next renewal; it is free after its
-        ttl. With `now` it is free at once, while the holder may still believe in it: for one that
-        is certainly gone."""
+        """Break a lock.
+
+        The holder finds out at its next renewal, and the lock becomes free after its TTL.
+
+        Args:
+            name: The name of the lock.
+            now: Free the lock immediately, although the holder may still believe that it has it.
+                Use this only if the holder is certainly gone.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
         query = {"now": True} if now else {}
-        sent = self._request("DELETE", self._path(name), query=query, request_id=request_id)
-        return Written((await sent).body["revision"])
+        response = self._request(
+            "DELETE", self._build_path(name), query=query, request_id=request_id
+        )
+        return Written((await response).body["revision"])
 
 
 class Tasks(Resource[Task]):
-    """Gets and lists tasks, runs them by hand, pauses and forgets them."""
+    """The scheduled tasks: get, list, trigger, pause and delete them."""
 
     noun, place, value = "task", "tasks", Task
 
     async def run(self, name: str, *, request_id: bytes | str | None = None) -> TaskRun:
-        """The run by hand that was asked for, or that waits already. It begins as soon as some
-        process has the task and no other run is under way, also while the task is paused."""
+        """Request a manual run of a task.
+
+        The run starts as soon as a process holds the task and no other run is in progress, even if
+        the task is paused.
+
+        Args:
+            name: The name of the task.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The requested run, or the manual run that was already waiting.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The request had no effect. It is safe to retry.
+            OutcomeUnknown: The request may have been applied.
+            Unreachable: No node responded.
+        """
         path = path_of("task-run", check_name("task", name))
-        told = await self._request("POST", path, body={}, request_id=request_id)
-        return run_in(told.body)
+        response = await self._request("POST", path, body={}, request_id=request_id)
+        return run_in(response.body)
 
     async def pause(self, name: str) -> None:
-        """From now on no run begins by schedule, until `resume`. One that is under way goes on."""
+        """Stop starting scheduled runs of a task until `resume`. A run in progress continues.
+
+        Args:
+            name: The name of the task.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The request had no effect. It is safe to retry.
+            OutcomeUnknown: The request may have been applied.
+            Unreachable: No node responded.
+        """
         await self._set_paused(name, is_paused=True)
 
     async def resume(self, name: str) -> None:
-        """The next due time has its run again. Those of meanwhile are not made up for."""
+        """Resume a paused task. Runs that were due during the pause are skipped.
+
+        Args:
+            name: The name of the task.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The request had no effect. It is safe to retry.
+            OutcomeUnknown: The request may have been applied.
+            Unreachable: No node responded.
+        """
         await self._set_paused(name, is_paused=False)
 
     async def _set_paused(self, name: str, *, is_paused: bool) -> None:
@@ -60,7 +114,7 @@ class Tasks(Resource[Task]):
 
 
 class Metrics:
-    """Appends, gets, lists and deletes metric history of seven days."""
+    """Seven days of metric history: append, query, list and delete time series."""
 
     def __init__(self, request: Request) -> None:
         self._request = request
@@ -73,11 +127,41 @@ class Metrics:
         labels: Mapping[str, str] | None = None,
         request_id: bytes | str | None = None,
     ) -> Written:
-        """Adds samples of the last seven days to a series; a repeated time takes the new value."""
+        """Append samples to a series. A sample replaces an earlier one with the same time.
+
+        Args:
+            series: The name of the series.
+            samples: Pairs of a time in Unix milliseconds, within the last seven days, and a value.
+            labels: The labels of the series.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
         return await self.append_all([(series, labels, samples)], request_id=request_id)
 
     async def append_all(self, batch: Batch, *, request_id: bytes | str | None = None) -> Written:
-        """Adds samples to several series, each with its labels, in one write: all or none."""
+        """Append samples to several series in one atomic write.
+
+        Args:
+            batch: Tuples of series name, labels and samples.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
         try:
             documents = [
                 {
@@ -88,10 +172,12 @@ class Metrics:
                 for series, labels, samples in batch
             ]
         except (TypeError, ValueError) as error:
-            raise invalid("a batch is of series, labels, and pairs of time and value") from error
+            raise invalid(
+                "batch must consist of series, labels, and pairs of time and value"
+            ) from error
         body = plain("metrics", documents)
-        told = await self._request("POST", "/v1/metrics", body=body, request_id=request_id)
-        return Written(told.body["revision"])
+        response = await self._request("POST", "/v1/metrics", body=body, request_id=request_id)
+        return Written(response.body["revision"])
 
     async def get(
         self,
@@ -104,9 +190,26 @@ class Metrics:
         aggregate: str = "mean",
         consistency: Consistency = "linearizable",
     ) -> builtins.list[MetricSeries]:
-        """The series of that name that have these labels, or fit them as a selector, by labels,
-        with their samples from `start_ms` until before `end_ms`. With `step_ms`, whole seconds, one
-        sample for each step: the mean, min, max or last of those in it."""
+        """Query the samples of the series with a given name.
+
+        Args:
+            series: The name of the series.
+            labels: Labels that must all match, or a selector such as `team in (shop, web), tier !=
+                db`.
+            start_ms: The start of the range in Unix milliseconds, inclusive.
+            end_ms: The end of the range, exclusive, or None for no end.
+            step_ms: Downsample to one sample per step of this length, which must be whole seconds.
+            aggregate: How the samples of a step are combined: "mean", "min", "max" or "last".
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Returns:
+            The matching series that have samples in the range, sorted by labels.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
         check_type("series", series, str)
         if step_ms is not None and (type(step_ms) is not int or step_ms % 1000 or step_ms < 1):
             raise invalid(f"step_ms is {quote(step_ms)}, not a number of whole seconds")
@@ -117,13 +220,23 @@ class Metrics:
             "aggregate": aggregate,
             "consistency": consistency,
         }
-        return await self._series(path_of("metrics", series), **query, **labelled(labels))
+        return await self._fetch_series(path_of("metrics", series), **query, **labelled(labels))
 
     async def list(
         self, prefix: str = "", *, consistency: Consistency = "linearizable"
     ) -> builtins.list[MetricSeries]:
-        """The series that the caller may see, by name and labels, without samples."""
-        return await self._series("/v1/metrics", prefix=prefix, consistency=consistency)
+        """Return the series that the caller may see, without samples, sorted by name and labels.
+
+        Args:
+            prefix: Return only names that start with this prefix.
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
+        return await self._fetch_series("/v1/metrics", prefix=prefix, consistency=consistency)
 
     async def delete(
         self,
@@ -132,14 +245,28 @@ class Metrics:
         labels: Mapping[str, str] | None = None,
         request_id: bytes | str | None = None,
     ) -> Written:
-        """Drops the series of that name that have these labels; without labels all of that name.
-        CommandRejected not_found when there is none."""
+        """Delete the series with a given name and labels. Fail with `not_found` if none matches.
+
+        Args:
+            series: The name of the series.
+            labels: Delete only the series with these labels. By default, delete all with that name.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
         check_type("series", series, str)
         query = labelled(text_map(f"labels of {series}", labels))
         path = path_of("metrics", series)
-        told = await self._request("DELETE", path, query=query, request_id=request_id)
-        return Written(told.body["revision"])
+        response = await self._request("DELETE", path, query=query, request_id=request_id)
+        return Written(response.body["revision"])
 
-    async def _series(self, path: str, **query: Any) -> builtins.list[MetricSeries]:
+    async def _fetch_series(self, path: str, **query: Any) -> builtins.list[MetricSeries]:
         page = (await self._request("GET", path, query=query)).body
-        return [series_in(each) for each in page["items"]]
+        return [series_in(document) for document in page["items"]]

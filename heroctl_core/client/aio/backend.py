@@ -1,4 +1,4 @@
-"""What the client of asyncio stands on. blocking/backend.py has the same names for threads."""
+"""I/O primitives of the asyncio client. blocking/backend.py has the same names for threads."""
 
 from __future__ import annotations
 
@@ -19,43 +19,44 @@ sleep = asyncio.sleep
 
 
 def home() -> object:
-    """Where connections belong: nobody may use them in another process or event loop."""
+    """Return an identity of the current process and event loop, which own their connections."""
     return count(), asyncio.get_running_loop()
 
 
 class Stream:
-    """An open connection. Its calls raise OSError, as TimeoutError. One task, but for `hang_up`.
+    """An open connection for one task. Its methods raise OSError, including TimeoutError.
 
-    It has no StreamWriter: one that is forgotten closes its transport, and in a fork it would take
-    the connection out of the parent's loop, too.
+    Other tasks may call only `abort`. There is no StreamWriter, because a discarded one closes its
+    transport, which after a fork would also remove the connection from the parent's event loop.
     """
 
     def __init__(self, reader: asyncio.StreamReader, transport: asyncio.Transport) -> None:
         self._reader, self._transport = reader, transport
 
     async def send(self, data: bytes, _timeout_s: float) -> None:
-        """Sent by the loop, as fast as the node reads."""
+        """Queue `data`, which the event loop sends as fast as the node reads it."""
         self._transport.write(data)
 
     async def receive(self, timeout_s: float) -> bytes:
-        """What comes next; nothing when the other side has ended."""
+        """Return the next bytes, or empty bytes if the peer has closed the connection."""
         async with asyncio.timeout(timeout_s):
             return await self._reader.read(_READ_BYTES)
 
     def hang_up(self) -> None:
-        """Ends it at once. A task that waits here gets an end."""
+        """Abort the connection immediately. A task that is waiting on it sees end-of-file."""
         self._transport.abort()
 
     close = hang_up
 
 
 async def dial(target: Target, context: SSLContext | None, timeout_s: float) -> Stream:
-    """A connection, its TLS handshake included; OSError."""
+    """Connect to `target`, including the TLS handshake, or raise OSError."""
     loop, reader = asyncio.get_running_loop(), asyncio.StreamReader()
     connect = partial(loop.create_connection, lambda: asyncio.StreamReaderProtocol(reader))
     async with asyncio.timeout(timeout_s):
         if target.is_local:
-            sock = local_socket.connect(target.socket_path, timeout_s)  # the kernel does it at once
+            # The kernel completes this immediately.
+            sock = local_socket.connect(target.socket_path, timeout_s)
             transport, _ = await connect(sock=sock)
         else:
             host, port = target.host_and_port
@@ -64,13 +65,13 @@ async def dial(target: Target, context: SSLContext | None, timeout_s: float) -> 
 
 
 class Slots:
-    """So many at a time."""
+    """A semaphore with a timeout, which limits the number of concurrent requests."""
 
-    def __init__(self, most: int) -> None:
-        self._free = asyncio.Semaphore(most)
+    def __init__(self, count: int) -> None:
+        self._free = asyncio.Semaphore(count)
 
     async def take(self, timeout_s: float) -> None:
-        """Waits for one; TimeoutError."""
+        """Wait for a free slot, or raise TimeoutError."""
         if self._free.locked():
             async with asyncio.timeout(timeout_s):
                 await self._free.acquire()
@@ -78,5 +79,5 @@ class Slots:
             await self._free.acquire()
 
     def give(self) -> None:
-        """One is free again."""
+        """Release a slot."""
         self._free.release()

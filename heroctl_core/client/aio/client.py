@@ -1,4 +1,4 @@
-"""The calls of a control plane for programs that are no node of it."""
+"""The public client, which offers the API of a control plane to programs outside the cluster."""
 
 from __future__ import annotations
 
@@ -26,22 +26,34 @@ from .extensions import Extensions
 from .kinds import Ingress, Jobs, Nodes, Secrets, Settings
 from .watching import Watch
 
-_WITHIN_S: Final = 86_400
+_MAX_TIMEOUT_S: Final = 86_400
 
 
 class AsyncClient(ClientCoordination):
-    """A cluster, through whichever of its nodes answers. Use it as a context manager.
+    """A client of a HeroCtl cluster with automatic failover. Use it as a context manager.
 
-    `addresses` are those of some nodes, with commas or as a list: `https://HOST:PORT`, `unix:PATH`,
-    or `HOST:PORT` on this machine; behind a reverse proxy also `https://HOST` and
-    `https://HOST/PATH`. Without any it finds the cluster as the command line does: by
-    HEROCTL_ADDR, HEROCTL_CONTEXT, or the node on this machine. With addresses here nothing is taken
-    from the environment: `token` or `token_file` say who calls, `ca_file` who may have signed the
-    certificates of the nodes.
+    A call takes at most 15 seconds. Within that time it moves to the next node if one does not
+    respond or has no quorum; a request that is not safe to repeat is sent only once. A failed call
+    raises the same errors as an embedded control plane, or Unreachable. A client that was created
+    before a fork also works in the children.
 
-    A call takes at most 15 seconds. In that time it goes to the next node when one does not answer
-    or has no quorum; what may not be done twice is sent once. Then it raises what an embedded
-    control plane would, or Unreachable. Made before a fork, it works in the children, too.
+    Without `addresses`, the client finds the cluster as the command line does: through
+    HEROCTL_ADDR, HEROCTL_CONTEXT, or the node on this machine. With `addresses`, nothing is taken
+    from the environment.
+
+    Args:
+        addresses: The addresses of some nodes, as a list or separated by commas:
+            `https://HOST:PORT`, `unix:PATH`, or `HOST:PORT` on this machine. Behind a reverse
+            proxy, `https://HOST` and `https://HOST/PATH` also work.
+        token: The text of an access token.
+        token_file: A file that contains the token. It is read again if the token is rejected.
+        ca_file: The certificate of the CA that signed the nodes' certificates.
+        cert_file: A client certificate, for a proxy that requires one.
+        key_file: The private key of that certificate.
+
+    Raises:
+        UsageError: An address is invalid, or there is none.
+        ConfigError: The token file or the context cannot be read.
     """
 
     def __init__(
@@ -54,35 +66,42 @@ class AsyncClient(ClientCoordination):
         cert_file: str | Path | None = None,
         key_file: str | Path | None = None,
     ) -> None:
-        """`cert_file` and `key_file` are for a proxy that asks who comes."""
-        given = named(addresses, token, token_file, (ca_file, cert_file, key_file))
-        if not given.addresses:
-            raise UsageError("no address of a node is given", hint="as in https://HOST:7100")
-        targets, credentials = list(map(Target, given.addresses)), Credentials(given)
+        settings = named(addresses, token, token_file, (ca_file, cert_file, key_file))
+        if not settings.addresses:
+            raise UsageError("no node address was given", hint="pass one such as https://HOST:7100")
+        targets, credentials = list(map(Target, settings.addresses)), Credentials(settings)
         self._calls = Calls(targets, credentials)
-        self._copying = Copying(targets, credentials)
-        self._begin(CALL_S)
+        self._cache_sources = Copying(targets, credentials)
+        self._create_services(CALL_S)
 
-    def _begin(self, within_s: float) -> None:
-        self._within_s = within_s
-        self.jobs = Jobs(self.request, self._copying)
-        self.secrets = Secrets(self.request, self._copying)
-        self.settings = Settings(self.request, self._copying)
-        self.ingress = Ingress(self.request, self._copying)
-        self.nodes = Nodes(self.request, self._copying)
+    def _create_services(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+        self.jobs = Jobs(self.request, self._cache_sources)
+        self.secrets = Secrets(self.request, self._cache_sources)
+        self.settings = Settings(self.request, self._cache_sources)
+        self.ingress = Ingress(self.request, self._cache_sources)
+        self.nodes = Nodes(self.request, self._cache_sources)
         self.metrics = Metrics(self.request)
-        self.acl = Acl(self.request, self._copying)
-        self.locks = Locks(self.request, self._copying)
-        self.tasks = Tasks(self.request, self._copying)
-        self.extensions = Extensions(self.request, self._copying)
+        self.acl = Acl(self.request, self._cache_sources)
+        self.locks = Locks(self.request, self._cache_sources)
+        self.tasks = Tasks(self.request, self._cache_sources)
+        self.extensions = Extensions(self.request, self._cache_sources)
 
     def within(self, seconds: float) -> Self:
-        """The same client, whose calls take at most so long. It shares the connections."""
-        if type(seconds) not in (int, float) or not 0 < seconds <= _WITHIN_S:
-            raise UsageError(f"seconds is {seconds!r}, not a number above 0 up to {_WITHIN_S}")
+        """Return a client with a different timeout that shares this client's connections.
+
+        Args:
+            seconds: The longest time that each call may take, up to one day.
+
+        Raises:
+            UsageError: `seconds` is out of range.
+        """
+        if type(seconds) not in (int, float) or not 0 < seconds <= _MAX_TIMEOUT_S:
+            raise UsageError(f"seconds is {seconds!r}, not a number above 0 up to {_MAX_TIMEOUT_S}")
         client = copy(self)
-        client._begin(seconds)
-        for shared in ("lock", "elect", "task", "_end_coordination"):  # or `close` would miss some
+        client._create_services(seconds)
+        # Share these, or `close` would miss the locks of the other client.
+        for shared in ("lock", "elect", "task", "_end_coordination"):
             setattr(client, shared, getattr(self, shared))
         return client
 
@@ -96,10 +115,27 @@ class AsyncClient(ClientCoordination):
         expect: int | None = None,
         request_id: bytes | str | None = None,
     ) -> Answer:
-        """The answer to any request of the API: docs/reference/api.md lists them. `body` is sent as
-        JSON; a write has effect only when its row is at revision `expect`."""
+        """Send any API request. docs/reference/api.md lists the routes.
+
+        Args:
+            method: "GET", "PUT", "POST" or "DELETE".
+            path: The percent-encoded path, such as "/v1/jobs/web".
+            query: The query parameters. Those that are None are omitted.
+            body: The value to send as JSON.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The node's response.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The request had no effect. It is safe to retry.
+            OutcomeUnknown: The request may have been applied.
+            Unreachable: No node responded.
+        """
         call = call_of(method, path, query=query, body=body, expect=expect, request_id=request_id)
-        return await self._calls.ask(call, self._within_s)
+        return await self._calls.ask(call, self._timeout_s)
 
     async def transaction(
         self,
@@ -108,34 +144,67 @@ class AsyncClient(ClientCoordination):
         under: Fenced | None = None,
         request_id: bytes | str | None = None,
     ) -> Written:
-        """Writes all of it, with one revision, or nothing: jobs, secrets, settings, ingress routes
-        and nodes, each row at most once, as `put_command`, `delete_command` and `expectation` make
-        the parts. At most 500 parts, and 256 KiB together. `under` a lock of this process nothing
-        is written when somebody else holds it by then: LockLost, or CommandRejected conflict."""
+        """Apply several writes atomically, at a single revision.
+
+        Args:
+            parts: The results of `put_command`, `delete_command` and `expectation` for jobs,
+                secrets, settings, ingress routes and nodes. Each row may appear once. The limits
+                are 500 parts and 256 KiB in total.
+            under: A lock of this process. Nothing is written if it is no longer held.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+            LockLost: This process knows that it has lost the lock `under`.
+        """
         check_type("parts", parts, Iterable)
         if under is not None:
             check_type("under", under, Fenced)
             under.check()
             parts = [*parts, self.locks.expectation(under.name, under.fence)]
         body = {"operations": list(map(operation, parts))}
-        told = await self.request("POST", "/v1/transaction", body=body, request_id=request_id)
-        return Written(told.body["revision"])
+        response = await self.request("POST", "/v1/transaction", body=body, request_id=request_id)
+        return Written(response.body["revision"])
 
     async def watch(self, prefix: str = "", *, since: str | None = None) -> Watch:
-        """The changes of rows under `prefix`: "" for all, "jobs/" for a kind, "jobs/web" for names
-        that begin so; from the cursor `since` or from now on."""
-        return await Watch(self._calls, prefix, since, self._within_s).begin()
+        """Open a watch on the changes under a prefix.
+
+        Args:
+            prefix: "" for everything, "jobs/" for one collection, or "jobs/web" for the jobs whose
+                names start with "web".
+            since: The cursor to resume from, or None to start now.
+
+        Returns:
+            The watch. Iterate over it, and close it when you are done.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+            WatchEnded: The changes after the cursor are no longer available.
+        """
+        return await Watch(self._calls, prefix, since, self._timeout_s).begin()
 
     async def status(self) -> NodeStatus:
-        """How the cluster is, seen from one node."""
-        told: dict[str, Any] = (await self.request("GET", "/v1/status")).body
-        return NodeStatus(**{name: told[name] for name in NodeStatus.__slots__})
+        """Return the status of the cluster as one node sees it.
+
+        Raises:
+            Unreachable: No node responded.
+        """
+        body: dict[str, Any] = (await self.request("GET", "/v1/status")).body
+        return NodeStatus(**{name: body[name] for name in NodeStatus.__slots__})
 
     async def close(self) -> None:
-        """Ends what this process does alone, and closes the connections. Idempotent."""
+        """Stop this client's elections, tasks and lock renewals, and disconnect. Idempotent."""
         await self._end_coordination()
         await self._calls.close()
-        self._copying.calls.close()
+        self._cache_sources.calls.close()
 
     async def __aenter__(self) -> Self:
         return self

@@ -1,6 +1,6 @@
-"""Locks, elections and scheduled tasks of a program with asyncio.
+"""Locks, leader election and scheduled tasks for the asyncio client.
 
-Threads renew what is held: a loop that is busy for seconds loses no lock.
+Threads renew the locks, so an event loop that is busy for seconds does not lose them.
 """
 
 from __future__ import annotations
@@ -25,12 +25,18 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 W = TypeVar("W", bound="Callable[[ActiveRun], Awaitable[object]]")
 
-_LOOK_S: Final = 0.25  # how soon work hears that its lock is lost
+_LOCK_CHECK_INTERVAL_S: Final = 0.25  # How often running work checks whether its lock was lost.
 
 
 class AsyncLock:
-    """A Lock that is awaited where it may take time; leave its `async with` block to give it
-    back."""
+    """A distributed lock for asyncio. Leaving its `async with` block releases it.
+
+    Attributes:
+        name: The name of the lock.
+        fence: The fencing token, which increases with each new holder.
+        lost: A `threading.Event` that is set when the lock is lost.
+        check: A function that raises LockLost unless the lock is still held.
+    """
 
     def __init__(self, lock: Lock) -> None:
         self._lock = lock
@@ -39,12 +45,12 @@ class AsyncLock:
 
     @property
     def is_held(self) -> bool:
-        """Whether it is still this process's; looks at the clock, and waits for nobody."""
+        """Whether this process still holds the lock, judged by the local clock. Never blocks."""
         return self._lock.is_held
 
     async def release(self) -> None:
-        """Gives it back; the next one can have it when this returns. Idempotent."""
-        await _threaded(self._lock.release)
+        """Release the lock, so that another process can acquire it. Idempotent."""
+        await _await_in_thread(self._lock.release)
 
     async def __aenter__(self) -> Self:
         return self
@@ -54,105 +60,141 @@ class AsyncLock:
 
 
 class AsyncElection:
-    """A candidacy, until it is closed."""
+    """This process's candidacy in a leader election, which lasts until it is closed."""
 
     def __init__(self, election: Election) -> None:
         self._election = election
 
     async def close(self) -> None:
-        """Stands no more. Work that is under way is cancelled, and this returns when it has ended.
-        Idempotent."""
-        await _threaded(self._election.close)
+        """Withdraw from the election, cancel any running work and wait for it. Idempotent."""
+        await _await_in_thread(self._election.close)
 
 
 class ClientCoordination:
-    """What one process at a time does, of all in the cluster."""
+    """The `lock`, `elect` and `task` methods of the asyncio client."""
 
-    _copying: Copying
+    _cache_sources: Copying
 
     @cached_property
-    def _threads(self) -> Threads:
+    def _blocking(self) -> Threads:
         from ..blocking.coordination import ClientCoordination as Threads
 
         threads = Threads()
-        threads._copying = self._copying
+        threads._cache_sources = self._cache_sources
         return threads
 
     async def lock(
         self, name: str, *, ttl_s: float = 15.0, wait_s: float | None = None, note: str = ""
     ) -> AsyncLock:
-        """A lock that one process at a time has, in the whole cluster: see ControlPlane.lock. A
-        task that is cancelled while it waits gets none."""
-        session, is_wanted = self._threads._locking, threading.Event()
+        """Acquire a cluster-wide lock, waiting until it is free; see `ControlPlane.lock`.
+
+        If the task is cancelled while it waits, it does not get the lock.
+
+        Args:
+            name: The name of the lock.
+            ttl_s: How long the lock outlives its last renewal, from 5 to 120 seconds.
+            wait_s: How long to wait for the lock, or None to wait indefinitely.
+            note: Free text that `heroctl lock list` shows.
+
+        Returns:
+            The held lock. Use it in an `async with` block to release it.
+
+        Raises:
+            CommandRejected: The lock was still held after `wait_s` (`conflict`).
+            NotApplied: The cluster still had no quorum after `wait_s`.
+        """
+        session, is_wanted = self._blocking._lock_session, threading.Event()
         is_wanted.set()
         take = partial(session.take, ttl_s=ttl_s, wait_s=wait_s, note=note)
-        taking = begun(lambda: take(name, goes_on=is_wanted.is_set))
+        acquisition = begun(lambda: take(name, keep_waiting=is_wanted.is_set))
         try:
-            return AsyncLock(await asyncio.wrap_future(taking))
+            return AsyncLock(await asyncio.wrap_future(acquisition))
         except asyncio.CancelledError:
             is_wanted.clear()
             session.wake()
-            taking.add_done_callback(_give_back)
+            acquisition.add_done_callback(_release_if_acquired)
             raise
 
     def elect(self, name: str, work: Callable[[AsyncLock], Awaitable[object]]) -> AsyncElection:
-        """Has `work(lock)` run in one process at a time, of all that call this, as a task of this
-        loop; see ControlPlane.elect. It is cancelled when the lock is lost."""
-        _check(work)
+        """Join a leader election, and run `work` on this event loop while this process leads.
+
+        See `ControlPlane.elect` for details.
+
+        Args:
+            name: The name of the election's lock.
+            work: A coroutine function that receives the lock. It is cancelled if the lock is lost.
+
+        Returns:
+            The election. This process is a candidate until it or the client is closed.
+
+        Raises:
+            UsageError: `work` is not a coroutine function.
+        """
+        _check_coroutine_function(work)
         loop = asyncio.get_running_loop()
 
-        def hold(lock: Lock) -> None:
-            _run(loop, lock, lambda: work(AsyncLock(lock)))
+        def run_as_leader(lock: Lock) -> None:
+            _run_while_held(loop, lock, lambda: work(AsyncLock(lock)))
 
-        return AsyncElection(self._threads.elect(name, hold))
+        return AsyncElection(self._blocking.elect(name, run_as_leader))
 
     def task(self, name: str, cron: str, **how: Any) -> Callable[[W], W]:
-        """Has the coroutine function below run whenever `cron` says so, once in the whole cluster;
-        see ControlPlane.task, also for what else may be said. It is cancelled when this process
-        loses the task."""
+        """Return a decorator that runs a coroutine on a cron schedule, once across the cluster.
+
+        The coroutine is cancelled if this process loses the task.
+
+        Args:
+            name: The name of the task.
+            cron: The schedule, as a cron expression.
+            **how: The options of `ControlPlane.task`: `zone`, `late_s`, `on_lost` and `max_s`.
+
+        Raises:
+            CommandRejected: The name or the schedule is not valid (`invalid`).
+            UsageError: The decorated function is not a coroutine function.
+        """
         loop = asyncio.get_running_loop()
 
-        def having(work: W) -> W:
-            _check(work)
+        def register(work: W) -> W:
+            _check_coroutine_function(work)
 
-            def run(active: ActiveRun) -> None:
-                _run(loop, active.lock, lambda: work(active))
+            def run_task(active: ActiveRun) -> None:
+                _run_while_held(loop, active.lock, lambda: work(active))
 
-            self._threads.task(name, cron, **how)(run)
+            self._blocking.task(name, cron, **how)(run_task)
             return work
 
-        return having
+        return register
 
     async def _end_coordination(self) -> None:
-        if "_threads" in vars(self):
-            await _threaded(self._threads._end_coordination)
+        if "_blocking" in vars(self):
+            await _await_in_thread(self._blocking._end_coordination)
 
 
-def _check(work: object) -> None:
+def _check_coroutine_function(work: object) -> None:
     if not asyncio.iscoroutinefunction(work):
-        raise UsageError(f"work is {work!r}, no coroutine function")
+        raise UsageError(f"work is {work!r}, not a coroutine function")
 
 
-def _run(
+def _run_while_held(
     loop: asyncio.AbstractEventLoop, lock: Lock, work: Callable[[], Awaitable[object]]
 ) -> None:
-    """Returns when the work has ended, which is cancelled when the lock is lost."""
+    """Run `work` on the loop and block until it ends, cancelling it if the lock is lost."""
 
-    async def done() -> None:
+    async def await_work() -> None:
         await work()
 
-    running = asyncio.run_coroutine_threadsafe(done(), loop)
-    while not wait([running], _LOOK_S).done:
+    running = asyncio.run_coroutine_threadsafe(await_work(), loop)
+    while not wait([running], _LOCK_CHECK_INTERVAL_S).done:
         if not lock.is_held:
             running.cancel()
     if not running.cancelled():
         running.result()
 
 
-async def _threaded(function: Callable[[], T]) -> T:
+async def _await_in_thread(function: Callable[[], T]) -> T:
     return await asyncio.wrap_future(begun(function))
 
 
-def _give_back(taking: Future[Lock]) -> None:
-    if taking.exception() is None:
-        taking.result().release()
+def _release_if_acquired(acquisition: Future[Lock]) -> None:
+    if acquisition.exception() is None:
+        acquisition.result().release()

@@ -1,4 +1,4 @@
-"""The tables of services that carry nodes: calls that change their rows, and reads."""
+"""The client's access to the tables that embedding services add to the replicated state."""
 
 from __future__ import annotations
 
@@ -15,26 +15,55 @@ from .resources import Consistency, Request, paged
 
 
 class ExtensionTable:
-    """The rows of one extension."""
+    """The table of one extension."""
 
     def __init__(self, name: str, request: Request, copying: Copying) -> None:
         self._section, self._path = f"ext-{name}", path_of("extensions", name)
-        self._request, self._copying = request, copying
+        self._request, self._cache_sources = request, copying
 
     async def call(self, payload: bytes, *, request_id: bytes | str | None = None) -> Written:
-        """Has the extension apply a payload, on every node alike. Its Refusal is CommandRejected;
-        NotApplied while a voter has not registered it."""
+        """Replicate a payload, which the extension's `apply` function handles on every node.
+
+        A Refusal from the extension raises CommandRejected. While a voter has not registered the
+        extension, the call raises NotApplied.
+
+        Args:
+            payload: The bytes to pass to `apply`.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
         if type(payload) is not bytes:
             raise invalid(f"a payload of {self._section} must be bytes")
         body = {"payload": base64.b64encode(payload).decode()}
-        told = await self._request("POST", self._path, body=body, request_id=request_id)
-        return Written(told.body["revision"])
+        response = await self._request("POST", self._path, body=body, request_id=request_id)
+        return Written(response.body["revision"])
 
     async def get(self, key: str, *, consistency: Consistency = "linearizable") -> bytes | None:
-        """One row, or None."""
+        """Read one row of the extension.
+
+        Args:
+            key: The key of the row.
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Returns:
+            The row, or None if it does not exist.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
         query = {"key": key, "consistency": consistency}
-        found = (await self._request("GET", self._path, query=query)).body["items"]
-        return value_in(ExtensionRow, found[0]).row if found else None
+        documents = (await self._request("GET", self._path, query=query)).body["items"]
+        return value_in(ExtensionRow, documents[0]).row if documents else None
 
     async def list(
         self,
@@ -44,23 +73,48 @@ class ExtensionTable:
         after: str | None = None,
         consistency: Consistency = "linearizable",
     ) -> builtins.list[ExtensionRow]:
-        """The rows by key, behind the key `after`."""
+        """Return the extension's rows, sorted by key.
+
+        Args:
+            prefix: Return only keys that start with this prefix.
+            limit: The maximum number of results, or None for all.
+            after: Return only keys that sort after this one.
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
         query = {"prefix": prefix or None, "consistency": consistency}
-        found = await paged(self._request, self._path, after, limit, query)
-        return [value_in(ExtensionRow, each) for each in found]
+        documents = await paged(self._request, self._path, after, limit, query)
+        return [value_in(ExtensionRow, document) for document in documents]
 
     async def follow(self) -> AsyncLocalCopy[bytes]:
-        """A local copy of all rows, which is kept right."""
-        source = self._copying.source(self._section, lambda each: value_in(ExtensionRow, each).row)
+        """Load all rows into a local cache by key, which is updated in the background.
+
+        Returns:
+            The cache. Close it when you are done.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
+        source = self._cache_sources.source(
+            self._section, lambda each: value_in(ExtensionRow, each).row
+        )
         return await begin(self._section, source)
 
 
 class Extensions:
-    """The tables by the name of their extension, as in `cp.extensions["flags"]`. Whether a node has
-    it is known at the first call: else CommandRejected not_found."""
+    """The extension tables by name, as in `client.extensions["flags"]`.
+
+    An unknown name is detected by the first request, which raises CommandRejected (`not_found`).
+    """
 
     def __init__(self, request: Request, copying: Copying) -> None:
-        self._of = request, copying
+        self._table_arguments = request, copying
 
     def __getitem__(self, name: str) -> ExtensionTable:
-        return ExtensionTable(name, *self._of)
+        return ExtensionTable(name, *self._table_arguments)

@@ -1,4 +1,4 @@
-"""What every kind of named resource has, over HTTP: the calls of an embedded control plane."""
+"""Base classes that provide the common resource methods of a control plane over HTTP."""
 
 from __future__ import annotations
 
@@ -18,25 +18,35 @@ from ..cache_source import Copying
 from ..documents import Part, value_in
 from ..wire import Answer, path_of
 
-_PAGE_ITEMS: Final = 1000  # at most
+_PAGE_ITEMS: Final = 1000  # The maximum size of a page.
 Consistency = Literal["linearizable", "stale"]
 Request = Callable[..., Awaitable[Answer]]
 
 
 class Listed(Generic[V]):
-    """Gets and lists the rows of one kind."""
+    """Read access to the resources of one type."""
 
-    noun: ClassVar[str]  # "job" in a document, and in the message "job web does not exist"
-    place: ClassVar[str]  # in the path, as in /v1/jobs/web
+    noun: ClassVar[str]  # For example "job", in documents and in messages.
+    place: ClassVar[str]  # For example "jobs", as in /v1/jobs/web.
     value: type[V]
 
     def __init__(self, request: Request, copying: Copying) -> None:
         self._request = request
-        self._copying = copying
+        self._cache_sources = copying
 
     async def get(self, name: str, *, consistency: Consistency = "linearizable") -> V:
-        """The one of that name; CommandRejected not_found."""
-        return await self._get(name, consistency=consistency)
+        """Return the resource with the given name, or fail with `not_found`.
+
+        Args:
+            name: The name of the resource.
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
+        return await self._fetch_resource(name, consistency=consistency)
 
     async def list(
         self,
@@ -47,55 +57,118 @@ class Listed(Generic[V]):
         after: str | None = None,
         consistency: Consistency = "linearizable",
     ) -> builtins.list[V]:
-        """Those that the caller may see, by name, behind the name `after`, which have all of
-        `labels` or fit them as a selector: `team in (shop, web), tier != db`. More than a thousand
-        come in pages, each as it is when it is read."""
+        """Return the resources that the caller may see, sorted by name.
+
+        More than a thousand results are fetched in pages, which may be from different revisions.
+
+        Args:
+            prefix: Return only names that start with this prefix.
+            labels: Labels that must all match, or a selector such as `team in (shop, web), tier !=
+                db`.
+            limit: The maximum number of results, or None for all.
+            after: Return only names that sort after this one.
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
         query = {"prefix": prefix or None, "consistency": consistency, **labelled(labels)}
-        found = await paged(self._request, f"/v1/{self.place}", after, limit, query)
-        return [value_in(self.value, each) for each in found]
+        documents = await paged(self._request, f"/v1/{self.place}", after, limit, query)
+        return [value_in(self.value, document) for document in documents]
 
     async def follow(self) -> AsyncLocalCopy[V]:
-        """A local copy of all that the caller may see, by name, which is kept right: for who reads
-        the same rows all the time. It lives until its own `close()`. What is in no row is left out,
-        as in a stale read, and values of secrets."""
-        source = self._copying.source(self.place, partial(value_in, self.value))
+        """Load all visible resources into a local cache, which is updated in the background.
+
+        Use it for resources that are read constantly. It omits secret values and, like a stale
+        read, the fields that are not stored in rows.
+
+        Returns:
+            The cache, a mapping by name. It stays open until you call its own `close()`.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
+        source = self._cache_sources.source(self.place, partial(value_in, self.value))
         return await begin(self.noun, source)
 
     def expectation(self, name: str, revision: int) -> Part:
-        """A part of a transaction: the row must be at that revision; 0: it must not exist."""
+        """Build a precondition on a resource's revision.
+
+        Args:
+            name: The name of the resource.
+            revision: The revision that it must have, or 0 if it must not exist.
+
+        Returns:
+            A part for `transaction`. Nothing is sent yet.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_name(self.noun, name)
         check_expect(revision)
         return Part("expect", self.noun, name, expect=revision)
 
-    async def _get(self, name: str, **query: object) -> V:
-        if isinstance(name, str) and name_fault(name) is not None:  # no row has such a name
+    async def _fetch_resource(self, name: str, **query: object) -> V:
+        if isinstance(name, str) and name_fault(name) is not None:  # No row can have such a name.
             raise CommandRejected("not_found", f"{self.noun} {name} does not exist")
-        return value_in(self.value, await self._read(self._path(name), **query))
+        return value_in(self.value, await self._fetch_body(self._build_path(name), **query))
 
-    async def _read(self, path: str, **query: object) -> Any:
+    async def _fetch_body(self, path: str, **query: object) -> Any:
         return (await self._request("GET", path, query=query)).body
 
-    def _path(self, name: str) -> str:
+    def _build_path(self, name: str) -> str:
         return path_of(*self.place.split("/"), check_name(self.noun, name))
 
 
 class Resource(Listed[V]):
-    """Gets, lists, puts and deletes the rows of one kind."""
+    """Get, list, put and delete for the resources of one type."""
 
     async def delete(
         self, name: str, *, expect: int | None = None, request_id: bytes | str | None = None
     ) -> Written:
-        """Drops the one of that name. CommandRejected not_found, and conflict while others need it
-        or when it is not at revision `expect`."""
+        """Delete the resource with the given name.
+
+        This fails with `not_found` if it does not exist, and with `conflict` if it is in use or not
+        at revision `expect`.
+
+        Args:
+            name: The name of the resource.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
         return await self._write(self.delete_command(name, expect=expect), request_id)
 
     def delete_command(self, name: str, *, expect: int | None = None) -> Part:
-        """The same as a part of a transaction."""
+        """Build the transaction part that deletes a resource.
+
+        Args:
+            name: The name of the resource.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+
+        Returns:
+            A part for `transaction`. Nothing is sent yet.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         check_name(self.noun, name)
         check_expect(expect)
         return Part("delete", self.noun, name, expect=expect)
 
-    def _put(self, name: str, document: Mapping[str, object], expect: int | None) -> Part:
+    def _build_put(self, name: str, document: Mapping[str, object], expect: int | None) -> Part:
         check_new_name(self.noun, name)
         check_expect(expect)
         return Part("put", self.noun, name, document, expect)
@@ -105,27 +178,47 @@ class Resource(Listed[V]):
 
     async def _send(self, part: Part, request_id: bytes | str | None) -> Any:
         method, body = ("DELETE", None) if part.action == "delete" else ("PUT", part.document)
-        sent = {"body": body, "expect": part.expect, "request_id": request_id}
-        return (await self._request(method, self._path(part.name), **sent)).body
+        options = {"body": body, "expect": part.expect, "request_id": request_id}
+        return (await self._request(method, self._build_path(part.name), **options)).body
 
 
 class Versioned(Resource[V]):
-    """A kind whose rows keep their last versions."""
+    """A resource type that keeps the most recent versions of each row."""
 
     async def get(
         self, name: str, *, version: int | None = None, consistency: Consistency = "linearizable"
     ) -> V:
-        """The one of that name, as it is or as it was in a former version; CommandRejected
-        not_found."""
-        return await self._get(name, version=version, consistency=consistency)
+        """Return the current or an earlier version of a resource, or fail with `not_found`.
+
+        Args:
+            name: The name of the resource.
+            version: An earlier version, or None for the current one.
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
+        return await self._fetch_resource(name, version=version, consistency=consistency)
 
     async def history(
         self, name: str, *, consistency: Consistency = "linearizable"
     ) -> builtins.list[V]:
-        """The versions that are kept, the present one first. Secrets are without their values."""
+        """Return the retained versions of a resource, newest first. Secret values are omitted.
+
+        Args:
+            name: The name of the resource.
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
         path = path_of(f"{self.noun}-history", check_name(self.noun, name))
-        page = await self._read(path, consistency=consistency)
-        return [value_in(self.value, each) for each in page["items"]]
+        page = await self._fetch_body(path, consistency=consistency)
+        return [value_in(self.value, document) for document in page["items"]]
 
     async def revert(
         self,
@@ -135,33 +228,55 @@ class Versioned(Resource[V]):
         expect: int | None = None,
         request_id: bytes | str | None = None,
     ) -> Written:
-        """Writes a former version again, as a new one: that number, or the one before. Conflict
-        when somebody else writes at the same moment: two who go back must not go back twice."""
+        """Restore an earlier version of a resource by writing it as a new version.
+
+        A concurrent write causes a `conflict`, so two simultaneous reverts cannot go back two
+        versions.
+
+        Args:
+            name: The name of the resource.
+            to: The version to restore, or None for the previous one.
+            expect: The revision that the row must have. It defaults to the current revision.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
         check_expect(expect)
         path = path_of(f"{self.noun}-revert", check_name(self.noun, name))
         body = {"version": to}
-        told = await self._request("POST", path, body=body, expect=expect, request_id=request_id)
-        return Written(told.body["revision"])
+        response = await self._request(
+            "POST", path, body=body, expect=expect, request_id=request_id
+        )
+        return Written(response.body["revision"])
 
 
 async def paged(
     request: Request, path: str, after: str | None, limit: int | None, query: Mapping[str, object]
 ) -> list[dict[str, Any]]:
-    """The documents of a list, page by page."""
+    """Fetch the documents of a list page by page, up to `limit`."""
     if limit is not None and (type(limit) is not int or limit < 1):
-        raise UsageError(f"limit is {quote(limit)}, not a number from 1")
-    found: list[dict[str, Any]] = []
+        raise UsageError(f"limit is {quote(limit)}, not a positive integer")
+    documents: list[dict[str, Any]] = []
     while True:
-        left = None if limit is None else min(limit - len(found), _PAGE_ITEMS)
-        page = (await request("GET", path, query={**query, "after": after, "limit": left})).body
-        found += page["items"]
+        page_limit = None if limit is None else min(limit - len(documents), _PAGE_ITEMS)
+        page = (
+            await request("GET", path, query={**query, "after": after, "limit": page_limit})
+        ).body
+        documents += page["items"]
         after = page["next"]
-        if after is None or len(found) == limit:
-            return found
+        if after is None or len(documents) == limit:
+            return documents
 
 
 def labelled(labels: Mapping[str, str] | str | None) -> dict[str, str]:
-    """The labels that are wanted, or a selector, as parameters of a query."""
+    """Convert required labels or a selector to query parameters."""
     if isinstance(labels, str):
         return {"selector": labels} if labels else {}
     return {f"label.{key}": value for key, value in text_map("labels", labels).items()}

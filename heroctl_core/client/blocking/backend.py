@@ -1,5 +1,7 @@
-"""What the blocking client stands on: sockets, locks and threads. aio/backend.py has the same names
-for asyncio; everything else is made from there by scripts/make_blocking.py."""
+"""I/O primitives of the blocking client. aio/backend.py has the same names for asyncio.
+
+scripts/make_blocking.py generates the rest of this package, except coordination.py, from aio/.
+"""
 
 from __future__ import annotations
 
@@ -24,46 +26,47 @@ sleep = time.sleep
 
 
 def home() -> object:
-    """Where connections belong: nobody may use them in another process."""
+    """Return an identity of the current process, which owns its connections."""
     return count()
 
 
 class Stream:
-    """An open connection. Its calls raise OSError, as TimeoutError. For one thread."""
+    """An open connection for one thread. Its methods raise OSError, including TimeoutError."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
 
     def send(self, data: bytes, timeout_s: float) -> None:
-        """Returns when the system has taken it."""
+        """Send `data`, blocking until the kernel has accepted all of it."""
         self._socket.settimeout(timeout_s)
         self._socket.sendall(data)
 
     def receive(self, timeout_s: float) -> bytes:
-        """What comes next; nothing when the other side has ended."""
-        self._socket.settimeout(max(timeout_s, 0.001))  # 0 would not wait, and fail otherwise
+        """Return the next bytes, or empty bytes if the peer has closed the connection."""
+        # A timeout of 0 would make the socket non-blocking, which raises a different error.
+        self._socket.settimeout(max(timeout_s, 0.001))
         return self._socket.recv(_READ_BYTES)
 
     def __del__(self) -> None:
-        self._socket.close()  # without a word: in a fork it is the parent's
+        self._socket.close()  # Do not shut it down: after a fork, the parent still uses it.
 
     def hang_up(self) -> None:
-        """Ends it at once; a thread that waits here gets an end. Any thread."""
-        with suppress(OSError):  # the other side was faster
+        """Abort the connection, so that a thread waiting on it sees end-of-file. Thread-safe."""
+        with suppress(OSError):  # The peer has already closed it.
             socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """Nobody uses it any more."""
+        """Close the socket, which no thread may still be using."""
         self._socket.close()
 
 
 def dial(target: Target, context: SSLContext | None, timeout_s: float) -> Stream:
-    """A connection, its TLS handshake included; OSError."""
+    """Connect to `target`, including the TLS handshake, or raise OSError."""
     if target.is_local:
         return Stream(local_socket.connect(target.socket_path, timeout_s))
     until_s = time.monotonic() + timeout_s
     host, port = target.host_and_port
-    sock = _connect(host, port, until_s)
+    sock = _connect_tcp(host, port, until_s)
     try:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if context is not None:
@@ -75,40 +78,40 @@ def dial(target: Target, context: SSLContext | None, timeout_s: float) -> Stream
     return Stream(sock)
 
 
-def _connect(host: str, port: int, until_s: float) -> socket.socket:
-    """A connection to one of the addresses of a host; they share the time."""
+def _connect_tcp(host: str, port: int, until_s: float) -> socket.socket:
+    """Try each address of `host` in turn, dividing the remaining time among them."""
     look_up = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
     try:
-        found = look_up(flags=socket.AI_NUMERICHOST)
-    except socket.gaierror:  # a name, for which the system may search half a minute
+        addresses = look_up(flags=socket.AI_NUMERICHOST)
+    except socket.gaierror:  # It is a host name, and resolving it can block for half a minute.
         try:
-            found = begun(look_up).result(until_s - time.monotonic())
+            addresses = begun(look_up).result(until_s - time.monotonic())
         except TimeoutError:
-            raise TimeoutError("its name was not looked up in time") from None
+            raise TimeoutError("the host name lookup timed out") from None
     while True:
-        family, kind, protocol, _, address = found.pop(0)
+        family, kind, protocol, _, address = addresses.pop(0)
         sock = socket.socket(family, kind, protocol)
         try:
-            sock.settimeout(max((until_s - time.monotonic()) / (len(found) + 1), 0.001))
+            sock.settimeout(max((until_s - time.monotonic()) / (len(addresses) + 1), 0.001))
             sock.connect(address)
             return sock
         except OSError:
             sock.close()
-            if not found:
+            if not addresses:
                 raise
 
 
 class Slots:
-    """So many at a time."""
+    """A semaphore with a timeout, which limits the number of concurrent requests."""
 
-    def __init__(self, most: int) -> None:
-        self._free = threading.Semaphore(most)
+    def __init__(self, count: int) -> None:
+        self._free = threading.Semaphore(count)
 
     def take(self, timeout_s: float) -> None:
-        """Waits for one; TimeoutError."""
+        """Wait for a free slot, or raise TimeoutError."""
         if not self._free.acquire(timeout=timeout_s):
             raise TimeoutError("timed out")
 
     def give(self) -> None:
-        """One is free again."""
+        """Release a slot."""
         self._free.release()

@@ -1,7 +1,7 @@
 # Made by scripts/make_blocking.py of aio/calls.py
-"""Carries calls to the nodes of a cluster and answers back, over connections that are kept.
+"""Send requests to the nodes of a cluster over pooled connections.
 
-What is tried again, and where, is decided in retry.py.
+retry.py decides whether and where a request is retried.
 """
 
 from __future__ import annotations
@@ -34,108 +34,119 @@ from .backend import Slots, Stream, dial, home, sleep
 
 T = TypeVar("T")
 
-_NOTHING: Final = Call("GET", "")  # only a connection is wanted
+_CONNECT_ONLY: Final = Call("GET", "")  # A placeholder for when only a connection is needed.
 
-CONNECTIONS: Final = 16  # to one node, for calls; each stream has one of its own
-SILENCE_S: Final = 30.0  # in a stream of events: a node says something every two seconds
+CONNECTIONS: Final = 16  # Per node. Event streams have their own connections.
+SILENCE_S: Final = 30.0  # For event streams. A node sends an event at least every two seconds.
 
 
 class Connection:
-    """One connection to a node, for one call at a time."""
+    """One HTTP connection to a node, which carries one request at a time."""
 
     def __init__(self, stream: Stream, node: Target, credentials: Credentials) -> None:
         self.node, self._credentials = node, credentials
         self._stream = stream
-        self._reader = Reader()
-        self.is_new = True  # no call has used it
+        self._parser = Reader()
+        self.is_new = True  # No request has used it yet.
         self.close, self.hang_up = stream.close, stream.hang_up
 
-    def ask(self, call: Call, silence_s: float, until_s: float) -> tuple[Head, bytes]:
-        """The whole answer. Lost when it does not begin within `silence_s`, or end in time."""
-        begun_s = monotonic()
-        self.send(call, silence_s, call.body or b"")
-        head = self.head(begun_s + silence_s)
+    def ask(self, call: Call, timeout_s: float, until_s: float) -> tuple[Head, bytes]:
+        """Send a request, and return the head and the body of its response.
+
+        Raises:
+            ResponseLost: The response did not start within `timeout_s` or end by `until_s`.
+        """
+        started_s = monotonic()
+        self.send(call, timeout_s, call.body or b"")
+        head = self.head(started_s + timeout_s)
         body = self.rest(until_s)
         self.is_new = False
         return head, body
 
-    def send(self, call: Call, silence_s: float, body: bytes, size: int | None = None) -> None:
-        """Sends the request; with `size` its body follows by `push`."""
-        self._reader.begin()
+    def send(self, call: Call, timeout_s: float, body: bytes, size: int | None = None) -> None:
+        """Send a request. If `size` is given, the caller sends the body later with `send_bytes`."""
+        self._parser.begin()
         length = len(body) if size is None else size
-        sized = f"Content-Length: {length}\r\n" if call.request_id else ""
-        lines = f"{self._credentials.lines(self.node)}{call.headers}{sized}"
+        length_header = f"Content-Length: {length}\r\n" if call.request_id else ""
+        lines = f"{self._credentials.lines(self.node)}{call.headers}{length_header}"
         text = f"{call.method} {self.node.url.base_path}{call.target} HTTP/1.1\r\n{lines}\r\n"
-        self.push(text.encode() + body, silence_s)
+        self.push(text.encode() + body, timeout_s)
 
-    def push(self, data: bytes, silence_s: float) -> None:
-        """Sends more of the body."""
+    def push(self, data: bytes, timeout_s: float) -> None:
+        """Send raw bytes of the request."""
         try:
-            self._stream.send(data, silence_s)
+            self._stream.send(data, timeout_s)
         except (BrokenPipeError, ConnectionResetError):
-            pass  # a node that refuses a body early has answered before we were done
+            pass  # A node that rejects a body early has already responded, so read that response.
         except OSError as error:
             raise Lost(words(error)) from error
 
     def is_invited(self, timeout_s: float) -> bool:
-        """Whether the body may follow: a node that refuses it says so before. A proxy may say
-        nothing at all (RFC 9110, 10.1.1)."""
+        """Wait for a 100 Continue, and return whether the request body should be sent.
+
+        A node that rejects the request responds before the body. A proxy may not respond at all
+        (RFC 9110, 10.1.1), so a timeout also returns True.
+        """
         until_s = monotonic() + timeout_s
-        while not self._reader.is_continued and self._reader.head is None:
+        while not self._parser.is_continued and self._parser.head is None:
             try:
-                self._read(until_s - monotonic())
+                self._receive(until_s - monotonic())
             except Lost as error:
                 if not isinstance(error.__cause__, TimeoutError):
                     raise
                 break
-        return self._reader.head is None
+        return self._parser.head is None
 
     def head(self, until_s: float) -> Head:
-        """The head of the answer."""
-        while self._reader.head is None:
-            self._read(until_s - monotonic())
-        return self._reader.head
+        """Read the status and the headers of the response."""
+        while self._parser.head is None:
+            self._receive(until_s - monotonic())
+        return self._parser.head
 
     def rest(self, until_s: float) -> bytes:
-        """What is left of the body."""
-        while not self._reader.is_whole:
-            self._read(until_s - monotonic())
-        return self._reader.take()
+        """Read the rest of the response body."""
+        while not self._parser.is_whole:
+            self._receive(until_s - monotonic())
+        return self._parser.take()
 
-    def more(self, silence_s: float) -> bytes:
-        """The next piece of a body; nothing at its end."""
-        while not (data := self._reader.take()) and not self._reader.is_whole:
-            self._read(silence_s)
+    def more(self, timeout_s: float) -> bytes:
+        """Read the next chunk of the response body, or empty bytes at its end."""
+        while not (data := self._parser.take()) and not self._parser.is_whole:
+            self._receive(timeout_s)
         return data
 
-    def _read(self, timeout_s: float) -> None:
+    def _receive(self, timeout_s: float) -> None:
         try:
-            self._reader.feed(self._stream.receive(timeout_s))
+            self._parser.feed(self._stream.receive(timeout_s))
         except (OSError, BadAnswer) as error:
             closed = not self.is_new and not isinstance(error, TimeoutError)
-            raise Lost(words(error), is_old=closed and self._reader.head is None) from error
+            raise Lost(words(error), is_old=closed and self._parser.head is None) from error
 
     @property
     def is_reusable(self) -> bool:
-        """Whether the next call may have it: only after a whole answer."""
-        return self._reader.is_whole and self._reader.keeps_alive
+        """Whether the response is complete and the connection can carry another request."""
+        return self._parser.is_whole and self._parser.keeps_alive
 
 
 class EventStream:
-    """The server-sent events of one node, for one thread. Close it."""
+    """A stream of server-sent events from one node, for one thread. The caller must close it."""
 
     def __init__(self, connection: Connection) -> None:
         self.node, self.connection = connection.node, connection
         self._events = Events()
-        self._end: list[Event] = []
+        self._pending_end: list[Event] = []
         self.close, self.hang_up = connection.close, connection.hang_up
 
-    def take(self, silence_s: float = SILENCE_S) -> list[Event]:
-        """The next ones, as soon as there are any. Lost when the stream breaks off, or nothing at
-        all comes for so long; or the error with which the node ended it."""
-        events, self._end = self._end, []
+    def take(self, timeout_s: float = SILENCE_S) -> list[Event]:
+        """Wait for at least one event, and return all that have arrived.
+
+        Raises:
+            ResponseLost: The stream broke, or nothing arrived for `timeout_s`.
+            HeroctlError: The node ended the stream with this error.
+        """
+        events, self._pending_end = self._pending_end, []
         while not events:
-            data = self._more(silence_s)
+            data = self._read_chunk(timeout_s)
             try:
                 events = self._events.feed(data)
             except (BadAnswer, ValueError, KeyError) as cause:
@@ -143,21 +154,22 @@ class EventStream:
                 raise Unreachable(message) from cause
         if events[0].name == "end":
             error = error_of(events[0].body)
-            if error.reason == "denied":  # a new stream shows the token that the file has by now
+            # A new stream will present the token that is in the file by then.
+            if error.reason == "denied":
                 raise RightsChanged(error.message) from error
             raise error
-        if events[-1].name == "end":  # first those that came before it
-            self._end = [events.pop()]
+        if events[-1].name == "end":  # Deliver the preceding events first.
+            self._pending_end = [events.pop()]
         return events
 
-    def _more(self, silence_s: float) -> bytes:
-        if data := self.connection.more(silence_s):
+    def _read_chunk(self, timeout_s: float) -> bytes:
+        if data := self.connection.more(timeout_s):
             return data
-        raise Lost("it broke off")
+        raise Lost("the event stream ended unexpectedly")
 
 
 class Place:
-    """The connections to one node."""
+    """The idle connections to one node, and the limit on concurrent requests to it."""
 
     def __init__(self) -> None:
         self.slots = Slots(CONNECTIONS)
@@ -165,7 +177,7 @@ class Place:
 
 
 class Calls:
-    """All calls of one client. Any thread, also after a fork."""
+    """The transport of one client, with retries and failover. Thread-safe and fork-safe."""
 
     def __init__(
         self,
@@ -175,54 +187,55 @@ class Calls:
         is_patient: bool = True,
         overload_retries: int = 0,
     ) -> None:
-        """`is_patient` and `overload_retries`: see Tries."""
+        """Create the transport. See `RetryState` for `is_patient` and `overload_retries`."""
         self.nodes = Nodes(targets, is_shuffled=is_patient)
         self._is_patient, self._overload_retries = is_patient, overload_retries
         self._credentials = credentials
-        self._home: object = None
-        self._places: dict[Target, Place] = {}
+        self._owner: object = None
+        self._pools: dict[Target, Place] = {}
 
-    def ask(self, call: Call, within_s: float) -> Answer:
-        """The answer, from whichever node gives one within that time; or the error that it is."""
-        return self._tried(call, within_s, self._ask)
+    def ask(self, call: Call, timeout_s: float) -> Answer:
+        """Send a request with retries and failover, and return its response or raise its error."""
+        return self._run_with_retries(call, timeout_s, self._attempt_request)
 
-    def events(self, call: Call, within_s: float) -> EventStream:
-        """The stream of whichever node begins one within that time."""
-        return self._tried(call, within_s, self._begin_events)
+    def events(self, call: Call, timeout_s: float) -> EventStream:
+        """Open an event stream on the first node that accepts it within `timeout_s`."""
+        return self._run_with_retries(call, timeout_s, self._attempt_event_stream)
 
-    def connection(self, within_s: float) -> Connection:
-        """One for a transfer, to a node that is there. Close it."""
-        return self._tried(_NOTHING, within_s, self._connect)
+    def connection(self, timeout_s: float) -> Connection:
+        """Open a dedicated connection to a reachable node. The caller must close it."""
+        return self._run_with_retries(_CONNECT_ONLY, timeout_s, self._connect)
 
     def keep(self, connection: Connection) -> None:
-        """The next call may have it."""
-        self._place(connection.node).kept.append(connection)
+        """Add a connection to the pool for the next request."""
+        self._get_pool(connection.node).kept.append(connection)
 
     def close(self) -> None:
-        """Closes the connections; the next call opens others."""
-        places, self._places = self._places, {}
-        for place in places.values() if self._home == home() else ():
-            with suppress(IndexError):  # calls of other threads may take some, too
+        """Close the pooled connections. A later request opens new ones."""
+        pools, self._pools = self._pools, {}
+        for pool in pools.values() if self._owner == home() else ():
+            # Concurrent requests may also take connections from the pool.
+            with suppress(IndexError):
                 while True:
-                    place.kept.pop().close()
+                    pool.kept.pop().close()
 
-    def begin_tries(self, call: Call, within_s: float) -> Tries:
+    def begin_tries(self, call: Call, timeout_s: float) -> Tries:
         """Return the retry policy for one call that starts now."""
         return Tries(
             call,
             self.nodes,
-            monotonic() + within_s,
+            monotonic() + timeout_s,
             is_patient=self._is_patient,
             overload_retries=self._overload_retries,
         )
 
-    def _tried(
+    def _run_with_retries(
         self,
         call: Call,
-        within_s: float,
+        timeout_s: float,
         attempt: Callable[[Call, Target, Tries], T],
     ) -> T:
-        tries = self.begin_tries(call, within_s)
+        tries = self.begin_tries(call, timeout_s)
         while True:
             node, token = tries.next_node(monotonic()), self._credentials.token
             try:
@@ -232,7 +245,8 @@ class Calls:
             except Lost as error:
                 pause_s = tries.lost(node, error, monotonic())
             except HeroctlError as error:
-                # The ids of requests are their caller's own: another one would write again.
+                # Request ids are per caller, so retrying with another token could apply a write
+                # twice.
                 may_change = error.http_status == 401 and not tries.may_be_done
                 if may_change and self._credentials.has_other(token):
                     continue
@@ -240,42 +254,44 @@ class Calls:
             if pause_s:
                 sleep(pause_s)
 
-    def _ask(self, call: Call, node: Target, tries: Tries) -> Answer:
-        place, connection = self._place(node), None
-        alone_until_s = self.nodes.alone_until_s[node]
+    def _attempt_request(self, call: Call, node: Target, tries: Tries) -> Answer:
+        pool, connection = self._get_pool(node), None
+        avoid_until_s = self.nodes.alone_until_s[node]
         try:
-            place.slots.take(tries.left_s(monotonic()))
+            pool.slots.take(tries.left_s(monotonic()))
         except TimeoutError as error:
-            told = f"{CONNECTIONS} calls to {node.text} are under way already"
-            raise Undialled(Unreachable(told)) from error
+            message = f"{CONNECTIONS} requests to {node.text} are already in progress"
+            raise Undialled(Unreachable(message)) from error
         try:
-            is_left = self.nodes.alone_until_s[node] > alone_until_s
-            if is_left and self.nodes.choose(monotonic()) != node:  # or all wait there in turn
-                raise Undialled(Unreachable(f"{node.text} does not answer other calls"))
-            with suppress(IndexError):  # there is none, or another thread was faster
-                connection = place.kept.pop()
-            # What cannot be repeated must not meet a connection that the node is closing.
+            has_failed = self.nodes.alone_until_s[node] > avoid_until_s
+            # Otherwise each queued request would time out there in turn.
+            if has_failed and self.nodes.choose(monotonic()) != node:
+                raise Undialled(Unreachable(f"{node.text} is not responding to other requests"))
+            # The pool is empty, possibly because of a concurrent request.
+            with suppress(IndexError):
+                connection = pool.kept.pop()
+            # A request that cannot be retried must not risk a connection that the node is closing.
             if connection is not None and not (call.may_repeat or connection.is_new):
                 connection.close()
                 connection = None
             connection = connection or self._connect(call, node, tries)
             head, body = connection.ask(call, tries.silence_s(monotonic()), tries.until_s)
             if connection.is_reusable:
-                place.kept.append(connection)
+                pool.kept.append(connection)
                 connection = None
         finally:
             if connection is not None:
                 connection.close()
-            place.slots.give()
+            pool.slots.give()
         check_base_path(call, node.url.base_path, head, body)
         return answer_of(head, body, call.target)
 
-    def _begin_events(self, call: Call, node: Target, tries: Tries) -> EventStream:
+    def _attempt_event_stream(self, call: Call, node: Target, tries: Tries) -> EventStream:
         connection = self._connect(call, node, tries)
         try:
-            silence_s = tries.silence_s(monotonic())
-            connection.send(call, silence_s, b"")
-            head = connection.head(monotonic() + silence_s)
+            timeout_s = tries.silence_s(monotonic())
+            connection.send(call, timeout_s, b"")
+            head = connection.head(monotonic() + timeout_s)
             if head.status == 200 and media_type(head) == "text/event-stream":
                 return EventStream(connection)
             if head.status < 300:
@@ -288,22 +304,25 @@ class Calls:
             raise
 
     def _connect(self, _: Call, node: Target, tries: Tries) -> Connection:
-        """A new connection; Undialled when nobody is there."""
+        """Open a new connection, or raise ConnectFailed if the node is unreachable."""
         context = self._credentials.context(node)
         try:
             stream = dial(node, context, tries.dial_s(monotonic()))
             return Connection(stream, node, self._credentials)
         except OSError as error:
-            fault = self._credentials.fault_of(error, node)
-            if isinstance(fault, Unreachable):
-                raise Undialled(fault, is_lasting=is_lasting(error)) from error
-            raise fault from error
+            failure = self._credentials.fault_of(error, node)
+            if isinstance(failure, Unreachable):
+                raise Undialled(failure, is_lasting=is_lasting(error)) from error
+            raise failure from error
 
-    def _place(self, node: Target) -> Place:
-        """The connections to a node. Those of another process or event loop are dropped without a
-        goodbye: they are somebody else's."""
-        if self._home != (here := home()):
-            self._places, self._home = {}, here
-        if (place := self._places.get(node)) is None:
-            place = self._places.setdefault(node, Place())
-        return place
+    def _get_pool(self, node: Target) -> Place:
+        """Return the connection pool for `node`.
+
+        Pools from another process or event loop are dropped without being closed, because their
+        owner still uses them.
+        """
+        if self._owner != (owner := home()):
+            self._pools, self._owner = {}, owner
+        if (pool := self._pools.get(node)) is None:
+            pool = self._pools.setdefault(node, Place())
+        return pool

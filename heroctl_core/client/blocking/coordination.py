@@ -1,4 +1,4 @@
-"""Locks, elections and scheduled tasks of a program that is no node."""
+"""Locks, leader election and scheduled tasks for the blocking client."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ if TYPE_CHECKING:
 
 
 class ClientCoordination(Coordinated):
-    """The calls for that; see Coordinated."""
+    """The `lock`, `elect` and `task` methods of `CoordinationMixin`, backed by HTTP."""
 
-    _copying: Copying
+    _cache_sources: Copying
 
     @cached_property
-    def _remote(self) -> RemoteLocks:
+    def _remote_locks(self) -> RemoteLocks:
         from ..remote_locks import RemoteLocks
 
-        return RemoteLocks(self._copying.calls)
+        return RemoteLocks(self._cache_sources.calls)
 
-    def _service(self) -> RemoteLocks:
-        return self._remote
+    def _get_lock_service(self) -> RemoteLocks:
+        return self._remote_locks
 
-    def _desk(self) -> RemoteTasks:
+    def _get_task_service(self) -> RemoteTasks:
         from ..remote_locks import RemoteTasks
 
-        return RemoteTasks(self._copying.calls)
+        return RemoteTasks(self._cache_sources.calls)
 
     def _end_coordination(self) -> None:
-        self._end_locks()
-        if "_remote" in vars(self):
-            self._remote.close()
+        self._close_locks()
+        if "_remote_locks" in vars(self):
+            self._remote_locks.close()

@@ -1,5 +1,5 @@
 # Made by scripts/make_blocking.py of aio/kinds.py
-"""Jobs, secrets, settings, ingress routes and nodes, each with what only that kind has."""
+"""The client's services for jobs, secrets, settings, ingress routes and nodes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .resources import Resource, Versioned
 
 
 class Jobs(Versioned[Job]):
-    """Puts, gets, lists and deletes jobs; one that an ingress points at stays."""
+    """Job definitions. A job that an ingress route uses cannot be deleted."""
 
     noun, place, value = "job", "jobs", Job
 
@@ -29,7 +29,24 @@ class Jobs(Versioned[Job]):
         expect: int | None = None,
         request_id: bytes | str | None = None,
     ) -> Written:
-        """Writes a job: its whole spec and labels, in place of what was there."""
+        """Create a job, or replace its whole spec and its labels.
+
+        Args:
+            name: The name of the job.
+            spec: Any mapping that JSON can represent.
+            labels: Labels for selecting the job in lists.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
         return self._write(self.put_command(name, spec, labels=labels, expect=expect), request_id)
 
     def put_command(
@@ -40,26 +57,55 @@ class Jobs(Versioned[Job]):
         labels: Mapping[str, str] | None = None,
         expect: int | None = None,
     ) -> Part:
-        """The same as a part of a transaction."""
+        """Build the transaction part that writes a job.
+
+        Args:
+            name: The name of the job.
+            spec: Any mapping that JSON can represent.
+            labels: Labels for selecting the job in lists.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+
+        Returns:
+            A part for `transaction`. Nothing is sent yet.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         document = {
             "spec": plain(f"spec of job {as_text(name)}", spec),
             "labels": labels_of(f"job {as_text(name)}", labels),
         }
-        return self._put(name, document, expect)
+        return self._build_put(name, document, expect)
 
     def put_status(
         self, name: str, status: Mapping[str, Any], *, request_id: bytes | str | None = None
     ) -> Written:
-        """Writes what was observed of a job, in place of what was there. The job's own revision
-        stays: who changes the spec meets no conflict because of it."""
+        """Replace the observed status of a job.
+
+        The job's own revision does not change, so this never conflicts with an update of the spec.
+
+        Args:
+            name: The name of the job.
+            status: Any mapping that JSON can represent.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
         path = path_of("job-status", check_name("job", name))
         body = {"status": plain(f"status of job {as_text(name)}", status)}
-        told = self._request("PUT", path, body=body, request_id=request_id)
-        return Written(told.body["revision"])
+        response = self._request("PUT", path, body=body, request_id=request_id)
+        return Written(response.body["revision"])
 
 
 class Secrets(Versioned[Secret]):
-    """Puts, gets, lists and deletes secrets; a list has no values."""
+    """Encrypted secrets: put, get, list and delete them. Lists omit the values."""
 
     noun, place, value = "secret", "secrets", Secret
 
@@ -72,7 +118,24 @@ class Secrets(Versioned[Secret]):
         expect: int | None = None,
         request_id: bytes | str | None = None,
     ) -> Written:
-        """Writes a secret: its value and metadata, in place of what was there."""
+        """Store a secret, replacing its value and its metadata.
+
+        Args:
+            name: The name of the secret.
+            value: The secret value. Text is encoded as UTF-8.
+            metadata: Text fields that are stored with the secret and shown in lists.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
         return self._write(
             self.put_command(name, value, metadata=metadata, expect=expect), request_id
         )
@@ -85,20 +148,34 @@ class Secrets(Versioned[Secret]):
         metadata: Mapping[str, str] | None = None,
         expect: int | None = None,
     ) -> Part:
-        """The same as a part of a transaction."""
+        """Build the transaction part that writes a secret.
+
+        Args:
+            name: The name of the secret.
+            value: The secret value. Text is encoded as UTF-8.
+            metadata: Text fields that are stored with the secret and shown in lists.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+
+        Returns:
+            A part for `transaction`. Nothing is sent yet.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         try:
             data = value.encode() if isinstance(value, str) else bytes(memoryview(value))
         except UnicodeEncodeError:
-            raise invalid(f"value of secret {as_text(name)} is not UTF-8: give its bytes") from None
+            message = f"value of secret {as_text(name)} is not UTF-8: pass it as bytes"
+            raise invalid(message) from None
         except TypeError:
             raise invalid(f"value of secret {as_text(name)} is not text or bytes") from None
         encoded = base64.b64encode(data).decode()
         metadata = text_map(f"metadata of secret {as_text(name)}", metadata)
-        return self._put(name, {"value_base64": encoded, "metadata": metadata}, expect)
+        return self._build_put(name, {"value_base64": encoded, "metadata": metadata}, expect)
 
 
 class Settings(Versioned[Setting]):
-    """Puts, gets, lists and deletes settings."""
+    """Configuration values: put, get, list and delete them."""
 
     noun, place, value = "setting", "settings", Setting
 
@@ -110,16 +187,46 @@ class Settings(Versioned[Setting]):
         expect: int | None = None,
         request_id: bytes | str | None = None,
     ) -> Written:
-        """Writes a setting: a map, a list, a text, a number, true, false or None."""
+        """Create or replace a setting.
+
+        Args:
+            name: The name of the setting.
+            value: Any value that JSON can represent, including None.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
         return self._write(self.put_command(name, value, expect=expect), request_id)
 
     def put_command(self, name: str, value: Any, *, expect: int | None = None) -> Part:
-        """The same as a part of a transaction."""
-        return self._put(name, {"value": plain(f"value of setting {as_text(name)}", value)}, expect)
+        """Build the transaction part that writes a setting.
+
+        Args:
+            name: The name of the setting.
+            value: Any value that JSON can represent, including None.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+
+        Returns:
+            A part for `transaction`. Nothing is sent yet.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
+        return self._build_put(
+            name, {"value": plain(f"value of setting {as_text(name)}", value)}, expect
+        )
 
 
 class Ingress(Resource[IngressRoute]):
-    """Puts, gets, lists and deletes ingress routes."""
+    """Ingress routes: put, get, list and delete them."""
 
     noun, place, value = "ingress", "ingress", IngressRoute
 
@@ -135,7 +242,27 @@ class Ingress(Resource[IngressRoute]):
         expect: int | None = None,
         request_id: bytes | str | None = None,
     ) -> Written:
-        """Writes a route to a job that exists."""
+        """Create or replace an ingress route.
+
+        Args:
+            name: The name of the route.
+            host: The host name that the route matches.
+            job: The job that receives the traffic. It must exist.
+            port: The port of that job.
+            path: The URL path that the route matches.
+            tls: Whether the route uses TLS.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
         part = self.put_command(
             name, host=host, job=job, port=port, path=path, tls=tls, expect=expect
         )
@@ -152,13 +279,29 @@ class Ingress(Resource[IngressRoute]):
         tls: bool = True,
         expect: int | None = None,
     ) -> Part:
-        """The same as a part of a transaction."""
+        """Build the transaction part that writes an ingress route.
+
+        Args:
+            name: The name of the route.
+            host: The host name that the route matches.
+            job: The job that receives the traffic. It must exist.
+            port: The port of that job.
+            path: The URL path that the route matches.
+            tls: Whether the route uses TLS.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+
+        Returns:
+            A part for `transaction`. Nothing is sent yet.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         spec = {"host": host, "job": job, "port": port, "path": path, "tls": tls}
-        return self._put(name, plain(f"ingress {as_text(name)}", spec), expect)
+        return self._build_put(name, plain(f"ingress {as_text(name)}", spec), expect)
 
 
 class Nodes(Resource[Node]):
-    """Puts, gets, lists and deletes catalogued nodes, and tells that they live."""
+    """The machines in the catalogue, and their heartbeats."""
 
     noun, place, value = "node", "nodes", Node
 
@@ -172,7 +315,25 @@ class Nodes(Resource[Node]):
         expect: int | None = None,
         request_id: bytes | str | None = None,
     ) -> Written:
-        """Writes a node: its address, labels and resources, in place of what was there."""
+        """Register a machine, or replace its address, labels and resources.
+
+        Args:
+            name: The name of the machine.
+            address: The network address of the machine.
+            labels: Labels for selecting the machine in lists.
+            resources: The amount of each resource that the machine offers, by name.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            CommandRejected: The write was refused; `reason` says why.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
         part = self.put_command(
             name, address=address, labels=labels, resources=resources, expect=expect
         )
@@ -187,16 +348,41 @@ class Nodes(Resource[Node]):
         resources: Mapping[str, int | float] | None = None,
         expect: int | None = None,
     ) -> Part:
-        """The same as a part of a transaction."""
+        """Build the transaction part that writes a machine.
+
+        Args:
+            name: The name of the machine.
+            address: The network address of the machine.
+            labels: Labels for selecting the machine in lists.
+            resources: The amount of each resource that the machine offers, by name.
+            expect: The revision that the row must have, 0 if it must not exist, or None for any.
+
+        Returns:
+            A part for `transaction`. Nothing is sent yet.
+
+        Raises:
+            CommandRejected: An argument is not valid (`invalid`).
+        """
         document = {
             "address": address,
             "labels": labels_of(f"node {as_text(name)}", labels),
             "resources": resources or {},
         }
-        return self._put(name, plain(f"node {as_text(name)}", document), expect)
+        return self._build_put(name, plain(f"node {as_text(name)}", document), expect)
 
     def heartbeat(self, name: str, *, ttl_s: int | None = None) -> None:
-        """Tells the cluster that a machine lives; its agent calls this every ten seconds or so.
-        With `ttl_s` the machine is dropped from the catalogue when it was lost for so long."""
+        """Report that a machine is alive. Its agent calls this about every ten seconds.
+
+        Args:
+            name: The name of the machine.
+            ttl_s: Delete the machine from the catalogue once it has been lost for this many
+                seconds.
+
+        Raises:
+            CommandRejected: The request was refused; `reason` says why.
+            NotApplied: The request had no effect. It is safe to retry.
+            OutcomeUnknown: The request may have been applied.
+            Unreachable: No node responded.
+        """
         path = path_of("node-heartbeat", check_name("node", name))
         self._request("PUT", path, body={} if ttl_s is None else {"ttl_s": ttl_s})

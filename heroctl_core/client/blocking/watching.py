@@ -1,5 +1,5 @@
 # Made by scripts/make_blocking.py of aio/watching.py
-"""The changes of rows, as they come, from whichever node tells them."""
+"""The client's watch, which streams changes and fails over between nodes."""
 
 from __future__ import annotations
 
@@ -16,33 +16,44 @@ from ..wire import Event, Lost, call_of
 from .backend import sleep
 from .calls import Calls, EventStream
 
-_PAUSE_S: Final = 0.1  # at most: all watchers of a node that ends come to the others
+# The maximum jitter before reconnecting, because all watchers of a failed node move at once.
+_RECONNECT_JITTER_S: Final = 0.1
 
 
 class Watch:
-    """The changes that one watcher wants, in the order of the log: an iterator for one thread,
-    and a context manager. When its node ends, it goes on at another one, and nothing is missed."""
+    """A stream of changes in log order: an iterator for one thread, and a context manager.
 
-    def __init__(self, calls: Calls, prefix: str, since: str | None, within_s: float) -> None:
-        self._calls, self._within_s = calls, within_s
+    If its node fails, the watch resumes on another node without missing a change.
+
+    Attributes:
+        cursor: The position to resume from. Every change up to it has been read.
+        is_closed: Whether `close` has been called.
+    """
+
+    def __init__(self, calls: Calls, prefix: str, since: str | None, timeout_s: float) -> None:
+        self._calls, self._timeout_s = calls, timeout_s
         self._prefix = prefix
         self._stream: EventStream | None = None
         self._events: deque[Event] = deque()
-        self.cursor = since  # where to go on later: everything up to there was taken
+        self.cursor = since
         self.is_closed = False
 
     def begin(self) -> Self:
-        """What changes from now on will come."""
-        self._fill()
-        self.cursor = self._events.popleft().cursor  # of a bookmark
+        """Open the stream, so that every later change is delivered, and return the watch."""
+        self._fill_buffer()
+        self.cursor = self._events.popleft().cursor  # The first event is a bookmark.
         return self
 
     def __iter__(self) -> Iterator[Change]:
-        """Each change as it comes, until the watch is closed. Raises why it cannot go on, as
-        Compacted, and Unreachable when there is no node for long."""
+        """Yield each change as it arrives, until the watch is closed.
+
+        Raises:
+            WatchEnded: The watch cannot resume, for example because its cursor was compacted.
+            Unreachable: No node responded within the client's timeout.
+        """
         while not self.is_closed:
             if not self._events:
-                self._fill()
+                self._fill_buffer()
                 continue
             event = self._events.popleft()
             self.cursor = event.cursor
@@ -50,19 +61,19 @@ class Watch:
                 yield change_in(event.body)
 
     def close(self) -> None:
-        """Ends the watch; an iteration that waits ends too. Idempotent, from any thread."""
+        """End the watch, and any iteration that is waiting on it. Idempotent and thread-safe."""
         self.is_closed = True
         if (stream := self._stream) is not None:
             stream.hang_up()
 
-    def _fill(self) -> None:
-        """Returns when there are events, or the watch is closed."""
+    def _fill_buffer(self) -> None:
+        """Wait until events are buffered or the watch is closed, reconnecting as needed."""
         while not self.is_closed and not self._events:
             try:
                 if self._stream is None:
                     query = {"prefix": self._prefix or None, "since": self.cursor}
                     call = call_of("GET", "/v1/watch", query=query)
-                    self._stream = self._calls.events(call, self._within_s)
+                    self._stream = self._calls.events(call, self._timeout_s)
                 self._events.extend(self._stream.take())
             except (Lost, NodeFault, RightsChanged) as error:
                 stream, self._stream = self._stream, None
@@ -70,7 +81,7 @@ class Watch:
                     stream.close()
                     if not isinstance(error, RightsChanged):
                         self._calls.nodes.leave(stream.node, monotonic())
-                sleep(random.uniform(0, _PAUSE_S))
+                sleep(random.uniform(0, _RECONNECT_JITTER_S))
 
     def __enter__(self) -> Self:
         return self

@@ -35,5 +35,5 @@ def test_an_engine_that_hangs_is_named(tmp_path: Path, monkeypatch: pytest.Monke
         return Future()
 
     monkeypatch.setattr(node.replicator, "call", hang)
-    with pytest.raises(NotApplied, match="engine did not answer"):
+    with pytest.raises(NotApplied, match="engine did not respond"):
         node.snapshot.save(tmp_path / "snap.tar.gz")

@@ -68,11 +68,11 @@ def test_a_run_is_begun_once(catalogue: Catalogue) -> None:
     """Whoever saw it as it is not any more is refused."""
     backups = catalogue.backups
     backups.put_run(RUN)
-    with pytest.raises(CommandRejected, match="was changed meanwhile"):
+    with pytest.raises(CommandRejected, match="was changed concurrently"):
         backups.put_run(RUN)
     given_up = replace(RUN, state=RunState.ABANDONED)
     backups.put_run(given_up, RUN)
-    with pytest.raises(CommandRejected, match="was changed meanwhile"):
+    with pytest.raises(CommandRejected, match="was changed concurrently"):
         backups.put_run(replace(RUN, state=RunState.DONE), RUN)
     assert backups.runs() == [given_up]
 

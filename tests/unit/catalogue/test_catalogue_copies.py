@@ -152,12 +152,12 @@ def test_a_closed_copy_says_so(catalogue: Catalogue) -> None:
     copy, other = catalogue.jobs.follow(), catalogue.jobs.follow()
     copy.close()
     copy.close()
-    with pytest.raises(UsageError, match="this copy of each job is closed"):
+    with pytest.raises(UsageError, match="this job cache is closed"):
         len(copy)
     catalogue.watches.close()
-    with pytest.raises(UsageError, match="the control plane of this copy is closed"):
+    with pytest.raises(UsageError, match="the control plane of this local copy is closed"):
         other.wait(1, LONG_S)
-    with pytest.raises(UsageError, match="the control plane of this copy is closed"):
+    with pytest.raises(UsageError, match="the control plane of this local copy is closed"):
         catalogue.jobs.follow()
 
 

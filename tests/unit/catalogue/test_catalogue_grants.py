@@ -149,7 +149,7 @@ def test_the_right_to_write_acl_is_no_way_to_other_rights(
 ) -> None:
     """Denied, with the right that is lacking; nothing was written."""
     before = catalogue.reader.view("stale").revision
-    with pytest.raises(CommandRejected, match="is about a right that bot lacks: ") as caught:
+    with pytest.raises(CommandRejected, match="involves a permission that bot lacks: ") as caught:
         call(catalogue, ci)
     assert caught.value.reason == "denied" and caught.value.hint
     assert catalogue.reader.view("stale").revision == before

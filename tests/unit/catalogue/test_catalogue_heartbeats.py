@@ -139,6 +139,6 @@ def test_a_ttl_is_a_number_of_seconds(
     catalogue: Catalogue, lost_nodes: Upkeep, ttl_s: object
 ) -> None:
     """Anything else is refused before anything is written."""
-    with pytest.raises(CommandRejected, match="not a number from 1"):
+    with pytest.raises(CommandRejected, match="not a positive integer"):
         catalogue.nodes.heartbeat("beats", ttl_s=ttl_s)  # type: ignore[arg-type]
     assert states(catalogue)["beats"] is None

@@ -187,7 +187,7 @@ def test_a_list_says_when_the_engine_hangs(
     """As with its disk: that is safe to repeat, and single rows are there all the same."""
     catalogue.jobs.put("web", {})
     monkeypatch.setattr(replicator, "call", lambda _look: Future())
-    with pytest.raises(NotApplied, match="engine did not answer within"):
+    with pytest.raises(NotApplied, match="engine did not respond within"):
         catalogue.jobs.list()
     assert catalogue.jobs.get("web").name == "web"
 
@@ -196,7 +196,7 @@ def test_a_list_says_when_the_engine_hangs(
 def test_a_limit_is_a_number_from_one(catalogue: Catalogue, limit: Any) -> None:
     """Anything else is an error of the call, not an empty list."""
     for call in (catalogue.jobs.list, catalogue.metrics.list, catalogue.acl.list_tokens):
-        with pytest.raises(UsageError, match="not a number from 1"):
+        with pytest.raises(UsageError, match="not an integer from 1"):
             call(limit=limit)
 
 
@@ -314,7 +314,7 @@ def test_bad_names_are_refused(catalogue: Catalogue, name: Any) -> None:
         ({"a": Colour.RED}, "labels of job web.a is a Colour, not text: pass Colour.RED.value"),
         (
             {1: "a"},
-            "labels of job web has the key 1, which is no text: convert it to text with str()",
+            "labels of job web has the key 1, which is not text: convert it to text with str()",
         ),
         ({"": "a"}, "labels of job web has an empty key"),
         (["a"], "labels of job web is a list, not a map of text to text"),

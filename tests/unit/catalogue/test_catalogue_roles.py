@@ -126,7 +126,7 @@ def test_a_reset_revokes_every_token(catalogue: Catalogue) -> None:
     old = acl.bootstrap()
     acl.put_token("bot", ["operator"])
     first = acl.authenticate(str(old.text))
-    with pytest.raises(CommandRejected, match="only for the operator on its own machine"):
+    with pytest.raises(CommandRejected, match="only at the request of the operator on the node's"):
         acl.reset(actor=first)
     new = acl.reset()
     with pytest.raises(CommandRejected, match="the token is not valid"):

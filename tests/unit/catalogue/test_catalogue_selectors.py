@@ -55,7 +55,7 @@ def test_a_selector_is_that_of_kubectl(catalogue: Catalogue, selector: str, name
         ("team='shop'", "has quotes in it"),
         ("team=\u201cshop\u201d", r"has U\+201C"),
         ("team=it\xa0office", r"has U\+00A0"),
-        ("team=shop,team=web", "no row has two labels team"),
+        ("team=shop,team=web", "requires two different values for the label team"),
     ],
 )
 def test_what_fits_nothing_is_refused(selector: str, said: str) -> None:

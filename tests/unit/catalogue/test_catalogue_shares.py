@@ -104,7 +104,7 @@ def test_series_that_are_submitted_count(
     catalogue.submit(first, SHOP)
     with pytest.raises(CommandRejected, match="shop has 4 of 12"):
         catalogue.submit(second, SHOP)
-    with catalogue._shares._lock:  # the engine ends it, and must not wait for who counts
+    with catalogue._series_shares._lock:  # the engine ends it, and must not wait for who counts
         waiting[0].set_exception(Overloaded("too much waits"))
     catalogue.submit(second, SHOP)
 

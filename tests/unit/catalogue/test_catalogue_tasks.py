@@ -124,7 +124,7 @@ def test_nothing_runs_in_a_cluster_that_is_paused(catalogue: Catalogue, me: Hold
     """Who asks for a run hears it at once, and does not wait for ever."""
     catalogue.backups.change(PAUSED, lambda _: {})
     assert catalogue.tasks.claim("invoices", HOURLY, me) is None
-    with pytest.raises(RecoveryError, match="the cluster is paused") as refused:
+    with pytest.raises(RecoveryError, match="the cluster has been paused") as refused:
         catalogue.tasks.run("invoices")
     assert "heroctl cluster resume" in str(refused.value.hint)
 

@@ -78,7 +78,7 @@ def test_a_retry_never_hides_that_the_text_is_lost(
     request_id = catalogue.writer.new_request_id()
     find = catalogue.reader.find
     catalogue.acl.put_token("bot", [], request_id=request_id)
-    with pytest.raises(CommandRejected, match="made by an earlier try"):
+    with pytest.raises(CommandRejected, match="created by an earlier attempt"):
         catalogue.acl.put_token("bot", [], request_id=request_id)
     seen: list[str] = []
 
@@ -88,7 +88,7 @@ def test_a_retry_never_hides_that_the_text_is_lost(
         return find(kind, key, consistency) if consistency == "stale" else None
 
     monkeypatch.setattr(catalogue.reader, "find", find_late)
-    with pytest.raises(CommandRejected, match="made by an earlier try") as caught:
+    with pytest.raises(CommandRejected, match="created by an earlier attempt") as caught:
         catalogue.acl.put_token("bot", [], request_id=request_id)
     assert caught.value.reason == "conflict"
     assert seen == ["linearizable", "stale"]

@@ -49,7 +49,7 @@ def test_a_revert_is_one_write_however_often_it_is_sent(catalogue: Catalogue) ->
     [
         (lambda c: c.jobs.revert("web"), "not_found", "job web has no former version"),
         (lambda c: c.jobs.revert("web", to=9), "not_found", "job web has no former version 9"),
-        (lambda c: c.jobs.revert("web", to=0), "invalid", "version is 0, not a number from 1"),
+        (lambda c: c.jobs.revert("web", to=0), "invalid", "version is 0, not a positive integer"),
         (lambda c: c.jobs.revert("web", expect=9), "conflict", "job web is at revision 1, not at"),
         (lambda c: c.jobs.revert("x"), "not_found", "job x does not exist"),
         (lambda c: c.jobs.get("web", version=7), "not_found", "job web has no version 7 any more"),

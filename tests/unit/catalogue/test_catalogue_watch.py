@@ -178,7 +178,7 @@ def test_what_is_forgotten_is_said(catalogue: Catalogue, monkeypatch: pytest.Mon
     monkeypatch.setattr(events, "_CHUNK_EVENTS", 5)
     for number in range(40):
         catalogue.jobs.put(f"job-{number}", {})
-    with pytest.raises(Compacted, match="after revision 1 are not known") as caught:
+    with pytest.raises(Compacted, match="after revision 1 are no longer available") as caught:
         catalogue.watches.open("jobs/", since="1.1")
     assert "list" in str(caught.value.hint)
     with catalogue.watches.open("jobs/", since="1.38") as watch:
@@ -306,7 +306,7 @@ def test_only_own_rights_end_a_watch(catalogue: Catalogue) -> None:
 def test_who_may_list_nothing_watches_nothing(catalogue: Catalogue) -> None:
     """Also not everything at once; who may list one kind may."""
     writes = actor(Rule("*", "*", ("write",)))
-    with pytest.raises(CommandRejected, match="may list nothing") as caught:
+    with pytest.raises(CommandRejected, match="may not list any resource") as caught:
         catalogue.watches.open("", actor=writes)
     assert caught.value.reason == "denied"
     catalogue.watches.open("", actor=actor(Rule("node", "n", ("list",)))).close()
@@ -339,7 +339,7 @@ def test_a_token_that_is_gone_is_told_to_who_may_see_it(catalogue: Catalogue) ->
         settled(catalogue)
         told = [f"{c.action} {c.kind} {c.name}" for c in watch.take()]
     assert told == ["put token visible", "delete token visible"]
-    with pytest.raises(CommandRejected, match='all of "tokens/"'):
+    with pytest.raises(CommandRejected, match='whole of "tokens/"'):
         catalogue.watches.open("tokens/vis")
 
 

@@ -33,7 +33,7 @@ def test_a_watcher_that_does_not_take_is_cut_off(
             catalogue.jobs.put(f"job-{number}", {})
             assert [c.name for c in taken(quick, 1)] == [f"job-{number}"]
         assert len(slow.take()) == 5
-        with pytest.raises(SlowConsumer, match="5 changes wait"):
+        with pytest.raises(SlowConsumer, match="5 changes are waiting"):
             slow.take()
         assert slow.cursor == "1.5"
         with catalogue.watches.open("jobs/", since=slow.cursor) as again:
@@ -103,12 +103,12 @@ def test_a_defect_ends_watches_loudly(
         def fail(event: object) -> None:
             raise LookupError("a defect of ours")
 
-        monkeypatch.setattr(catalogue.watches, "_give", fail)
+        monkeypatch.setattr(catalogue.watches, "_dispatch_revision", fail)
         catalogue.jobs.put("web", {})
         assert watch.wait(LONG_S)
         with pytest.raises(NodeFault, match="a defect of ours"):
             watch.take()
-    assert "watching ended" in caplog.text
+    assert "the watch dispatcher failed" in caplog.text
     with pytest.raises(NodeFault):
         catalogue.watches.open("jobs/")
 

@@ -109,7 +109,7 @@ def test_an_id_from_elsewhere_is_stamped_when_it_arrives(
     assert catalogue.jobs.put("web", {}, request_id=b"\xff" * 16) == Written(1)
     assert catalogue.jobs.put("web", {}, request_id=b"\xff" * 16) == Written(1)
     assert catalogue.jobs.put("web", {}, request_id=b"\x00" * 16) == Written(2)
-    with pytest.raises(CommandRejected, match="request id of 15 bytes, not 16"):
+    with pytest.raises(CommandRejected, match="request id has 15 bytes, not 16"):
         catalogue.jobs.put("web", {}, request_id=bytes(15))
 
 
@@ -217,7 +217,7 @@ def test_a_command_that_cannot_be_encoded_is_refused(catalogue: Catalogue) -> No
         (lambda c: c.acl.tokens.get(b"ci"), "token name \"b'ci'\" is no text but bytes"),
         (lambda c: c.secrets.put("key", "\udc80"), "value of secret key is not UTF-8"),
         (lambda c: c.nodes.put("n1", address="a:1", resources=4), "of node n1 is a number"),
-        (lambda c: c.metrics.append_all([("cpu", [(1, 1.0)])]), "batch must be of series"),
+        (lambda c: c.metrics.append_all([("cpu", [(1, 1.0)])]), "batch must consist of (series"),
         (lambda c: c.metrics.get(b"cpu"), "series is b'cpu'"),
         (lambda c: c.metrics.get("cpu", start_ms=None), "start_ms is None"),
         (lambda c: c.metrics.get("cpu", aggregate=["max"]), "aggregate is ['max']"),

@@ -55,8 +55,12 @@ def test_json_has_the_parts(served: ServedNode, cli: Any) -> None:
     ("words", "code", "said"),
     [
         (("ghost", "read", "job/web"), 6, "token ghost does not exist"),
-        (("ci", "cook", "job/web"), 2, "'cook' is none of *, delete, list, read"),
-        (("ci", "read", "cheese/web"), 2, "'cheese' is none of *, acl, backup, extension, ingress"),
+        (("ci", "cook", "job/web"), 2, "'cook' is not one of *, delete, list, read"),
+        (
+            ("ci", "read", "cheese/web"),
+            2,
+            "'cheese' is not one of *, acl, backup, extension, ingress",
+        ),
         (("ci", "read", "job"), 2, "'job' is not KIND/NAME, as in job/web"),
     ],
 )

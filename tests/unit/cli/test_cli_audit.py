@@ -104,4 +104,4 @@ def test_verify_says_where_it_breaks(served: ServedNode, cli: Any) -> None:
     del served.node.replicator.machine.audit.writes.waiting[1]
     done = cli("audit", "verify")
     assert (done.code, done.out) == (7, "")
-    assert "the audit log is not whole: record 2 is missing" in done.err
+    assert "the audit log is damaged: record 2 is missing" in done.err

@@ -179,9 +179,9 @@ def test_a_service_that_opened_no_socket_is_named_with_the_way_to_open_one(
     monkeypatch.setenv("HEROCTL_DATA_DIR", str(tmp_path))
     with lock_dir(tmp_path):
         done = cli("status")
-        assert done.code == 3 and f"(pid {os.getpid()}) has the node" in done.err
+        assert done.code == 3 and f"(pid {os.getpid()}) runs the node" in done.err
         assert "ControlPlane.open(..., socket=True)" in done.err
-    assert "start it (heroctl server" in cli("status").err
+    assert "start a node (heroctl server" in cli("status").err
 
 
 @pytest.mark.parametrize("addr", ["10.0.0.1:7100", "example.org:7100", "127.0.0.1", "x"])

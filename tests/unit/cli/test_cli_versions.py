@@ -130,7 +130,7 @@ def test_the_data_key_is_changed(
     cli: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The command tells how far it is, and ends when the old key is gone."""
-    monkeypatch.setattr(rotation, "_UNDER_WAY_MS", 0)
+    monkeypatch.setattr(rotation, "_IN_FLIGHT_WRITE_MS", 0)
     for number in range(3):
         served.node.secrets.put(f"s{number}", "x")
     duties = Duties(served.node.rotation.advance, every_s=0.01)

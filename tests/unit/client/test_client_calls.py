@@ -172,7 +172,7 @@ def test_many_threads_share_one_client(served: ServedNode) -> None:
         names = [f"many-{number}" for number in range(200)]
         list(pool.map(lambda name: cp.jobs.put(name, {"name": name}), names))
         assert [job.spec["name"] for job in pool.map(cp.jobs.get, names)] == names
-        [place] = cp._calls._places.values()
+        [place] = cp._calls._pools.values()
         assert len(place.kept) <= calls.CONNECTIONS
 
 
@@ -234,7 +234,7 @@ def test_a_cancelled_call_leaves_no_half_answer(served: ServedNode) -> None:
                     await asyncio.sleep(0)
                 call.cancel()
                 assert (await cp.jobs.get("web")).name == "web"
-            [place] = cp._calls._places.values()
+            [place] = cp._calls._pools.values()
             assert len(place.kept) == 1
             await asyncio.gather(*(cp.jobs.get("web") for _ in range(40)))
 
@@ -268,7 +268,7 @@ def test_a_name_server_that_hangs_holds_no_call(
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
     if is_blocking:
-        with pytest.raises(Unreachable, match="its name was not looked up in time"):
+        with pytest.raises(Unreachable, match="the host name lookup timed out"):
             Client("https://node.example:1").within(0.2).jobs.list()
         assert not over.is_set()
         over.set()

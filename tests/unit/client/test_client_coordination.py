@@ -84,7 +84,7 @@ def test_work_of_asyncio_is_cancelled_with_its_election(served: ServedNode) -> N
                 ended.set()
 
         async with AsyncClient(f"unix:{served.socket}") as cp:
-            with pytest.raises(UsageError, match="no coroutine function"):
+            with pytest.raises(UsageError, match="not a coroutine function"):
                 cp.elect("loop", lambda _: None)  # type: ignore[arg-type, return-value]
             election = cp.elect("loop", work)
             await asyncio.wait_for(begun.wait(), WAIT_S)

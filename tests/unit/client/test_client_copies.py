@@ -157,7 +157,7 @@ def exit_code_of(child: Callable[[], bool]) -> int:
 def test_a_copy_goes_on_in_a_fork(served: ServedNode) -> None:
     """With a stream of its own, and without an end to that of its parent."""
     with Client(served.address, token=served.token()) as cp, cp.jobs.follow() as copy:
-        stream = copy._follower._source._open  # type: ignore[attr-defined]
+        stream = copy._follower._source._active_stream  # type: ignore[attr-defined]
 
         def child() -> bool:
             copy.wait(cp.jobs.put("of-child", {}).revision, LONG_S)
@@ -168,7 +168,7 @@ def test_a_copy_goes_on_in_a_fork(served: ServedNode) -> None:
         assert exit_code_of(child) == 0
         copy.wait(cp.jobs.put("of-parent", {}).revision, LONG_S)
         assert copy.keys() == {"of-child", "of-parent"}
-        assert copy._follower._source._open is stream  # type: ignore[attr-defined]
+        assert copy._follower._source._active_stream is stream  # type: ignore[attr-defined]
 
 
 def test_the_first_read_in_a_fork_shows_what_was_written_since(served: ServedNode) -> None:
@@ -204,7 +204,7 @@ def test_a_node_that_is_behind_is_left(
     two: dict[str, ServedNode], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It still tells what it has, and would do so for ever."""
-    monkeypatch.setattr(cache_source, "_BEHIND_S", 0.1)
+    monkeypatch.setattr(cache_source, "_MAX_LAG_S", 0.1)
     monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 0.02)
     with client_of(two).jobs.follow() as copy:
         [first] = copy

@@ -140,7 +140,7 @@ def test_nothing_is_open_after_close(served: ServedNode) -> None:
         cp.jobs.put("web", {})
         with cp.lock("deploy"):
             pass
-    assert not (cp._calls._places or cp._copying.calls._places)
+    assert not (cp._calls._pools or cp._cache_sources.calls._pools)
 
 
 def test_a_token_is_never_sent_without_tls() -> None:

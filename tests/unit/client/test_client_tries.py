@@ -63,7 +63,7 @@ def test_each_try_waits_twice_as_long() -> None:
     """A node that hangs costs a second; all of it ends at the deadline."""
     tries, _ = tries_of(READ)
     waited, now_s = [], 0.0
-    with pytest.raises(Unreachable, match=r"https://a:7100 did not answer: hangs; .*b:.*c:"):
+    with pytest.raises(Unreachable, match=r"https://a:7100 did not respond: hangs; .*b:.*c:"):
         while True:
             node = tries.next_node(now_s)
             waited.append(tries.silence_s(now_s))

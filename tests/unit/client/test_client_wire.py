@@ -35,8 +35,8 @@ def test_only_what_is_done_once_is_repeated(route: Route) -> None:
     ("method", "given", "why"),
     [
         ("GET / HTTP/1.1\r\nX: y", {}, "method is"),
-        ("PUT", {"body": {"spec": object()}}, "nothing that JSON can hold"),
-        ("PUT", {"body": "\ud800"}, "nothing that JSON can hold"),
+        ("PUT", {"body": {"spec": object()}}, "cannot be encoded as JSON"),
+        ("PUT", {"body": "\ud800"}, "cannot be encoded as JSON"),
         ("PUT", {"request_id": "a\r\nX: y"}, "printable ASCII"),
         ("PUT", {"request_id": b"short"}, "request id has 16 bytes"),
     ],
@@ -93,7 +93,7 @@ def test_half_an_answer_is_none() -> None:
     """The connection broke off."""
     reader = Reader()
     reader.feed(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf")
-    with pytest.raises(BadAnswer, match="broke off"):
+    with pytest.raises(BadAnswer, match="closed unexpectedly"):
         reader.feed(b"")
 
 

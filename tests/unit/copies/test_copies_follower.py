@@ -63,7 +63,7 @@ def test_who_hears_nothing_is_told_why(source: Silent, monkeypatch: pytest.Monke
     now_s = 0.0
     monkeypatch.setattr(follower, "awake_s", lambda: now_s)
     following = Follower("job", source)
-    with pytest.raises(NotApplied, match="no job was told within 15 s"):
+    with pytest.raises(NotApplied, match="no job rows were received within 15 s"):
         for seconds in following.begin():
             now_s += seconds
     assert now_s < FIRST_S + 1

@@ -142,7 +142,7 @@ def test_an_answer_that_comes_too_late_is_worth_nothing(
 ) -> None:
     """The lock could be another's by then. It is let go, and the next attempt has its own lease."""
     desk.answers = [12.0]
-    with pytest.raises(NotApplied, match="lock a was given too late"):
+    with pytest.raises(NotApplied, match="lock a was granted too late"):
         locks.take("a", wait_s=0)
     assert locks.take("a").is_held
     (_, first, request), (_, second, other) = desk.taken
@@ -216,7 +216,7 @@ def test_a_lock_is_given_back_once(desk: Desk, locks: Session) -> None:
         raise KeyError
     held.release()
     assert len(desk.released) == 1 and not held.is_held and not held.lost.is_set()
-    with pytest.raises(LockLost, match="it was given back"):
+    with pytest.raises(LockLost, match="it was released"):
         held.check()
 
 

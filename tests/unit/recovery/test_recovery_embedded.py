@@ -97,7 +97,7 @@ def test_of_two_restores_at_once_the_later_one_is_told(
         ({"without": ["jobs"]}, UsageError, "jobs cannot be left out"),
         ({"force_bootstrap": True}, RecoveryError, "has a quorum"),
         ({"actor": Actor("ci")}, CommandRejected, "ci may not"),
-        ({"actor": RESTORER, "force_bootstrap": True}, CommandRejected, "only for the operator"),
+        ({"actor": RESTORER, "force_bootstrap": True}, CommandRejected, "request of the operator"),
     ],
 )
 def test_the_guards_of_a_running_node(

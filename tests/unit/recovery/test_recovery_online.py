@@ -289,7 +289,9 @@ def test_one_at_a_time(plane: ControlPlane, archive: Path) -> None:
     plane.submit(StageRows("other", "", [])).result()
     with pytest.raises(CommandRejected, match="another restore into this cluster") as caught:
         plane.lifecycle.restore_online(archive, confirmed(archive), ROOT)
-    assert re.search(r"a node sends it, .* came \d s ago.* after 60 s", str(caught.value.hint))
+    assert re.search(
+        r"a node is sending it, .* arrived \d s ago.* after 60 s", str(caught.value.hint)
+    )
     assert [job.name for job in plane.jobs.list()] == ["mine"]
     plane.submit(AbortRestore("other")).result()
     plane.lifecycle.restore_online(archive, confirmed(archive), ROOT)
@@ -318,4 +320,4 @@ def test_the_leader_forgets_what_was_abandoned(caplog: pytest.LogCaptureFixture)
     clock.advance(1)
     catalogue.restores.drop_abandoned()
     assert replicator.machine.restoring is None
-    assert "the restore of r broke off" in caplog.text
+    assert "the restore of r was interrupted" in caplog.text

@@ -52,7 +52,7 @@ def test_the_name_of_a_living_listener_is_kept(tmp_path: Path) -> None:
     """Two nodes with one socket: the second one says so."""
     path = tmp_path / "a.sock"
     with local_socket.listen(path):
-        with pytest.raises(Busy, match="another node answers"):
+        with pytest.raises(Busy, match="another node is listening"):
             local_socket.listen(path)
         local_socket.connect(path, 1.0).close()
 
@@ -61,7 +61,7 @@ def test_a_file_in_the_way_is_kept(tmp_path: Path) -> None:
     """Only sockets are ever removed."""
     path = tmp_path / "a.sock"
     path.write_text("mine")
-    with pytest.raises(FileFault, match="in the way"):
+    with pytest.raises(FileFault, match="exists and is not a socket"):
         local_socket.listen(path)
     assert path.read_text() == "mine"
 

@@ -58,7 +58,7 @@ def test_the_right_to_write_acl_gives_no_other_right(served: ServedNode) -> None
         ("DELETE", "/v1/acl/tokens/operator", None),
     ]
     for method, path, body in refused:
-        with pytest.raises(CommandRejected, match="a right that test lacks: ") as caught:
+        with pytest.raises(CommandRejected, match="a permission that test lacks: ") as caught:
             client.write(method, path, body)
         assert (caught.value.reason, caught.value.exit_code) == ("denied", 5), path
         assert caught.value.hint is not None

@@ -92,7 +92,7 @@ def test_what_cannot_be_done_says_why(
 def test_a_token_cannot_make_a_node_join(served: ServedNode) -> None:
     """Which cluster a machine belongs to is decided on the machine."""
     client = served.client(served.token())
-    with pytest.raises(CommandRejected, match="on its own machine"):
+    with pytest.raises(CommandRejected, match="on the node's own machine"):
         client.write("POST", "/v1/cluster/join", {"address": "127.0.0.1:7101"}, retry=False)
 
 

@@ -65,10 +65,10 @@ def test_a_task_has_one_function_that_a_thread_can_call(plane: ControlPlane) -> 
     async def wrong(_: ActiveRun) -> None:
         """Nobody awaits it."""
 
-    with pytest.raises(UsageError, match="no function that a thread can call"):
+    with pytest.raises(UsageError, match="not a synchronous function"):
         plane.task("mails", "0 3 * * *")(wrong)  # type: ignore[type-var]
     plane.task("mails", "0 3 * * *")(print)
-    with pytest.raises(UsageError, match="this process has task mails already"):
+    with pytest.raises(UsageError, match="task mails is already registered in this process"):
         plane.task("mails", "0 3 * * *")(print)
 
 

@@ -68,7 +68,7 @@ class FakeDesk:
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(runner, "_ASK_S", 0.001)
+    monkeypatch.setattr(runner, "_POLL_INTERVAL_S", 0.001)
 
 
 @pytest.fixture
