@@ -29,7 +29,7 @@ from .recovery.checks import check_state, examine
 from .recovery.facts import RestoreOptions
 from .recovery.replay import rebuild
 from .recovery.target import DrillResult
-from .server.wire import problem
+from .server.wire import build_problem_document
 
 _NICE: Final = 10  # The live node has priority.
 
@@ -105,7 +105,7 @@ def _main() -> None:
             else _handle_restore_test(request, keys)
         )
     except HeroctlError as error:
-        result = problem(error)
+        result = build_problem_document(error)
     json.dump(result, sys.stdout)
 
 

@@ -23,7 +23,7 @@ from python_page import python_page
 
 from heroctl_cli.main import heroctl
 from heroctl_core.config.keys import KEYS, block_of, json_schema, keys_in
-from heroctl_core.server.openapi import document
+from heroctl_core.server.openapi import build_openapi_document
 from heroctl_core.server.routes import ROUTES
 
 ROOT: Final = Path(__file__).resolve().parents[1]
@@ -183,7 +183,7 @@ def api() -> str:
     """docs/reference/api.md."""
     lines = [API_HEAD]
     lines += ["| Request | What it does | Query | Headers |", "|---|---|---|---|"]
-    for path, methods in document(ROUTES)["paths"].items():
+    for path, methods in build_openapi_document(ROUTES)["paths"].items():
         for method, operation in methods.items():
             named = {place: _names(operation, place) for place in ("query", "header")}
             request = f"`{method.upper()} {path}`" + (

@@ -63,7 +63,7 @@ def main() -> None:
             with ControlPlane.open(cluster.nodes["node-3"].config_file) as plane:
                 _remember(plane)
                 address, token = cluster.nodes["node-1"].api, cluster.token_file.read_text().strip()
-                with web.served(lambda: Client(address, token=token)) as link:
+                with web.serve_console(lambda: Client(address, token=token)) as link:
                     _take(link)
 
 

@@ -25,7 +25,7 @@ from heroctl_cli.main import heroctl
 from heroctl_core import AsyncClient, Client, ControlPlane, errors
 from heroctl_core.config.keys import KEYS
 from heroctl_core.raft.runtime import Runtime
-from heroctl_core.server.openapi import document
+from heroctl_core.server.openapi import build_openapi_document
 from heroctl_core.server.routes import ROUTES
 
 # The reference page leaves out these internal and deprecated names. The surface still lists them.
@@ -189,7 +189,7 @@ def commands(command: click.Command, words: str) -> Iterator[str]:
 def requests() -> Iterator[str]:
     """The requests of the HTTP API, with the names that generated clients give them, their
     parameters and the fields of their bodies."""
-    described = document(ROUTES)
+    described = build_openapi_document(ROUTES)
     for path, methods in described["paths"].items():
         for method, operation in methods.items():
             request = f"request {method.upper()} {path}"

@@ -138,7 +138,7 @@ def _save_offline(
         found = counted(done.uncommitted, "log entry", "log entries")
         which = "in it" if include_uncommitted else "not in it (--include-uncommitted)"
         output.warn(f"not seen committed, and {which}: {found}")
-    summary = wire.summary(done.snapshot)
+    summary = wire.summarize_snapshot(done.snapshot)
     if (unapplied := done.unapplied) is not None:
         summary["unapplied"] = {
             "first_index": unapplied.first_index,

@@ -76,7 +76,7 @@ def _reset_stopped(here: local.Here) -> dict[str, Any]:
     member of a larger cluster needs a majority, as for every write: NotApplied without it.
     """
     from heroctl_core import ControlPlane  # loads half of the library
-    from heroctl_core.server.http.auth import local as operator
+    from heroctl_core.server.http.auth import authenticate_local_user as operator
 
     config, folder = here.config, here.data_dir
     if config is not None and config.node.data_dir != folder:

@@ -59,7 +59,7 @@ def command(nodes: int, data_dir: Path) -> None:
         cluster.start(bootstrap=nodes == 1)
         cluster.wait_ready()
         cluster.make_token()
-        with web.served(partial(_connect, cluster)) as link:
+        with web.serve_console(partial(_connect, cluster)) as link:
             _tell(cluster, link)
             _watch(cluster, came)
         output.say("stopping")

@@ -32,7 +32,7 @@ def command(addr: str | None, port: int | None) -> None:
     from ..console import web  # loads what other commands do not need
 
     came = signals.queue_of(signal.SIGTERM, signal.SIGINT)
-    with web.served(connection.connects(addr), port or 0) as link:
+    with web.serve_console(connection.connects(addr), port or 0) as link:
         output.emit({"link": link}, text=lambda: output.line(link))
         with _browser(link):
             output.say("Ctrl-C ends it")

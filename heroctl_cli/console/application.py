@@ -17,34 +17,34 @@ from heroctl_core.client.http_client import Client
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
 
 from . import guards
-from .cluster import Cluster
-from .layout import Frame, describe_copy_age, frame
-from .page import Page, Request
+from .cluster import ClusterApi
+from .layout import Sidebar, build_sidebar, describe_copy_age
+from .page import ConsolePage, PageRequest
 from .pages import access, audit, backups, ingress, job, jobs, locks, machines, overview, secrets
 from .rendering import render
 
-Read = Callable[[Cluster, Request], Page]
-Act = Callable[[Cluster, Request], None]
+PageLoader = Callable[[ClusterApi, PageRequest], ConsolePage]
+FormHandler = Callable[[ClusterApi, PageRequest], None]
 
 # The key is the first path segment and whether a resource name follows it.
-_PAGES: Final[Mapping[tuple[str, bool], Read]] = {
-    ("overview", False): overview.read,
-    ("backups", False): backups.read,
-    ("jobs", False): jobs.read,
-    ("jobs", True): job.read,
-    ("machines", False): machines.read,
-    ("ingress", False): ingress.read,
-    ("locks", False): locks.read,
-    ("secrets", False): secrets.read,
-    ("secrets", True): secrets.read_one,
-    ("access", False): access.read,
-    ("audit", False): audit.read,
+_PAGES: Final[Mapping[tuple[str, bool], PageLoader]] = {
+    ("overview", False): overview.load_overview_page,
+    ("backups", False): backups.load_backups_page,
+    ("jobs", False): jobs.load_jobs_page,
+    ("jobs", True): job.load_job_page,
+    ("machines", False): machines.load_machines_page,
+    ("ingress", False): ingress.load_ingress_page,
+    ("locks", False): locks.load_locks_page,
+    ("secrets", False): secrets.load_secrets_page,
+    ("secrets", True): secrets.load_secret_page,
+    ("access", False): access.load_access_page,
+    ("audit", False): audit.load_audit_page,
 }
-_ACTIONS: Final[Mapping[tuple[str, bool], Act]] = {
-    ("overview", False): overview.act,
-    ("backups", False): backups.act,
-    ("jobs", True): job.act,
-    ("secrets", True): secrets.act,
+_ACTIONS: Final[Mapping[tuple[str, bool], FormHandler]] = {
+    ("overview", False): overview.acknowledge_alert,
+    ("backups", False): backups.start_backup_or_test,
+    ("jobs", True): job.revert_job,
+    ("secrets", True): secrets.revert_secret,
 }
 _ERROR_TITLES: Final = {"denied": "Permission denied", "not_found": "Not found"}
 _HOME_PATH: Final = "/overview"
@@ -59,7 +59,7 @@ _STATIC_FILES: Final[Mapping[str, Path]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Response:
+class ConsoleResponse:
     """An HTTP response to the browser.
 
     `body` is an iterable of chunks for a streamed response. The server adds `guards.HEADERS` to
@@ -72,14 +72,14 @@ class Response:
 
 
 @dataclass(frozen=True, slots=True)
-class Message:
+class MessagePage:
     """The model of a page that shows a short message and a suggested next step."""
 
     text: str
     hint: str = ""
 
 
-class Application:
+class ConsoleApplication:
     """The console's request handler. It can serve concurrent requests.
 
     `client` has the permissions of the user who started the console. `connect` opens another client
@@ -87,17 +87,17 @@ class Application:
     """
 
     def __init__(
-        self, session: guards.Session, client: Client, connect: Callable[[], Client]
+        self, session: guards.ConsoleSession, client: Client, connect: Callable[[], Client]
     ) -> None:
         self._session = session
         self._client = client
         self._connect = connect
 
-    def answer(
+    def handle_request(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes, user: int | None
-    ) -> Response:
+    ) -> ConsoleResponse:
         """Return the response to one request from a browser that runs as the local `user`."""
-        if not guards.is_here(headers.get("Host")):
+        if not guards.is_loopback_host(headers.get("Host")):
             return _build_error_response(
                 421, "Unrecognized host name", "Open the link that heroctl ui printed."
             )
@@ -109,25 +109,25 @@ class Application:
             return _build_error_response(400, "Invalid URL")
         if names[0] == "static":
             return _serve_static_file("/".join(names[1:]))
-        if not self._session.knows(headers.get("Cookie"), user):
+        if not self._session.is_authenticated(headers.get("Cookie"), user):
             return self._log_in(query.get("key", "") if url.path == "/" else "", user)
         if url.path == "/":
-            return Response(303, headers={"Location": _HOME_PATH})
+            return ConsoleResponse(303, headers={"Location": _HOME_PATH})
         if url.path == "/changes":
             events = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}
-            return Response(200, self._stream_changes(query.get("prefix", "")), events)
+            return ConsoleResponse(200, self._stream_changes(query.get("prefix", "")), events)
         form = dict(parse_qsl(body.decode(errors="replace"))) if method == "POST" else {}
-        request = Request(url.path, "/".join(names[1:]), query, form, SystemClock().time_ms())
+        request = PageRequest(url.path, "/".join(names[1:]), query, form, SystemClock().time_ms())
         route = names[0], len(names) > 1
         if method != "POST":
             return self._render_page(request, _PAGES.get(route))
-        if not self._session.made(url.path, form.get("token", "")):
+        if not self._session.is_valid_csrf_token(url.path, form.get("token", "")):
             return _build_error_response(
                 403, "Invalid form token", "Reload the page and try again."
             )
         return self._handle_form(request, _ACTIONS.get(route))
 
-    def _log_in(self, key: str, user: int | None) -> Response:
+    def _log_in(self, key: str, user: int | None) -> ConsoleResponse:
         """Exchange the key of the login link for a session cookie.
 
         The page forwards the browser itself. After an HTTP redirect, the browser would withhold the
@@ -139,7 +139,7 @@ class Application:
                 "This browser is not logged in to the console",
                 "Open the link that heroctl ui printed, or run heroctl ui again for a new link.",
             )
-        cookie = self._session.opened_by(key, user)
+        cookie = self._session.redeem_link_key(key, user)
         if cookie is None:
             return _build_error_response(
                 403,
@@ -158,26 +158,26 @@ class Application:
             for event in client.events("/v1/watch", {"prefix": prefix}):
                 yield b":\n\n" if event.name == "bookmark" else b"data:\n\n"
 
-    def _handle_form(self, request: Request, act: Act | None) -> Response:
+    def _handle_form(self, request: PageRequest, act: FormHandler | None) -> ConsoleResponse:
         """Perform the action of a submitted form, then redirect to its page."""
         if act is None:
             return _build_error_response(405, "This page does not accept changes")
         try:
-            act(Cluster(self._client), request)
+            act(ClusterApi(self._client), request)
         except HeroctlError as error:
             error_page = _build_error_page(error)
             # Live reloading would remove the error before the user can read it.
             return self._render_page(request, lambda *_: error_page, is_live=False)
-        return Response(303, headers={"Location": request.path})
+        return ConsoleResponse(303, headers={"Location": request.path})
 
     def _render_page(
-        self, request: Request, read: Read | None, *, is_live: bool = True
-    ) -> Response:
-        sidebar: Frame | None = None
-        cluster: Cluster | None = None
+        self, request: PageRequest, read: PageLoader | None, *, is_live: bool = True
+    ) -> ConsoleResponse:
+        sidebar: Sidebar | None = None
+        cluster: ClusterApi | None = None
         try:
-            cluster = Cluster(self._client)
-            sidebar = frame(cluster.status, request.now_ms)
+            cluster = ClusterApi(self._client)
+            sidebar = build_sidebar(cluster.status, request.now_ms)
             page = _build_not_found_page() if read is None else read(cluster, request)
         except HeroctlError as error:
             page = _build_error_page(error)
@@ -192,41 +192,43 @@ class Application:
                 "is_live": is_live,
                 "copy_age": describe_copy_age(cluster.age_s if cluster else None),
                 "path": request.path,
-                "token": self._session.token_of(request.path),
+                "token": self._session.compute_csrf_token(request.path),
                 "now_ms": request.now_ms,
             },
         )
 
 
-def _build_not_found_page() -> Page:
-    return Page("Page not found", "message.html", Message("Choose a page from the menu."), 404)
+def _build_not_found_page() -> ConsolePage:
+    return ConsolePage(
+        "Page not found", "message.html", MessagePage("Choose a page from the menu."), 404
+    )
 
 
-def _build_error_page(error: HeroctlError) -> Page:
+def _build_error_page(error: HeroctlError) -> ConsolePage:
     """Return the error page for a request to the cluster that failed."""
     title = "No response from the cluster"
     if isinstance(error, CommandRejected | UsageError):
         reason = getattr(error, "reason", "")
         title = _ERROR_TITLES.get(reason, "The cluster rejected the request")
-    message = Message(error.message, error.hint or "")
-    return Page(title, "message.html", message, error.http_status)
+    message = MessagePage(error.message, error.hint or "")
+    return ConsolePage(title, "message.html", message, error.http_status)
 
 
-def _build_error_response(status: int, title: str, hint: str = "") -> Response:
-    page = {"title": title, "page": Message(hint), "path": "/", "watch": ""}
+def _build_error_response(status: int, title: str, hint: str = "") -> ConsoleResponse:
+    page = {"title": title, "page": MessagePage(hint), "path": "/", "watch": ""}
     values = {**page, "frame": None, "is_live": False}
     return _build_html_response(status, "message.html", values)
 
 
 def _build_html_response(
     status: int, template: str, values: Mapping[str, Any], headers: Mapping[str, str] | None = None
-) -> Response:
+) -> ConsoleResponse:
     all_headers = {"Content-Type": "text/html; charset=utf-8", **(headers or {})}
-    return Response(status, render(template, values).encode(), all_headers)
+    return ConsoleResponse(status, render(template, values).encode(), all_headers)
 
 
-def _serve_static_file(name: str) -> Response:
+def _serve_static_file(name: str) -> ConsoleResponse:
     path = _STATIC_FILES.get(name)
     if path is None:
         return _build_error_response(404, "File not found")
-    return Response(200, path.read_bytes(), {"Content-Type": _CONTENT_TYPES[path.suffix]})
+    return ConsoleResponse(200, path.read_bytes(), {"Content-Type": _CONTENT_TYPES[path.suffix]})

@@ -10,25 +10,25 @@ from typing import Any, Final
 
 from heroctl_core.base.formatting import age, size
 
-from .formatting import number
+from .formatting import format_number
 
 Points = Mapping[int, float]  # Values by time in milliseconds.
-DAYS_MS: Final = 7 * 24 * 3_600_000
+WINDOW_MS: Final = 7 * 24 * 3_600_000
 STEP_S: Final = 3600
 _WIDTH, _HEIGHT = 700, 48
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class LineChart:
     """A line chart with its current value, a secondary label and its SVG points."""
 
     title: str
-    now: str
-    beside: str
+    value: str
+    secondary_label: str
     points: str
 
 
-def by_time(
+def merge_series_by_time(
     series: Iterable[Mapping[str, Any]], combine: Callable[[Iterable[float]], float]
 ) -> dict[int, float]:
     """Merge several series from /v1/metrics into one value per timestamp, using `combine`."""
@@ -40,7 +40,7 @@ def by_time(
     return {time_ms: combine(values_by_time[time_ms]) for time_ms in sorted(values_by_time)}
 
 
-def rates(values: Points) -> dict[int, float]:
+def compute_rates_per_minute(values: Points) -> dict[int, float]:
     """Return the increase per minute of a counter for each step but the first.
 
     A counter that decreases was reset by a restore, and counts as no increase.
@@ -51,7 +51,7 @@ def rates(values: Points) -> dict[int, float]:
     }
 
 
-def line(
+def build_line_chart(
     title: str,
     values: Points,
     now_ms: int,
@@ -59,22 +59,22 @@ def line(
     *,
     secondary_label: str = "",
     top: float = 0.0,
-) -> Line | None:
+) -> LineChart | None:
     """Return a chart of the last seven days, or None if there are fewer than two points.
 
     `top` is the value at the upper edge, and `secondary_label` is shown next to the current value.
     Both default to the highest value.
     """
-    recent = {at: value for at, value in values.items() if at > now_ms - DAYS_MS}
+    recent = {at: value for at, value in values.items() if at > now_ms - WINDOW_MS}
     if len(recent) < 2:
         return None
     highest = max(recent.values())
     scale = (top or highest * 1.05) or 1.0
     points = " ".join(
-        f"{_WIDTH * (1 - (now_ms - at) / DAYS_MS):.0f},{_HEIGHT * (1 - value / scale):.1f}"
+        f"{_WIDTH * (1 - (now_ms - at) / WINDOW_MS):.0f},{_HEIGHT * (1 - value / scale):.1f}"
         for at, value in recent.items()
     )
-    return Line(
+    return LineChart(
         title,
         format_value([*recent.values()][-1]),
         secondary_label or f"max {format_value(highest)}",
@@ -82,27 +82,27 @@ def line(
     )
 
 
-def drawn(lines: Sequence[Line | None]) -> tuple[Line, ...]:
+def drop_empty_charts(lines: Sequence[LineChart | None]) -> tuple[LineChart, ...]:
     """Return the charts that have data, dropping each None."""
     return tuple(chart for chart in lines if chart is not None)
 
 
-def seconds(value: float) -> str:
+def format_seconds(value: float) -> str:
     """Format a duration in seconds, or in a larger unit from two minutes on."""
     return f"{value:.0f} s" if value < 120 else age(int(value))
 
 
-def milliseconds(value: float) -> str:
+def format_milliseconds(value: float) -> str:
     """Format a short duration, given in seconds, as milliseconds."""
     return f"{value * 1000:.0f} ms" if value >= 0.01 else f"{value * 1000:.1f} ms"
 
 
-def whole(value: float) -> str:
+def format_count(value: float) -> str:
     """Format a value as a whole number."""
-    return number(round(value))
+    return format_number(round(value))
 
 
-def room(value: float) -> str:
+def format_size(value: float) -> str:
     """Format a size in bytes, omitting the decimal place from 100 units on."""
     amount, unit = size(int(value)).split(" ")
     return f"{float(amount):.0f} {unit}" if float(amount) >= 100 else f"{amount} {unit}"

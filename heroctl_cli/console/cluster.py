@@ -15,7 +15,7 @@ def _replace_unknown_age(age_s: float | None) -> float:
     return math.inf if age_s is None else age_s
 
 
-class Cluster:
+class ClusterApi:
     """Sends the requests for one page to a node. It is not thread-safe.
 
     Without a quorum it falls back to the node's local state, as the CLI does, and `age_s` reports
@@ -47,7 +47,7 @@ class Cluster:
         self.age_s = max(self.age_s, response.age_s or 0.0)
         return response.body
 
-    def allowed(
+    def get_if_permitted(
         self, path: str, query: Mapping[str, object] | None = None, *, node_local: bool = False
     ) -> Any:
         """Return the body of a GET response, or None if access is denied or nothing is found.
@@ -61,15 +61,15 @@ class Cluster:
                 raise
             return None
 
-    def sees_all(self, *parts: str) -> bool:
+    def can_see_all_rows(self, *parts: str) -> bool:
         """Return whether the user may see every row of a list: only then does the node count it."""
-        return "total" in (self.allowed(path_of(*parts), {"limit": 1}) or {})
+        return "total" in (self.get_if_permitted(path_of(*parts), {"limit": 1}) or {})
 
     def write(self, method: str, path: str, body: object, *, expect: int | None = None) -> Any:
         """Send a write and return the response body. `expect` is the required revision, if any."""
         return self._client.write(method, path, body, expect=expect).body
 
-    def plan(self, backup: str) -> Any:
+    def preview_restore(self, backup: str) -> Any:
         """Return the dry-run result of restoring `backup`. The node reads the whole archive."""
         path = with_query(path_of("backup", "restore", backup), {"dry_run": True})
         return self._client.write("POST", path, {}, timeout_s=TRANSFER_TIMEOUT_S).body

@@ -6,26 +6,26 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from .page import State
+from .page import StatusBadge
 
 _LOCAL_PREFIX: Final = (
     "local@"  # This prefix and a node's name identify the copy on that node's disk.
 )
 _OK: Final = "ok"
 # The labels for the states of a copy, from best to worst.
-_STATES: Final[Mapping[str, State]] = {
-    _OK: State("ok", "ok"),
-    "pending": State("warn", "uploading", "wait"),
-    "missing": State("warn", "missing"),
-    "stale": State("warn", "stale"),
-    "unverified": State("none", "not verified"),
-    "failed": State("bad", "failed"),
+_STATES: Final[Mapping[str, StatusBadge]] = {
+    _OK: StatusBadge("ok", "ok"),
+    "pending": StatusBadge("warn", "uploading", "wait"),
+    "missing": StatusBadge("warn", "missing"),
+    "stale": StatusBadge("warn", "stale"),
+    "unverified": StatusBadge("none", "not verified"),
+    "failed": StatusBadge("bad", "failed"),
 }
 _STATES_BEST_FIRST: Final = tuple(_STATES)
 
 
 @dataclass(frozen=True, slots=True)
-class Backup:
+class BackupRow:
     """One backup in the table, with the state of its copy at each location.
 
     `is_selectable` means that at least one copy has been verified.
@@ -34,29 +34,29 @@ class Backup:
     name: str
     created_at: str
     size_bytes: int
-    copies: tuple[State, ...]
-    can_be_chosen: bool
+    copies: tuple[StatusBadge, ...]
+    is_selectable: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Matrix:
+class BackupTable:
     """A table of backups, newest first, with one column per location."""
 
-    places: tuple[str, ...]
-    rows: tuple[Backup, ...]
+    locations: tuple[str, ...]
+    rows: tuple[BackupRow, ...]
 
 
-def matrix(backup_status: Mapping[str, Any], first: int, limit: int) -> Matrix:
+def build_backup_table(backup_status: Mapping[str, Any], first: int, limit: int) -> BackupTable:
     """Build the table from a /v1/backup/status response, with `limit` rows from row `first`."""
     snapshots = backup_status["snapshots"]
     visible = snapshots[first - 1 : first - 1 + limit]
-    destinations = list(backup_status.get("destinations") or destinations_of(snapshots))
+    destinations = list(backup_status.get("destinations") or list_destinations(snapshots))
     offsite = {
         name
         for name, destination in backup_status.get("destinations", {}).items()
         if destination["offsite"]
     }
-    return Matrix(
+    return BackupTable(
         (
             "Node’s disk",
             *(f"{name}, offsite" if name in offsite else name for name in destinations),
@@ -65,13 +65,13 @@ def matrix(backup_status: Mapping[str, Any], first: int, limit: int) -> Matrix:
     )
 
 
-def destinations_of(snapshots: list[Mapping[str, Any]]) -> list[str]:
+def list_destinations(snapshots: list[Mapping[str, Any]]) -> list[str]:
     """Return the destinations that the snapshots mention. Older nodes report no other list."""
     names = dict.fromkeys(name for snapshot in snapshots for name in snapshot["copies"])
     return [name for name in names if not name.startswith(_LOCAL_PREFIX)]
 
 
-def on_nodes(snapshot: Mapping[str, Any]) -> list[str]:
+def list_nodes_with_copy(snapshot: Mapping[str, Any]) -> list[str]:
     """Return the nodes that have a verified copy of the snapshot on their own disk."""
     copies = snapshot["copies"].items()
     return [
@@ -81,7 +81,7 @@ def on_nodes(snapshot: Mapping[str, Any]) -> list[str]:
     ]
 
 
-def _build_row(snapshot: Mapping[str, Any], destinations: list[str]) -> Backup:
+def _build_row(snapshot: Mapping[str, Any], destinations: list[str]) -> BackupRow:
     copies, unread = snapshot["copies"], snapshot.get("unread", ())
     local = min(
         (state for name, state in copies.items() if _is_local(name)),
@@ -89,13 +89,15 @@ def _build_row(snapshot: Mapping[str, Any], destinations: list[str]) -> Backup:
         default="missing",
     )
     remote = (
-        State("ok", "ok, not read back") if name in unread else _STATES[copies.get(name, "missing")]
+        StatusBadge("ok", "ok, not read back")
+        if name in unread
+        else _STATES[copies.get(name, "missing")]
         for name in destinations
     )
     is_verified = _OK in copies.values()
     created_at, size_bytes = snapshot["created_at"], snapshot["size_bytes"]
     cells = (_STATES[local], *remote)
-    return Backup(snapshot["name"], created_at, size_bytes, cells, is_verified)
+    return BackupRow(snapshot["name"], created_at, size_bytes, cells, is_verified)
 
 
 def _is_local(name: str) -> bool:

@@ -6,19 +6,19 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from .copies import on_nodes
-from .formatting import ago, day, due
-from .health_summary import Status, alerts_of, count_spare_voters, in_words, voters
+from .copies import list_nodes_with_copy
+from .formatting import format_date, format_due_time, format_time_ago
+from .health_summary import Status, count_spare_voters, filter_alerts, list_voters, spell_out_number
 from .page import Tone
 
-Answer = Mapping[str, Any]
+JsonObject = Mapping[str, Any]
 _REQUIRED_COPIES: Final = 3
 _WIDTH, _GAP = 14, 11  # The width of one icon, and the gap before the offsite icons.
 _BACKUP_ALERTS: Final = frozenset({"backup_overdue", "copy_failed", "backup_failed"})
 
 
 @dataclass(frozen=True, slots=True)
-class Copy:
+class CopyIcon:
     """The icon of one location in the diagram of copies, drawn at position `x`.
 
     Nodes are drawn as a circle, and a line precedes the first offsite location.
@@ -26,53 +26,59 @@ class Copy:
 
     x: int
     is_node: bool
-    is_away: bool
-    lacks: bool  # The location does not have the newest backup.
+    is_first_offsite: bool
+    is_missing: bool  # The location does not have the newest backup.
 
 
 @dataclass(frozen=True, slots=True)
-class Fact:
+class SummaryTile:
     """A summary tile with a value and an explanatory note. `at` is the time it refers to."""
 
     name: str
-    now: str
+    value: str
     note: str
     tone: Tone = "ok"
     at: str = ""
-    copies: tuple[Copy, ...] = ()
+    copies: tuple[CopyIcon, ...] = ()
 
 
-def nodes(status: Status) -> Fact:
+def summarize_nodes(status: Status) -> SummaryTile:
     """Summarize how many voters are online and how many more can fail."""
-    members = voters(status)
+    members = list_voters(status)
     online = sum(member["is_connected"] for member in members)
     needed = len(members) // 2 + 1
     spare, value = count_spare_voters(status), f"{online} of {len(members)} online"
     if spare < 0:
-        return Fact("Nodes", value, f"Writes have stopped until {needed} are online.", "bad")
+        return SummaryTile("Nodes", value, f"Writes have stopped until {needed} are online.", "bad")
     if not status["has_quorum"]:
-        return Fact("Nodes", value, "Writes have stopped, although a majority is reachable.", "bad")
+        return SummaryTile(
+            "Nodes", value, "Writes have stopped, although a majority is reachable.", "bad"
+        )
     if online < len(members):
         outlook = (
-            f"{in_words(spare)} more can fail." if spare else "They stop if one more node fails."
+            f"{spell_out_number(spare)} more can fail."
+            if spare
+            else "They stop if one more node fails."
         )
-        return Fact("Nodes", value, f"Writes continue. {outlook}", "warn")
+        return SummaryTile("Nodes", value, f"Writes continue. {outlook}", "warn")
     if not spare:
         single_node_note = "This is the only voter, so writes stop while it is down."
-        return Fact(
+        return SummaryTile(
             "Nodes", value, single_node_note if online == 1 else "If one fails, writes stop."
         )
-    return Fact("Nodes", value, f"{in_words(spare)} can fail without stopping writes.")
+    return SummaryTile(
+        "Nodes", value, f"{spell_out_number(spare)} can fail without stopping writes."
+    )
 
 
-def explain_standstill(status: Status) -> str:
+def explain_schedule_hold(status: Status) -> str:
     """Explain why scheduled backups and restore tests are on hold, or return "" if they run."""
     if not status["has_quorum"]:
         return "On hold until there is a quorum."
     return "On hold while the cluster is paused." if status["is_paused"] else ""
 
 
-def newest_backup(status: Status, backups: Answer, now_ms: int) -> Fact:
+def summarize_newest_backup(status: Status, backups: JsonObject, now_ms: int) -> SummaryTile:
     """Summarize the age of the newest backup.
 
     If no offsite destination has it, report the newest backup that is offsite instead.
@@ -80,18 +86,20 @@ def newest_backup(status: Status, backups: Answer, now_ms: int) -> Fact:
     next_at = backups["next_run"]
     note = "Automatic backups are off."
     if next_at is not None:
-        note = explain_standstill(status) or f"The next one is {due(next_at, now_ms)}."
+        note = (
+            explain_schedule_hold(status) or f"The next one is {format_due_time(next_at, now_ms)}."
+        )
     snapshots = [
         snapshot for snapshot in backups["snapshots"] if "ok" in snapshot["copies"].values()
     ]
     if backups["snapshots"] and not snapshots:
-        return Fact("Newest backup", "None confirmed", note, "bad")
+        return SummaryTile("Newest backup", "None confirmed", note, "bad")
     if not snapshots:
-        return Fact("Newest backup", "None yet", note, "warn" if next_at else "bad")
+        return SummaryTile("Newest backup", "None yet", note, "warn" if next_at else "bad")
     offsite = [
         n for n, destination in backups.get("destinations", {}).items() if destination["offsite"]
     ]
-    is_late = any(alert["name"] in _BACKUP_ALERTS for alert in alerts_of(status, "critical"))
+    is_late = any(alert["name"] in _BACKUP_ALERTS for alert in filter_alerts(status, "critical"))
     tone: Tone = "bad" if is_late else "ok"
     newest, name = snapshots[0], "Newest backup"
     if offsite and not _is_stored_at(newest, offsite):
@@ -99,25 +107,32 @@ def newest_backup(status: Status, backups: Answer, now_ms: int) -> Fact:
             (snapshot for snapshot in snapshots if _is_stored_at(snapshot, offsite)), None
         )
         if newest_offsite is None:
-            return Fact("Newest backup offsite", "None yet", note, "bad")
+            return SummaryTile("Newest backup offsite", "None yet", note, "bad")
         newest, name, tone = newest_offsite, "Newest backup offsite", "bad" if is_late else "warn"
     at = newest["created_at"]
-    return Fact(name, f"{ago(at, now_ms).removesuffix(' ago')} old", note, tone, at)
+    return SummaryTile(
+        name, f"{format_time_ago(at, now_ms).removesuffix(' ago')} old", note, tone, at
+    )
 
 
-def _is_stored_at(snapshot: Answer, destinations: Sequence[str]) -> bool:
+def _is_stored_at(snapshot: JsonObject, destinations: Sequence[str]) -> bool:
     return any(snapshot["copies"].get(name) == "ok" for name in destinations)
 
 
-def copies(backups: Answer) -> Fact:
+def summarize_copies(backups: JsonObject) -> SummaryTile:
     """Summarize where the newest backup is stored and whether it meets the 3-2-1 rule."""
     if not backups["snapshots"]:
-        return Fact("Copies", "None", "Keep three copies on two media, with one offsite.", "bad")
+        return SummaryTile(
+            "Copies", "None", "Keep three copies on two media, with one offsite.", "bad"
+        )
     newest, shortfalls = backups["snapshots"][0], backups["lacks"]
-    node_names, icons = on_nodes(newest), _build_copy_icons(newest, backups.get("destinations", {}))
+    node_names, icons = (
+        list_nodes_with_copy(newest),
+        _build_copy_icons(newest, backups.get("destinations", {})),
+    )
     if not shortfalls:
         note = "Three copies, two media, one offsite."
-        return Fact("Copies", "3-2-1 rule met", note, copies=icons)
+        return SummaryTile("Copies", "3-2-1 rule met", note, copies=icons)
     states = list(newest["copies"].values())
     verified_count, is_uploading = (
         states.count("ok"),
@@ -132,38 +147,52 @@ def copies(backups: Answer) -> Fact:
         else "3-2-1 rule not met"
     )
     tone: Tone = "bad" if verified_count < 2 and not is_uploading else "warn"
-    return Fact("Copies", value, summary, tone, copies=icons)
+    return SummaryTile("Copies", value, summary, tone, copies=icons)
 
 
-def _build_copy_icons(newest: Answer, destinations: Mapping[str, Answer]) -> tuple[Copy, ...]:
+def _build_copy_icons(
+    newest: JsonObject, destinations: Mapping[str, JsonObject]
+) -> tuple[CopyIcon, ...]:
     """Return the icons of the nodes and then of the destinations, with offsite ones last."""
-    icons = [Copy(0, is_node=True, is_away=False, lacks=not on_nodes(newest))]
+    icons = [
+        CopyIcon(
+            0, is_node=True, is_first_offsite=False, is_missing=not list_nodes_with_copy(newest)
+        )
+    ]
     has_seen_offsite = False
     for name, destination in sorted(destinations.items(), key=lambda item: item[1]["offsite"]):
         is_first = destination["offsite"] and not has_seen_offsite
         has_seen_offsite = has_seen_offsite or is_first
         x = icons[-1].x + _WIDTH + (_GAP if is_first else 0)
         is_missing = newest["copies"].get(name) != "ok"
-        icons.append(Copy(x, is_node=False, is_away=is_first, lacks=is_missing))
+        icons.append(CopyIcon(x, is_node=False, is_first_offsite=is_first, is_missing=is_missing))
     return tuple(icons)
 
 
-def restore_test(
-    status: Status, backups: Answer, tests: Sequence[Answer], next_at: str | None, now_ms: int
-) -> Fact:
+def summarize_restore_test(
+    status: Status,
+    backups: JsonObject,
+    tests: Sequence[JsonObject],
+    next_at: str | None,
+    now_ms: int,
+) -> SummaryTile:
     """Summarize the result and time of the last restore test."""
     last = backups["last_test"]
     note = "No test is scheduled."
     if next_at is not None:
-        note = explain_standstill(status) or f"The next one is {due(next_at, now_ms)}."
+        note = (
+            explain_schedule_hold(status) or f"The next one is {format_due_time(next_at, now_ms)}."
+        )
     if last is None:
-        return Fact("Restore test", "None yet", note, "warn")
+        return SummaryTile("Restore test", "None yet", note, "warn")
     if last["verdict"] == "passed":
         at = last["started_at"]
-        return Fact("Restore test", f"Passed {ago(at, now_ms)}", note, at=at)
+        return SummaryTile("Restore test", f"Passed {format_time_ago(at, now_ms)}", note, at=at)
     passed = next((test for test in tests if test["verdict"] == "passed"), None)
     if passed is not None:
-        note = f"The last successful test was on {day(passed['started_at'], now_ms)}."
+        note = f"The last successful test was on {format_date(passed['started_at'], now_ms)}."
     is_bad = last["verdict"] == "failed"
-    value = f"{'Failed' if is_bad else 'Inconclusive'} {ago(last['started_at'], now_ms)}"
-    return Fact("Restore test", value, note, "bad" if is_bad else "warn", last["started_at"])
+    value = (
+        f"{'Failed' if is_bad else 'Inconclusive'} {format_time_ago(last['started_at'], now_ms)}"
+    )
+    return SummaryTile("Restore test", value, note, "bad" if is_bad else "warn", last["started_at"])

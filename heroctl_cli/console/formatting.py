@@ -14,12 +14,12 @@ _UNBREAKABLE_PART = re.compile(r"(?:^|(?<= ))(?:--?\w[^ ]* (?!-)[^ ]+|[^ ]*)")
 _THOUSANDS_SEPARATOR = "\N{NARROW NO-BREAK SPACE}"
 
 
-def number(value: int) -> str:
+def format_number(value: int) -> str:
     """Format an integer in groups of three digits, such as `3 412`."""
     return f"{value:,}".replace(",", _THOUSANDS_SEPARATOR)
 
 
-def moment(text: str, now_ms: int) -> str:
+def format_time(text: str, now_ms: int) -> str:
     """Format an RFC 3339 time as `Today 07:09`, `Yesterday 16:40` or `18 Dec 09:27`.
 
     The year is included if it is not the current one.
@@ -43,7 +43,7 @@ def describe_cron(line: str, zone: str) -> str:
     return f"{description} ({zone})"
 
 
-def unbroken(command: str) -> list[str]:
+def split_for_wrapping(command: str) -> list[str]:
     """Split a command at the points where a line may wrap, keeping options with their values.
 
     Joining the parts with single spaces gives the exact command, even if a name in it contains
@@ -52,33 +52,33 @@ def unbroken(command: str) -> list[str]:
     return _UNBREAKABLE_PART.findall(command)
 
 
-def link(page: str, name: str) -> str:
+def build_detail_url(page: str, name: str) -> str:
     """Return the URL path of the detail page for the resource called `name`."""
     return f"/{page}/{quote(name, safe='')}"
 
 
-def query(**parameters: object) -> str:
+def build_query_string(**parameters: object) -> str:
     """Return a query string for the parameters, omitting those that are empty."""
     return "?" + urlencode({key: value for key, value in parameters.items() if value})
 
 
-def ago(text: str, now_ms: int) -> str:
+def format_time_ago(text: str, now_ms: int) -> str:
     """Format how long ago an RFC 3339 time was, such as `4 hours ago`."""
     seconds = now_ms // 1000 - int(datetime.fromisoformat(text).timestamp())
     return f"{age(max(0, seconds))} ago"
 
 
-def inside(text: str) -> str:
+def lowercase_first(text: str) -> str:
     """Lowercase the first letter of a formatted time for use inside a sentence."""
     return text[:1].lower() + text[1:]  # A date starts with a digit and is not affected.
 
 
-def since(text: str, now_ms: int) -> str:
+def format_since_time(text: str, now_ms: int) -> str:
     """Format a time to follow the word "since", omitting the date if it is today."""
-    return inside(moment(text, now_ms).removeprefix("Today "))
+    return lowercase_first(format_time(text, now_ms).removeprefix("Today "))
 
 
-def due(text: str, now_ms: int) -> str:
+def format_due_time(text: str, now_ms: int) -> str:
     """Format a future time as `due at 03:00` or `on 14 January`."""
     at = datetime.fromisoformat(text).astimezone(UTC)
     if at.timestamp() * 1000 - now_ms < _DAY_MS:
@@ -86,7 +86,7 @@ def due(text: str, now_ms: int) -> str:
     return f"on {at.day} {at:%B}"
 
 
-def day(text: str, now_ms: int) -> str:
+def format_date(text: str, now_ms: int) -> str:
     """Format the date of a time as `14 Nov`, adding the year if it is not the current one."""
     at, now = (
         datetime.fromisoformat(text).astimezone(UTC),

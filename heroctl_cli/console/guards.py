@@ -37,12 +37,12 @@ HEADERS: Final[Mapping[str, str]] = {
 }
 
 
-def is_here(host: str | None) -> bool:
+def is_loopback_host(host: str | None) -> bool:
     """Check whether a Host header is a loopback name or address."""
     return host is not None and _LOOPBACK_HOST.fullmatch(host.lower()) is not None
 
 
-class Session:
+class ConsoleSession:
     """The secrets of one run of the console.
 
     The login link works only once. The first visitor receives the cookie and later visitors are
@@ -57,7 +57,7 @@ class Session:
         self._cookie_name = f"heroctl-{port}"  # Consoles on the same machine share a cookie jar.
         self._user: int | None = None
 
-    def opened_by(self, key: str, user: int | None) -> str | None:
+    def redeem_link_key(self, key: str, user: int | None) -> str | None:
         """Redeem the link's key and return a Set-Cookie value, or None if it is wrong or used.
 
         `user` is the id of the local user that runs the browser (see peer.py).
@@ -69,7 +69,7 @@ class Session:
         self._user = user
         return f"{self._cookie_name}={self._cookie}; Path=/; HttpOnly; SameSite=Strict"
 
-    def knows(self, cookies: str | None, user: int | None) -> bool:
+    def is_authenticated(self, cookies: str | None, user: int | None) -> bool:
         """Check whether the session cookie is present and comes from the user who received it."""
         if user != self._user:
             return False
@@ -79,13 +79,13 @@ class Session:
             for name, _, value in pairs
         )
 
-    def token_of(self, path: str) -> str:
+    def compute_csrf_token(self, path: str) -> str:
         """Return the CSRF token that forms on the page at `path` must submit."""
         return hmac.digest(self._csrf_key, path.encode(), "sha256").hex()
 
-    def made(self, path: str, token: str) -> bool:
+    def is_valid_csrf_token(self, path: str, token: str) -> bool:
         """Check whether `token` is the CSRF token of the page at `path`."""
-        return _equals_in_constant_time(token, self.token_of(path))
+        return _equals_in_constant_time(token, self.compute_csrf_token(path))
 
 
 def _equals_in_constant_time(given: str, expected: str) -> bool:

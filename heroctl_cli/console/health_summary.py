@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from heroctl_core.base.formatting import age, counted
 
-from .formatting import since
-from .page import State
+from .formatting import format_since_time
+from .page import StatusBadge
 
 Status = Mapping[str, Any]  # The response of /v1/status.
 _NUMBER_WORDS: Final = (
@@ -31,143 +31,156 @@ _CLUSTER_ALERTS: Final = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class SentencePart:
     """A fragment of a sentence. Key figures are shown in bold."""
 
     text: str
     is_bold: bool = False
 
 
-Sentence = tuple[Part, ...]
+Sentence = tuple[SentencePart, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class HealthSummary:
     """The health of the cluster: a headline in `state` and an explanation in `sentence`."""
 
-    state: State
+    state: StatusBadge
     sentence: Sentence
 
 
-def verdict(
+def summarize_health(
     status: Status, now_ms: int, *, steps_left: str = "", recovery_s: int | None = None
-) -> Verdict:
+) -> HealthSummary:
     """Return the health summary for the most serious condition that applies.
 
     The overview page also passes the remaining setup steps and the duration of the last successful
     restore test.
     """
     if not status["has_quorum"]:
-        return Verdict(
-            State("bad", "The cluster is read-only"), _describe_lost_quorum(status, now_ms)
+        return HealthSummary(
+            StatusBadge("bad", "The cluster is read-only"), _describe_lost_quorum(status, now_ms)
         )
     if status.get("is_rehearsal"):
         text = "This cluster makes no backups and sends no alerts. Do not use it in production."
-        return Verdict(State("warn", "This is a rehearsal"), (Part(text),))
+        return HealthSummary(StatusBadge("warn", "This is a rehearsal"), (SentencePart(text),))
     if status["is_paused"]:
         explanation = (
             "Backups, alerts and expiry are suspended until you run heroctl cluster resume."
         )
-        return Verdict(State("warn", "Paused since the restore"), (Part(explanation),))
-    if alerts_of(status, "critical"):
-        names = {alert.get("name") for alert in alerts_of(status, "critical")}
+        return HealthSummary(
+            StatusBadge("warn", "Paused since the restore"), (SentencePart(explanation),)
+        )
+    if filter_alerts(status, "critical"):
+        names = {alert.get("name") for alert in filter_alerts(status, "critical")}
         cluster_note = "The cluster itself is healthy." if names.isdisjoint(_CLUSTER_ALERTS) else ""
-        return Verdict(
-            State("bad", "Not safe"), (*loss(status), *_make_optional_sentence(cluster_note))
+        return HealthSummary(
+            StatusBadge("bad", "Not safe"),
+            (*describe_data_loss(status), *_make_optional_sentence(cluster_note)),
         )
     if "recovery_point" not in status:
         explanation = "This node has just started, or its release does not report a recovery point."
-        return Verdict(State("none", "Not known yet"), (Part(explanation),))
-    if is_new(status):
-        return Verdict(
-            State("warn", "Not safe yet"), (*loss(status), *_make_optional_sentence(steps_left))
+        return HealthSummary(StatusBadge("none", "Not known yet"), (SentencePart(explanation),))
+    if is_restore_untested(status):
+        return HealthSummary(
+            StatusBadge("warn", "Not safe yet"),
+            (*describe_data_loss(status), *_make_optional_sentence(steps_left)),
         )
     if status["recovery_point"]["seconds"] is None:
-        return Verdict(State("bad", "Not safe"), loss(status))
-    safe = (*loss(status), *_describe_restore_duration(recovery_s))
-    if warnings := alerts_of(status, "warning"):
+        return HealthSummary(StatusBadge("bad", "Not safe"), describe_data_loss(status))
+    safe = (*describe_data_loss(status), *_describe_restore_duration(recovery_s))
+    if warnings := filter_alerts(status, "warning"):
         headline = f"Safe, with {counted(len(warnings), 'warning')}"
-        return Verdict(State("warn", headline), safe)
+        return HealthSummary(StatusBadge("warn", headline), safe)
     if unreachable := sum(not member["is_connected"] for member in status["members"]):
-        return Verdict(
-            State("warn", f"Safe, with {counted(unreachable, 'node')} unreachable"), safe
+        return HealthSummary(
+            StatusBadge("warn", f"Safe, with {counted(unreachable, 'node')} unreachable"), safe
         )
     if notices := status.get("warnings"):
-        return Verdict(State("warn", f"Safe, with {counted(len(notices), 'warning')}"), safe)
-    return Verdict(State("ok", "Healthy"), safe)
+        return HealthSummary(
+            StatusBadge("warn", f"Safe, with {counted(len(notices), 'warning')}"), safe
+        )
+    return HealthSummary(StatusBadge("ok", "Healthy"), safe)
 
 
-def is_new(status: Status) -> bool:
+def is_restore_untested(status: Status) -> bool:
     """Check whether the cluster has never passed a restore test."""
     return "restore_tested_at" in status and status["restore_tested_at"] is None
 
 
-def alerts_of(status: Status, severity: str) -> Sequence[Mapping[str, Any]]:
+def filter_alerts(status: Status, severity: str) -> Sequence[Mapping[str, Any]]:
     """Return the active alerts of one severity. Older nodes report no alerts."""
     return [alert for alert in status.get("alerts", ()) if alert["severity"] == severity]
 
 
-def voters(status: Status) -> Sequence[Mapping[str, Any]]:
+def list_voters(status: Status) -> Sequence[Mapping[str, Any]]:
     """Return the members that vote."""
     return [member for member in status["members"] if member["voter"]]
 
 
 def count_spare_voters(status: Status) -> int:
     """Count the reachable voters beyond a majority; the result is negative without one."""
-    members = voters(status)
+    members = list_voters(status)
     return sum(bool(member["is_connected"]) for member in members) - (len(members) // 2 + 1)
 
 
-def in_words(number: int) -> str:
+def spell_out_number(number: int) -> str:
     """Spell out a number below ten, capitalized for the start of a sentence."""
     return _NUMBER_WORDS[number] if number < len(_NUMBER_WORDS) else str(number)
 
 
-def loss(status: Status) -> Sentence:
+def describe_data_loss(status: Status) -> Sentence:
     """Describe the data that a site loss would cost, using the recovery point in the status."""
     point = status.get("recovery_point")
     if point is None:  # Older nodes do not report a recovery point.
         return ()
     scenario = "the whole site were lost" if point["offsite"] else "every node were lost"
-    prefix = Part(f"If {scenario} now, you would lose ")
+    prefix = SentencePart(f"If {scenario} now, you would lose ")
     if point["seconds"] is None:
         where = "offsite" if point["offsite"] else "elsewhere"
-        return prefix, Part("everything", is_bold=True), Part(f": there is no backup {where}.")
+        return (
+            prefix,
+            SentencePart("everything", is_bold=True),
+            SentencePart(f": there is no backup {where}."),
+        )
     end = f", provided that {point['condition']}." if point.get("condition") else "."
     if not point["seconds"]:
-        return prefix, Part("nothing", is_bold=True), Part(end)
+        return prefix, SentencePart("nothing", is_bold=True), SentencePart(end)
     bound = "at most " if point["at_most"] else ""
-    lost = Part(age(point["seconds"], round_up=point["at_most"]), is_bold=True)
-    return prefix, Part(f"{bound}the last "), lost, Part(f" of changes{end}")
+    lost = SentencePart(age(point["seconds"], round_up=point["at_most"]), is_bold=True)
+    return prefix, SentencePart(f"{bound}the last "), lost, SentencePart(f" of changes{end}")
 
 
 def _make_optional_sentence(text: str) -> Sentence:
-    return (Part(f" {text}"),) if text else ()
+    return (SentencePart(f" {text}"),) if text else ()
 
 
 def _describe_restore_duration(recovery_s: int | None) -> Sentence:
     if recovery_s is None:
         return ()
     return (
-        Part(" The last successful restore test took "),
-        Part(age(recovery_s), is_bold=True),
-        Part("."),
+        SentencePart(" The last successful restore test took "),
+        SentencePart(age(recovery_s), is_bold=True),
+        SentencePart("."),
     )
 
 
 def _describe_lost_quorum(status: Status, now_ms: int) -> Sentence:
-    members, at = voters(status), Part(since(status["mode_since"], now_ms), is_bold=True)
+    members, at = (
+        list_voters(status),
+        SentencePart(format_since_time(status["mode_since"], now_ms), is_bold=True),
+    )
     unreachable_count = sum(not member["is_connected"] for member in members)
     missing = -count_spare_voters(status)
     if missing <= 0:
         return (
-            Part("There has been no leader since "),
+            SentencePart("There has been no leader since "),
             at,
-            Part(". Check the nodes' disks and network."),
+            SentencePart(". Check the nodes' disks and network."),
         )
     unreachable, total, needed = (
-        in_words(n).lower() for n in (unreachable_count, len(members), missing)
+        spell_out_number(n).lower() for n in (unreachable_count, len(members), missing)
     )
     # This node may be the one that is cut off, so the others are not said to be down.
     reason = f"It cannot reach {unreachable} of {total} nodes. Start or reconnect {needed} of them."
-    return Part("This node has had no quorum since "), at, Part(". " + reason)
+    return SentencePart("This node has had no quorum since "), at, SentencePart(". " + reason)

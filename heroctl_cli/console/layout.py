@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from heroctl_core.base.formatting import counted
 
-from .health_summary import alerts_of, verdict
-from .page import State
+from .health_summary import filter_alerts, summarize_health
+from .page import StatusBadge
 
 # Each entry has the path, the title, the state sections to count, and whether a gap precedes it.
 _PAGES: Final[tuple[tuple[str, str, tuple[str, ...], bool], ...]] = (
@@ -27,7 +27,7 @@ _PAGES: Final[tuple[tuple[str, str, tuple[str, ...], bool], ...]] = (
 
 
 @dataclass(frozen=True, slots=True)
-class Link:
+class MenuEntry:
     """An entry in the navigation menu.
 
     `count` is the number of items on the page, or None if a count makes no sense. `alarm`
@@ -39,18 +39,18 @@ class Link:
     count: int | None
     has_gap: bool
     alarm: str = ""
-    is_bad: bool = False
+    is_critical: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Frame:
+class Sidebar:
     """The contents of the sidebar."""
 
     cluster: str
     node: str
     caller: str  # The authenticated caller; empty if an older node does not report it.
-    state: State
-    links: tuple[Link, ...]
+    state: StatusBadge
+    links: tuple[MenuEntry, ...]
 
 
 def describe_copy_age(age_s: float | None) -> str:
@@ -62,20 +62,20 @@ def describe_copy_age(age_s: float | None) -> str:
     return f"Its data is {counted(int(age_s), 'second')} old."
 
 
-def frame(status: Mapping[str, Any], now_ms: int) -> Frame:
+def build_sidebar(status: Mapping[str, Any], now_ms: int) -> Sidebar:
     """Build the sidebar from the response of /v1/status."""
     rows, alerts = status["rows"], status.get("alerts", ())
     alarm = counted(len(alerts), "alert") if alerts else ""
     links = (
-        Link(
+        MenuEntry(
             f"/{path}",
             name,
             sum(rows.get(section, 0) for section in sections) if sections else None,
             gap,
             alarm if path == "overview" else "",
-            bool(alerts_of(status, "critical")),
+            bool(filter_alerts(status, "critical")),
         )
         for path, name, sections, gap in _PAGES
     )
     names = status["cluster"], status["node"], status.get("caller", "")
-    return Frame(*names, verdict(status, now_ms).state, tuple(links))
+    return Sidebar(*names, summarize_health(status, now_ms).state, tuple(links))

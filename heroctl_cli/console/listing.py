@@ -8,9 +8,9 @@ from typing import Any, Final, Literal
 
 from heroctl_core.client.http_client import path_of
 
-from .cluster import Cluster
-from .formatting import number, query
-from .page import Request, State
+from .cluster import ClusterApi
+from .formatting import build_query_string, format_number
+from .page import PageRequest, StatusBadge
 
 PER_PAGE: Final = 25
 _SELECTOR_CHARACTERS: Final = frozenset(
@@ -23,9 +23,9 @@ class Cell:
     """A table cell that shows a state, a time, or text with an optional prefix and link."""
 
     text: str = ""
-    quiet: str = ""
+    muted_prefix: str = ""
     href: str = ""
-    state: State | None = None
+    state: StatusBadge | None = None
     at: str | None = None
 
 
@@ -38,16 +38,16 @@ class Column:
 
 
 @dataclass(frozen=True, slots=True)
-class Pages:
+class Pagination:
     """The position of a page in a list, and links to its neighbors (empty at either end)."""
 
-    words: str = ""
+    label: str = ""
     next: str = ""
-    back: str = ""
+    previous: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class ListPage:
     """The model of a list page.
 
     Attributes:
@@ -57,34 +57,34 @@ class Listing:
     """
 
     title: str
-    answer: str
+    summary: str
     columns: tuple[Column, ...]
     rows: tuple[tuple[Cell, ...], ...]
-    none: str
+    empty_text: str
     search: str | None = None
     search_name: str = "Name"
     example: str = ""
     choices: Mapping[str, str] | None = None
     only: str = ""
-    pages: Pages = Pages()
+    pages: Pagination = Pagination()
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class DocumentPage:
     """One page of documents and its position in the whole list.
 
     `authors` maps revisions to their authors, as far as the user may read the audit log.
     """
 
     items: tuple[Mapping[str, Any], ...]
-    pages: Pages
+    pages: Pagination
     authors: Mapping[str, str]
     sees_all: bool  # False if the user's permissions may hide rows.
     is_filtered: bool  # A search, a filter or a page position leaves rows out.
 
     def describe_total(self, total: int, one: str, many: str) -> str:
         """Describe how many rows the cluster has, and whether the list may leave some out."""
-        count = f"{number(total)} {one if total == 1 else many}"
+        count = f"{format_number(total)} {one if total == 1 else many}"
         if self.sees_all or not total:
             return f"{count}."
         return f"{count} in the cluster. The list has only those that you may see."
@@ -95,25 +95,25 @@ class Found:
             return f"No {noun} matches."
         return if_none_exist if self.sees_all else f"There is no {noun} that you may see."
 
-    def changed(self, item: Mapping[str, Any]) -> tuple[Cell, Cell]:
+    def build_modified_cells(self, item: Mapping[str, Any]) -> tuple[Cell, Cell]:
         """Return the cells that show when an item was last modified and by whom."""
         meta = item["meta"]
         return Cell(at=meta["modified_at"]), Cell(self.authors.get(str(meta["revision"]), ""))
 
 
-def labels(item: Mapping[str, Any]) -> Cell:
+def build_labels_cell(item: Mapping[str, Any]) -> Cell:
     """Return a cell that shows the labels of a document."""
     return Cell(", ".join(f"{key}={value}" for key, value in item["labels"].items()))
 
 
-def find(
-    cluster: Cluster,
-    request: Request,
+def fetch_list_page(
+    cluster: ClusterApi,
+    request: PageRequest,
     *parts: str,
     has_labels: bool = False,
     filters: Mapping[str, object] | None = None,
     list_id: str = "",
-) -> Found:
+) -> DocumentPage:
     """Fetch the requested page of the collection at the API path `parts`, ordered by name.
 
     `filters` are the API parameters for the active filter. `list_id` identifies the list on a page
@@ -132,40 +132,44 @@ def find(
         response["items"][-PER_PAGE:] if "before" in page_cursor else response["items"][:PER_PAGE]
     )
     next_name = items[-1]["name"] if response["next"] else ""
-    first = request.first if page_cursor else 1
+    first = request.first_position if page_cursor else 1
     last = first + len(items) - 1
 
     def build_page_link(position: int, **cursor: str) -> str:
         """Return the link to the page that starts at `position`."""
         paging = {**cursor, "of": list_id, "from": position} if position > 1 else {}
-        return query(q=search, only=filters and parameters["only"], **paging)
+        return build_query_string(q=search, only=filters and parameters["only"], **paging)
 
     total = response.get("total")  # Older nodes do not report a total.
-    total_suffix = "" if total is None else f" of {number(total)}"
+    total_suffix = "" if total is None else f" of {format_number(total)}"
     label = (
-        f"{number(first)}–{number(last)}{total_suffix}, by name"
+        f"{format_number(first)}–{format_number(last)}{total_suffix}, by name"
         if items and (first > 1 or next_name)
         else ""
     )
-    pages = Pages(
+    pages = Pagination(
         label,
         next=build_page_link(last + 1, after=next_name) if next_name else "",
-        back=build_page_link(first - PER_PAGE, before=items[0]["name"] if items else "")
+        previous=build_page_link(first - PER_PAGE, before=items[0]["name"] if items else "")
         if page_cursor
         else "",
     )
-    sees_all = total is not None or cluster.sees_all(*parts)
-    return Found(
-        items, pages, authors(cluster, items), sees_all, bool(search or filters or page_cursor)
+    sees_all = total is not None or cluster.can_see_all_rows(*parts)
+    return DocumentPage(
+        items,
+        pages,
+        fetch_authors(cluster, items),
+        sees_all,
+        bool(search or filters or page_cursor),
     )
 
 
-def authors(cluster: Cluster, items: tuple[Mapping[str, Any], ...]) -> Mapping[str, str]:
+def fetch_authors(cluster: ClusterApi, items: tuple[Mapping[str, Any], ...]) -> Mapping[str, str]:
     """Return the author of each item's revision, or nothing without audit log permission."""
     if not items:
         return {}
     revisions = ",".join(str(item["meta"]["revision"]) for item in items)
-    response = cluster.allowed(
+    response = cluster.get_if_permitted(
         path_of("audit", "authors"), {"revisions": revisions}, node_local=True
     )
     return response["authors"] if response else {}

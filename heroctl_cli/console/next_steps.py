@@ -11,18 +11,18 @@ from heroctl_core.backup.names import parse_name
 from heroctl_core.base.clock import rfc3339
 
 from . import facts
-from .formatting import inside, moment, since
-from .health_summary import Status, alerts_of, in_words, voters
+from .formatting import format_since_time, format_time, lowercase_first
+from .health_summary import Status, filter_alerts, list_voters, spell_out_number
 from .page import Tone
 
-Answer = Mapping[str, Any]
+JsonObject = Mapping[str, Any]
 _TIME: Final = re.compile(r"\b[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:]{8}Z")
 _ARCHIVE_NAME: Final = re.compile(r"\bheroctl-[\w.-]+\.tar\.gz")
 _LEADING_NAME: Final = re.compile(r"[\w@.-]+: ")  # A leading name, as in "near: access denied".
 
 
 @dataclass(frozen=True, slots=True)
-class Alert:
+class AlertItem:
     """An alert as displayed, with its cause, suggested commands and acknowledgement.
 
     `name` and `subject` together identify the alert.
@@ -34,12 +34,12 @@ class Alert:
     commands: tuple[str, ...]
     name: str
     subject: str
-    began: str = ""
-    on_it: str = ""
+    since: str = ""
+    acknowledgement: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class SetupStep:
     """A setup step for a new cluster. `blocks` are snippets for server.yaml."""
 
     title: str
@@ -49,31 +49,29 @@ class Step:
     is_done: bool = False
 
 
-def alerts(status: Status, now_ms: int) -> tuple[Alert, ...]:
+def build_alert_items(status: Status, now_ms: int) -> tuple[AlertItem, ...]:
     """Return the active alerts for display, critical ones first."""
-    active = [*alerts_of(status, "critical"), *alerts_of(status, "warning")]
+    active = [*filter_alerts(status, "critical"), *filter_alerts(status, "warning")]
     return tuple(_build_alert_item(alert, now_ms) for alert in active)
 
 
-def _build_alert_item(alert: Answer, now_ms: int) -> Alert:
-    acknowledgement, started_at, subject = (
+def _build_alert_item(alert: JsonObject, now_ms: int) -> AlertItem:
+    ack, started_at, subject = (
         alert.get("acknowledged"),
         alert.get("since"),
         alert["subject"],
     )
     cause = alert.get("cause", "").removeprefix(f"{subject}: ")
     parts = (cause, alert.get("advice", alert["action"]))
-    return Alert(
+    return AlertItem(
         "bad" if alert["severity"] == "critical" else "warn",
         _format_sentence(alert.get("what", alert["text"]), now_ms, subject).removesuffix("."),
         " ".join(_format_sentence(part, now_ms) for part in parts if part),
         tuple(alert.get("commands", ())),
         alert["name"],
         subject,
-        f"Since {since(started_at, now_ms)}." if started_at else "",
-        f"Acknowledged by {acknowledgement['by']} since {since(acknowledgement['at'], now_ms)}"
-        if acknowledgement
-        else "",
+        f"Since {format_since_time(started_at, now_ms)}." if started_at else "",
+        f"Acknowledged by {ack['by']} since {format_since_time(ack['at'], now_ms)}" if ack else "",
     )
 
 
@@ -85,7 +83,9 @@ def _format_sentence(text: str, now_ms: int, name: str = "") -> str:
     sentence = _ARCHIVE_NAME.sub(
         lambda match: f"the backup of {_extract_creation_time(match[0])}", text
     )
-    sentence = _TIME.sub(lambda match: inside(moment(match[0], now_ms)), sentence).removesuffix(".")
+    sentence = _TIME.sub(
+        lambda match: lowercase_first(format_time(match[0], now_ms)), sentence
+    ).removesuffix(".")
     is_name = (name and sentence.startswith(name)) or _LEADING_NAME.match(sentence)
     return f"{sentence if is_name else sentence[:1].upper() + sentence[1:]}."
 
@@ -118,7 +118,7 @@ alerts:
 _RELOAD_COMMAND: Final = "systemctl reload heroctl-server"
 
 
-def steps(status: Status, backups: Answer) -> tuple[Step, ...]:
+def build_setup_steps(status: Status, backups: JsonObject) -> tuple[SetupStep, ...]:
     """Return all setup steps for a new cluster, both completed and remaining."""
     confirmed_by = [
         key["by"] or "an unknown user" for key in backups.get("keys", ()) if key["copied_at"]
@@ -132,41 +132,41 @@ def steps(status: Status, backups: Answer) -> tuple[Step, ...]:
     reload_instruction = "reload it" if has_unit else "restart the node"
     return (
         _build_nodes_step(status),
-        Step(
+        SetupStep(
             "A copy of the backup key is stored elsewhere",
             f"Confirmed by {confirmed_by[0]}.",
             is_done=True,
         )
         if confirmed_by
-        else Step(
+        else SetupStep(
             "Keep a copy of the backup key elsewhere",
             "Backups cannot be restored without the key, and no copy of it has been confirmed. "
             "Keep a copy outside the cluster, then confirm it:",
             commands=("heroctl key confirm copy.key",),
         ),
-        Step(
+        SetupStep(
             "Backup destinations are configured",
             f"Backups are stored at {' and '.join(destinations)}.",
             is_done=True,
         )
         if has_offsite_backups
-        else Step(
+        else SetupStep(
             "Configure backup destinations",
             "Add these keys to backup: in server.yaml on every node, then "
             f"{reload_instruction}. One destination must be offsite.",
             (_DESTINATIONS_EXAMPLE,),
             (_RELOAD_COMMAND,) if has_unit else (),
         ),
-        Step("An alert channel is configured", f"{', '.join(channels)}.", is_done=True)
+        SetupStep("An alert channel is configured", f"{', '.join(channels)}.", is_done=True)
         if channels
-        else Step(
+        else SetupStep(
             "Configure an alert channel",
             f"Add a chat, email or pager channel to server.yaml, {reload_instruction}, "
             "then test it:",
             (_CHANNEL_EXAMPLE,),
             ("heroctl alert test",),
         ),
-        Step(
+        SetupStep(
             "Run a restore test",
             "This creates a backup, restores it on a temporary node and times the recovery.",
             commands=("heroctl backup run && heroctl backup test --run",),
@@ -174,17 +174,19 @@ def steps(status: Status, backups: Answer) -> tuple[Step, ...]:
     )
 
 
-def left(setup_steps: Sequence[Step]) -> str:
+def describe_remaining_steps(setup_steps: Sequence[SetupStep]) -> str:
     """Describe how many setup steps remain, or return "" if there are none."""
     if not (count := sum(not step.is_done for step in setup_steps)):
         return ""
-    return f"{in_words(count)} step{' is' if count == 1 else 's are'} left."
+    return f"{spell_out_number(count)} step{' is' if count == 1 else 's are'} left."
 
 
-def _build_nodes_step(status: Status) -> Step:
-    names = [member["name"] for member in voters(status)]
+def _build_nodes_step(status: Status) -> SetupStep:
+    names = [member["name"] for member in list_voters(status)]
     if len(names) < 3:
         text = "With three nodes, one can fail without stopping writes. On each new machine, run:"
-        return Step("Run three nodes", text, commands=("heroctl cluster join HOST:PORT",))
-    text = f"{', '.join(names[:-1])} and {names[-1]} are members. {facts.nodes(status).note}"
-    return Step(f"{in_words(len(names))} nodes", text, is_done=True)
+        return SetupStep("Run three nodes", text, commands=("heroctl cluster join HOST:PORT",))
+    text = (
+        f"{', '.join(names[:-1])} and {names[-1]} are members. {facts.summarize_nodes(status).note}"
+    )
+    return SetupStep(f"{spell_out_number(len(names))} nodes", text, is_done=True)

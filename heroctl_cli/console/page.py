@@ -11,19 +11,19 @@ Tone = Literal["ok", "warn", "bad", "none"]
 
 
 @dataclass(frozen=True, slots=True)
-class State:
+class StatusBadge:
     """A status badge with an icon and a label, so that color is never the only signal.
 
     `icon` overrides the tone's default icon, for example with `wait`.
     """
 
     tone: Tone
-    word: str
-    mark: str = ""
+    label: str
+    icon: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class Page:
+class ConsolePage:
     """A page to render: its title, its template and the model that the template calls `page`.
 
     The browser reloads it every few seconds, and immediately when something under the prefix
@@ -38,7 +38,7 @@ class Page:
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class PageRequest:
     """A request from the browser. `name` is the resource of a detail page, or empty."""
 
     path: str
@@ -48,7 +48,7 @@ class Request:
     now_ms: int = 0
 
     @property
-    def first(self) -> int:
+    def first_position(self) -> int:
         """The position in the whole list at which this page starts, counted from 1."""
         text = self.query.get("from", "")
         return max(1, int(text)) if text.isdecimal() and len(text) < _POSITION_DIGITS else 1

@@ -15,7 +15,7 @@ _TABLES: Final = (Path("/proc/net/tcp"), Path("/proc/net/tcp6"))
 _ESTABLISHED: Final = "01"  # A closed socket has no owner and is listed as root's.
 
 
-def user_of(peer: Address, server: Address) -> int | None:
+def find_peer_uid(peer: Address, server: Address) -> int | None:
     """Return the id of the user that connected from `peer` to `server` over IPv4.
 
     Return None if the kernel does not list the connection, for example if it comes through a port

@@ -8,48 +8,48 @@ from datetime import UTC, datetime
 from itertools import groupby
 from typing import Any, Final
 
-from .page import State
+from .page import StatusBadge
 
 _MONTHS: Final = 12
 _COLUMN_WIDTH: Final = 100  # The width of one month in the chart.
 _HEIGHT, _TOP = 72.0, 11.2  # The longest recovery time is drawn just below the top edge.
-_VERDICTS: Final[Mapping[str, State]] = {
-    "passed": State("ok", "passed"),
-    "failed": State("bad", "failed"),
-    "error": State("warn", "inconclusive"),
-    "cannot_test": State("warn", "inconclusive"),
+_VERDICTS: Final[Mapping[str, StatusBadge]] = {
+    "passed": StatusBadge("ok", "passed"),
+    "failed": StatusBadge("bad", "failed"),
+    "error": StatusBadge("warn", "inconclusive"),
+    "cannot_test": StatusBadge("warn", "inconclusive"),
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Month:
+class RecoveryMonth:
     """The latest restore test of a month: `seconds` if it passed, or `state` if it did not."""
 
     name: str
     seconds: int | None = None
-    state: State | None = None
+    state: StatusBadge | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Year:
+class RecoveryChart:
     """The last twelve months, oldest first. `line` and `dots` are the chart's SVG paths."""
 
-    months: tuple[Month, ...]
+    months: tuple[RecoveryMonth, ...]
     line: str
     dots: str
 
 
 @dataclass(frozen=True, slots=True)
-class Test:
+class RestoreTestRow:
     """One restore test in the list of recent tests."""
 
     at: str
-    state: State
+    state: StatusBadge
     seconds: int | None
     source: str
 
 
-def year_of(tests: Sequence[Mapping[str, Any]], now_ms: int) -> Year:
+def build_recovery_chart(tests: Sequence[Mapping[str, Any]], now_ms: int) -> RecoveryChart:
     """Build the chart of the last twelve months from `tests`, which are newest first."""
     now = datetime.fromtimestamp(now_ms / 1000, UTC)
     current_month = now.year * 12 + now.month - 1
@@ -61,42 +61,44 @@ def year_of(tests: Sequence[Mapping[str, Any]], now_ms: int) -> Year:
         _build_month(n, newest.get(n))
         for n in range(current_month - _MONTHS + 1, current_month + 1)
     )
-    return Year(months, *_build_svg_paths(months))
+    return RecoveryChart(months, *_build_svg_paths(months))
 
 
-def newest_first(tests: Sequence[Mapping[str, Any]], limit: int) -> tuple[Test, ...]:
+def list_recent_tests(tests: Sequence[Mapping[str, Any]], limit: int) -> tuple[RestoreTestRow, ...]:
     """Return table rows for the `limit` most recent restore tests."""
     return tuple(
-        Test(
+        RestoreTestRow(
             test["started_at"],
             _VERDICTS[test["verdict"]],
-            seconds_of(test),
+            round_recovery_time_s(test),
             (test["destination"] or "").removeprefix("local@"),
         )
         for test in tests[:limit]
     )
 
 
-def seconds_of(test: Mapping[str, Any]) -> int | None:
+def round_recovery_time_s(test: Mapping[str, Any]) -> int | None:
     """Return a test's recovery time in whole seconds, as `heroctl backup test` reports it."""
     return None if test["recovery_s"] is None else max(1, round(test["recovery_s"]))
 
 
-def last_recovery_s(tests: Sequence[Mapping[str, Any]]) -> int | None:
+def find_last_recovery_time_s(tests: Sequence[Mapping[str, Any]]) -> int | None:
     """Return the recovery time of the latest test that passed, or None if none has."""
-    return next((seconds_of(test) for test in tests if test["verdict"] == "passed"), None)
+    return next(
+        (round_recovery_time_s(test) for test in tests if test["verdict"] == "passed"), None
+    )
 
 
-def _build_month(number: int, test: Mapping[str, Any] | None) -> Month:
+def _build_month(number: int, test: Mapping[str, Any] | None) -> RecoveryMonth:
     name = f"{datetime(2000, number % 12 + 1, 1, tzinfo=UTC):%b}"
     if test is None:
-        return Month(name)
+        return RecoveryMonth(name)
     if test["verdict"] != "passed":
-        return Month(name, state=_VERDICTS[test["verdict"]])
-    return Month(name, seconds_of(test))
+        return RecoveryMonth(name, state=_VERDICTS[test["verdict"]])
+    return RecoveryMonth(name, round_recovery_time_s(test))
 
 
-def _build_svg_paths(months: Sequence[Month]) -> tuple[str, str]:
+def _build_svg_paths(months: Sequence[RecoveryMonth]) -> tuple[str, str]:
     """Return the SVG paths of the line and the dots. The line breaks at months without data."""
     longest = max((month.seconds or 0 for month in months), default=0) or 1
     points = [

@@ -22,12 +22,12 @@ _TEMPLATE_DIR = Path(__file__).parent / "templates"
 
 @jinja2.pass_context
 def _format_time_filter(context: jinja2.runtime.Context, text: str) -> str:
-    return formatting.moment(text, context["now_ms"])
+    return formatting.format_time(text, context["now_ms"])
 
 
 @jinja2.pass_context
 def _format_ago_filter(context: jinja2.runtime.Context, text: str) -> str:
-    return formatting.ago(text, context["now_ms"])
+    return formatting.format_time_ago(text, context["now_ms"])
 
 
 def _escape_control_characters(value: object) -> object:
@@ -52,11 +52,11 @@ def _create_environment() -> jinja2.Environment:
         "ago": _format_ago_filter,
         "counted": counted,
         "format_time": _format_time_filter,
-        "lowercase_first": formatting.inside,
-        "number": formatting.number,
-        "query": lambda parameters: formatting.query(**parameters),
+        "lowercase_first": formatting.lowercase_first,
+        "number": formatting.format_number,
+        "query": lambda parameters: formatting.build_query_string(**parameters),
         "size": size,
-        "split_for_wrapping": formatting.unbroken,
+        "split_for_wrapping": formatting.split_for_wrapping,
     }
     return environment
 

@@ -10,10 +10,10 @@ from typing import Any, Final
 from heroctl_core.base.formatting import age, in_command
 from heroctl_core.errors import HeroctlError
 
-from .cluster import Cluster
-from .copies import Backup
-from .formatting import number
-from .recovery import last_recovery_s
+from .cluster import ClusterApi
+from .copies import BackupRow
+from .formatting import format_number
+from .recovery import find_last_recovery_time_s
 
 _PREVIEW_TTL_MS: Final = 10 * 60_000  # A preview is cached for this long.
 # Singular and plural labels by kind. Metrics are left out because they change every minute.
@@ -31,17 +31,17 @@ _EFFECT_LABELS: Final = {"dropped": "lost", "changed": "rolled back", "returned"
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class RestorePreview:
     """A preview of a restore, computed at `at_ms`. `refused` is the reason if it would fail."""
 
-    comes_back: str
-    is_lost: tuple[str, ...]
+    restored: str
+    losses: tuple[str, ...]
     refused: str
     at_ms: int
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class RestoreMethod:
     """One way to restore a backup, with an explanation and the command to run."""
 
     title: str
@@ -50,16 +50,16 @@ class Way:
 
 
 @dataclass(frozen=True, slots=True)
-class Restore:
+class RestorePanel:
     """The restore panel for the selected backup. `plan` is None until it is requested."""
 
-    backup: Backup
-    plan: Plan | None
-    takes: str
-    ways: tuple[Way, ...]
+    backup: BackupRow
+    plan: RestorePreview | None
+    duration: str
+    methods: tuple[RestoreMethod, ...]
 
 
-class Plans:
+class RestorePreviewCache:
     """A thread-safe cache of the most recent restore preview.
 
     The page reloads every few seconds, and a node has to read the whole archive to compute a
@@ -68,32 +68,34 @@ class Plans:
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._previews: dict[str, Plan] = {}
+        self._previews: dict[str, RestorePreview] = {}
 
-    def get(self, name: str, now_ms: int) -> Plan | None:
+    def get(self, name: str, now_ms: int) -> RestorePreview | None:
         """Return the cached preview for a backup, or None if there is none or it has expired."""
         plan = self._previews.get(name)
         return plan if plan is not None and now_ms - plan.at_ms < _PREVIEW_TTL_MS else None
 
-    def ask(self, cluster: Cluster, name: str, now_ms: int) -> None:
+    def request_preview(self, cluster: ClusterApi, name: str, now_ms: int) -> None:
         """Ask the node for a preview unless one is cached. Only one request runs at a time."""
         with self._lock:
             if self.get(name, now_ms) is not None:
                 return
             try:
-                plan = plan_of(cluster.plan(name), now_ms)
+                plan = build_restore_preview(cluster.preview_restore(name), now_ms)
             except HeroctlError as error:
-                plan = Plan("", (), error.message, now_ms)
+                plan = RestorePreview("", (), error.message, now_ms)
             self._previews = {name: plan}
 
 
-def plan_of(response: Mapping[str, Any], now_ms: int) -> Plan:
+def build_restore_preview(response: Mapping[str, Any], now_ms: int) -> RestorePreview:
     """Summarize the response of a restore dry run for display."""
     counts, refusals = response["counts"], response["refusals"]
     restored = [_format_count(counts[kind], kind) for kind in _KINDS if counts.get(kind)]
     lost = [_describe_loss(loss) for loss in response["lost"] if loss["kind"] in _KINDS]
     refused = "; ".join(refusal["message"] for refusal in refusals)
-    return Plan(", ".join(restored) or "nothing", tuple(filter(None, lost)), refused, now_ms)
+    return RestorePreview(
+        ", ".join(restored) or "nothing", tuple(filter(None, lost)), refused, now_ms
+    )
 
 
 def _describe_loss(loss: Mapping[str, Any]) -> str:
@@ -108,31 +110,33 @@ def _describe_loss(loss: Mapping[str, Any]) -> str:
 
 
 def _format_count(count: int, kind: str) -> str:
-    return f"{number(count)} {_KINDS[kind][count != 1]}"
+    return f"{format_number(count)} {_KINDS[kind][count != 1]}"
 
 
-def restore_of(backup: Backup, tests: Sequence[Mapping[str, Any]], plan: Plan | None) -> Restore:
+def build_restore_panel(
+    backup: BackupRow, tests: Sequence[Mapping[str, Any]], plan: RestorePreview | None
+) -> RestorePanel:
     """Build the restore panel for a backup.
 
     The commands select the backup by its time, which is shorter than its name.
     """
-    seconds, at = last_recovery_s(tests), in_command(backup.created_at)
-    return Restore(
+    seconds, at = find_last_recovery_time_s(tests), in_command(backup.created_at)
+    return RestorePanel(
         backup,
         plan,
         "" if seconds is None else f"about {age(seconds)}",
         (
-            Way(
+            RestoreMethod(
                 "Preview the restore",
                 "A dry run changes nothing.",
                 f"heroctl snapshot restore --online --dry-run --at {at}",
             ),
-            Way(
+            RestoreMethod(
                 "Restore the running cluster",
                 "The previous state is saved, so you can undo the restore.",
                 f"heroctl snapshot restore --online --at {at}",
             ),
-            Way(
+            RestoreMethod(
                 "Restore after losing every node",
                 "Run this on a new machine that has server.yaml and the backup key.",
                 f"heroctl snapshot restore --at {at}",

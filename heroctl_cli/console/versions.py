@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from heroctl_core.client.http_client import path_of
 
-from .cluster import Cluster
-from .page import Request
+from .cluster import ClusterApi
+from .page import PageRequest
 
 _SEPARATORS: Final = ":/,@ "  # The differing part of a value starts after one of these.
 _WRITERS_MAX: Final = 10
@@ -19,33 +19,33 @@ _PREFIX_CHARACTERS_MAX: Final = 12  # At most this much of the common prefix is 
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class FieldDiff:
     """The old and new value of a field, without their common prefix.
 
     A value is None if the field was added or removed.
     """
 
     path: str
-    same: str
+    common_prefix: str
     before: str | None
     after: str | None
 
 
 @dataclass(frozen=True, slots=True)
-class Version:
+class VersionEntry:
     """One version of a resource. `changes` is None if the previous version is unknown."""
 
     number: int
     revision: int
     at: str
     by: str | None
-    changes: tuple[Change, ...] | None
+    changes: tuple[FieldDiff, ...] | None
 
 
-def versions(history: Sequence[Mapping[str, Any]]) -> tuple[Version, ...]:
+def build_version_entries(history: Sequence[Mapping[str, Any]]) -> tuple[VersionEntry, ...]:
     """Convert the history that a node returns into versions for display, newest first."""
     return tuple(
-        Version(
+        VersionEntry(
             meta["version"],
             meta["revision"],
             meta["modified_at"],
@@ -57,7 +57,7 @@ def versions(history: Sequence[Mapping[str, Any]]) -> tuple[Version, ...]:
 
 
 @dataclass(frozen=True, slots=True)
-class Writers:
+class PermittedWriters:
     """The first tokens that may write a resource, with reasons, and the number of others."""
 
     shown: tuple[tuple[str, str], ...]
@@ -65,33 +65,35 @@ class Writers:
     sees_all: bool  # False if the user may not read every token.
 
 
-def writers(cluster: Cluster, kind: str, name: str) -> Writers | None:
+def fetch_permitted_writers(cluster: ClusterApi, kind: str, name: str) -> PermittedWriters | None:
     """Return the tokens that may write a resource, or None if the user may not read policies."""
     query = {"action": "write", "resource": kind, "name": name}
-    response = cluster.allowed(path_of("acl", "who"), query)
+    response = cluster.get_if_permitted(path_of("acl", "who"), query)
     if response is None:
         return None
     tokens = [(item["token"], item["why"]) for item in response["items"]]
-    sees_all = cluster.sees_all("acl", "policies")
-    return Writers(tuple(tokens[:_WRITERS_MAX]), max(0, len(tokens) - _WRITERS_MAX), sees_all)
+    sees_all = cluster.can_see_all_rows("acl", "policies")
+    return PermittedWriters(
+        tuple(tokens[:_WRITERS_MAX]), max(0, len(tokens) - _WRITERS_MAX), sees_all
+    )
 
 
-def revert(cluster: Cluster, request: Request, kind: str) -> None:
+def revert_to_version(cluster: ClusterApi, request: PageRequest, kind: str) -> None:
     """Revert to the form's version `to`, unless the resource changed after the page loaded."""
     body = {"version": int(request.form["to"])}
     expect = int(request.form["seen"])
     cluster.write("POST", path_of(f"{kind}-revert", request.name), body, expect=expect)
 
 
-def _build_field_changes(changes: Mapping[str, Sequence[Any]]) -> tuple[Change, ...]:
-    return tuple(change(path, *pair) for path, pair in changes.items())
+def _build_field_changes(changes: Mapping[str, Sequence[Any]]) -> tuple[FieldDiff, ...]:
+    return tuple(diff_field(path, *pair) for path, pair in changes.items())
 
 
-def change(path: str, before: Any, after: Any) -> Change:
+def diff_field(path: str, before: Any, after: Any) -> FieldDiff:
     """Return the difference between two values of a field, separating their common prefix."""
     path, old, new = path.removeprefix("spec."), _format_value(before), _format_value(after)
     if old is None or new is None or old == new:
-        return Change(path, "", old, new)
+        return FieldDiff(path, "", old, new)
     matching = takewhile(lambda pair: pair[0] == pair[1], zip(old, new, strict=False))
     common = "".join(character for character, _ in matching)
     start = max((common.rfind(separator) + 1 for separator in _SEPARATORS), default=0)
@@ -99,7 +101,7 @@ def change(path: str, before: Any, after: Any) -> Change:
     if len(prefix) > _PREFIX_CHARACTERS_MAX:
         cut = prefix.find("/", start - _PREFIX_CHARACTERS_MAX)
         prefix = "…" + prefix[cut if cut >= 0 else start - _PREFIX_CHARACTERS_MAX :]
-    return Change(path, prefix, old[start:], new[start:])
+    return FieldDiff(path, prefix, old[start:], new[start:])
 
 
 def _format_value(value: Any) -> str | None:

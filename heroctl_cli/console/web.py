@@ -21,9 +21,9 @@ from heroctl_core.base.file_limit import EXHAUSTED, accept_failures
 from heroctl_core.client.http_client import Client
 from heroctl_core.errors import Busy
 
-from .application import Application, Response
-from .guards import HEADERS, Session
-from .peer import user_of
+from .application import ConsoleApplication, ConsoleResponse
+from .guards import HEADERS, ConsoleSession
+from .peer import find_peer_uid
 
 _LOOPBACK: Final = "127.0.0.1"
 _IDLE_TIMEOUT_S: Final = 60.0
@@ -33,7 +33,7 @@ _CONTENT_LENGTH: Final = re.compile("[0-9]{1,5}")  # int() rejects numbers with 
 
 
 @contextmanager
-def served(connect: Callable[[], Client], port: int = 0) -> Iterator[str]:
+def serve_console(connect: Callable[[], Client], port: int = 0) -> Iterator[str]:
     """Run a console for the duration of the block, and yield its login link.
 
     Raises:
@@ -46,8 +46,8 @@ def served(connect: Callable[[], Client], port: int = 0) -> Iterator[str]:
         message = f"port {port} of {_LOOPBACK} cannot be used: {error.strerror}"
         raise Busy(message, hint="choose another port with --port") from error
     with server, connect() as client:
-        session = Session(server.server_port)
-        server.application = Application(session, client, connect)
+        session = ConsoleSession(server.server_port)
+        server.application = ConsoleApplication(session, client, connect)
         Thread(target=server.serve_forever, name="console", daemon=True).start()
         try:
             yield f"http://{_LOOPBACK}:{server.server_port}/?key={session.link_key}"
@@ -57,7 +57,7 @@ def served(connect: Callable[[], Client], port: int = 0) -> Iterator[str]:
 
 class _ConsoleServer(ThreadingHTTPServer):
     daemon_threads = True  # Browsers keep their connections open.
-    application: Application
+    application: ConsoleApplication
 
     def __init__(self, port: int) -> None:
         super().__init__((_LOOPBACK, port), _ConsoleRequestHandler)
@@ -103,14 +103,14 @@ class _ConsoleRequestHandler(BaseHTTPRequestHandler):
         headers = cast(Mapping[str, str], self.headers)
         application = cast(_ConsoleServer, self.server).application
         try:
-            user = user_of(self.client_address, self.connection.getsockname())
-            response = application.answer(self.command, self.path, headers, body, user)
+            user = find_peer_uid(self.client_address, self.connection.getsockname())
+            response = application.handle_request(self.command, self.path, headers, body, user)
         except Exception:
             self.send_error(500)  # The details go to the terminal of `heroctl ui`.
             raise
         self._write_response(response)
 
-    def _write_response(self, response: Response) -> None:
+    def _write_response(self, response: ConsoleResponse) -> None:
         self.send_response(response.status)
         for name, value in response.headers.items():
             self.send_header(name, value)

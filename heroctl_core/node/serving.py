@@ -11,7 +11,7 @@ from ..config.model import Config, Limits
 
 if TYPE_CHECKING:
     from ..server.http.api_server import ApiServer
-    from ..server.node_interface import Node
+    from ..server.node_interface import ApiNode
 
 
 class Serving:
@@ -21,7 +21,7 @@ class Serving:
     clients saturate the network listener.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: ApiNode) -> None:
         self._node = node
         self._servers: dict[str, ApiServer] = {}
 
@@ -63,7 +63,7 @@ class Serving:
     def use(self, limit: Limits) -> None:
         """Apply new limits to subsequent requests."""
         for server in self._servers.values():
-            server.use(limit)
+            server.set_limits(limit)
 
     def close(self) -> None:
         """Stop accepting requests and let those in progress finish.

@@ -12,39 +12,39 @@ from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import RestoreTest, to_json
 from ..recovery.audit_report import of_test
 from . import documents, schemas
-from .node_interface import Node
-from .route import Route, Stream
-from .wire import Call, Reply
+from .node_interface import ApiNode
+from .route import Route, StreamRoute
+from .wire import ApiCall, ApiReply
 
 
-def timetable(node: Node, actor: Actor, _: Call) -> Reply:
+def get_backup_schedule(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
     """Return a description of this node's backup schedule and the next run times."""
-    return Reply(node.planned.timetable(actor=actor).to_json())
+    return ApiReply(node.planned.timetable(actor=actor).to_json())
 
 
-def runs(node: Node, actor: Actor, _: Call) -> Reply:
+def list_backup_runs(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
     """List the recorded backup runs and the copies that they made, newest first."""
     items = [progress.to_json() for progress in node.planned.runs(actor=actor)]
-    return Reply({"kind": "backup run", "items": items})
+    return ApiReply({"kind": "backup run", "items": items})
 
 
-def run(node: Node, actor: Actor, call: Call) -> Reply:
+def get_backup_run(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Return one backup run, or its latest attempt if it was restarted."""
-    return Reply(node.planned.progress(call.names["name"], actor=actor).to_json())
+    return ApiReply(node.planned.progress(call.names["name"], actor=actor).to_json())
 
 
-def ask(node: Node, actor: Actor, call: Call) -> Reply:
+def start_backup(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Ask the leader to start a backup now."""
-    body = documents.fields(call, "backup run", "accept_older")
+    body = documents.validate_fields(call, "backup run", "accept_older")
     accept_older = bool(body.get("accept_older"))
     progress = node.planned.ask(accept_older=accept_older, request_id=call.request_id, actor=actor)
-    return Reply(progress.to_json())
+    return ApiReply(progress.to_json())
 
 
-_RUN: Final = schemas.answer(name=schemas.TEXT, state=schemas.TEXT, copies=schemas.MAP)
+_RUN: Final = schemas.make_response(name=schemas.TEXT, state=schemas.TEXT, copies=schemas.MAP)
 
 
-def overview(node: Node, actor: Actor, _: Call) -> Reply:
+def get_backup_status(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
     """Return the backup status.
 
     It includes the copies of each snapshot, compliance with the 3-2-1 rule, the last retention
@@ -54,103 +54,107 @@ def overview(node: Node, actor: Actor, _: Call) -> Reply:
     body["next_run"] = schedule.to_json()["next_at"][0] if schedule.enabled else None
     body["keys"] = [*node.doctor.keys()]
     lag = node.status().outlook
-    return Reply(body | {"exposure": None if lag is None else lag.to_json()})
+    return ApiReply(body | {"exposure": None if lag is None else lag.to_json()})
 
 
-def flush(node: Node, actor: Actor, call: Call) -> Reply:
+def flush_backup(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Upload pending changes to every destination now, and return the position of each."""
     documents.refuse_fields(call)
-    return Reply(node.continuous_backup.flush(actor=actor).to_json())
+    return ApiReply(node.continuous_backup.flush(actor=actor).to_json())
 
 
-def position(node: Node, actor: Actor, _: Call) -> Reply:
+def get_backup_position(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
     """Return the cluster's timeline and the highest revision stored at each destination."""
-    return Reply(node.continuous_backup.position(actor=actor).to_json())
+    return ApiReply(node.continuous_backup.position(actor=actor).to_json())
 
 
-def timeline(node: Node, actor: Actor, call: Call) -> Reply:
+def describe_timelines(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Return the restorable ranges, gaps, required keys and conflicts of the stored timelines."""
     actor.check("list", "backup", "*")
-    return Reply(node.repository.describe_timelines(call.query.get("dest")).to_json())
+    return ApiReply(node.repository.describe_timelines(call.query.get("dest")).to_json())
 
 
-def verify(node: Node, actor: Actor, call: Call) -> Reply:
+def verify_stored_backups(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Read and authenticate every stored object, and return the problems of each destination."""
     actor.check("restore", "snapshot", "*")
     documents.refuse_fields(call)
-    return Reply(node.repository.verify(call.query.get("dest")).to_json())
+    return ApiReply(node.repository.verify(call.query.get("dest")).to_json())
 
 
-_TIMELINES: Final = schemas.answer(timelines=schemas.listed(schemas.MAP))
-_VERIFIED: Final = schemas.answer(ok=schemas.FLAG, destinations=schemas.listed(schemas.MAP))
-_POSITION: Final = schemas.answer(
-    timeline=schemas.TEXT, stored=schemas.MAP, behind=schemas.listed(schemas.TEXT)
+_TIMELINES: Final = schemas.make_response(timelines=schemas.make_array(schemas.MAP))
+_VERIFIED: Final = schemas.make_response(
+    ok=schemas.FLAG, destinations=schemas.make_array(schemas.MAP)
+)
+_POSITION: Final = schemas.make_response(
+    timeline=schemas.TEXT, stored=schemas.MAP, behind=schemas.make_array(schemas.TEXT)
 )
 
 
-def archives(node: Node, actor: Actor, call: Call) -> Reply:
+def list_archives(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """List the cluster's archives at one or all destinations, newest first."""
-    return Reply(node.stored.list(call.query.get("dest"), actor=actor).to_json())
+    return ApiReply(node.stored.list(call.query.get("dest"), actor=actor).to_json())
 
 
-def reconcile(node: Node, actor: Actor, _: Call) -> Reply:
+def reconcile_archives(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
     """Update the backup records from what the destinations currently hold.
 
     Use this, for example, after providing another key for existing archives.
     """
-    return Reply({"warnings": [*node.stored.reconcile(actor=actor)]})
+    return ApiReply({"warnings": [*node.stored.reconcile(actor=actor)]})
 
 
-def plans(node: Node, actor: Actor, call: Call) -> Reply:
+def get_retention_plans(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Return what retention would delete now and why the rest is kept.
 
     With `versions`, the plan covers noncurrent object versions.
     """
-    versions = call.flag("versions")
+    versions = call.parse_flag("versions")
     by_destination = node.stored.plans(call.query.get("dest"), versions=versions, actor=actor)
-    return Reply({name: plan.to_json() for name, plan in by_destination.items()})
+    return ApiReply({name: plan.to_json() for name, plan in by_destination.items()})
 
 
-def prune(node: Node, actor: Actor, call: Call) -> Reply:
+def prune_backups(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Delete exactly the archives in `delete`, provided that the plan still lists them all.
 
     If `changes` is set to the base archive of a plan, delete the change segments that this archive
     covers instead, or with `versions` their noncurrent versions. One request deletes as many
     segments as it can within a few seconds.
     """
-    body = documents.fields(call, "prune", "delete changes versions")
-    names, base = documents.required(body, "prune", "delete"), body.get("changes")
+    body = documents.validate_fields(call, "prune", "delete changes versions")
+    names, base = documents.require_field(body, "prune", "delete"), body.get("changes")
     if base is None:
         result = node.stored.prune(call.names["dest"], names, actor=actor)
     else:
         versions = bool(body.get("versions"))
         result = node.stored.prune_pieces(call.names["dest"], base, versions=versions, actor=actor)
-    return Reply(result.to_json())
+    return ApiReply(result.to_json())
 
 
-def delete_archive(node: Node, actor: Actor, call: Call) -> Reply:
+def delete_archive(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Delete an archive from one destination, or from all that this node can reach."""
-    name, newest = call.names["name"], call.flag("newest")
+    name, newest = call.names["name"], call.parse_flag("newest")
     result = node.stored.delete(name, call.query.get("dest"), newest=newest, actor=actor)
-    return Reply({destination: deleted.to_json() for destination, deleted in result.items()})
+    return ApiReply({destination: deleted.to_json() for destination, deleted in result.items()})
 
 
-_DELETED: Final = schemas.answer(deleted=schemas.listed(schemas.TEXT), skipped=schemas.TEXTS)
+_DELETED: Final = schemas.make_response(
+    deleted=schemas.make_array(schemas.TEXT), skipped=schemas.TEXT_MAP
+)
 
 
-def list_tests(node: Node, actor: Actor, _: Call) -> Reply:
+def list_restore_tests(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
     """List the recorded restore tests, newest first."""
     cluster = node.status().cluster
-    items = [shown_test(test, cluster) for test in node.restore_tests.list(actor=actor)]
-    return Reply({"kind": "restore test", "items": items})
+    items = [serialize_restore_test(test, cluster) for test in node.restore_tests.list(actor=actor)]
+    return ApiReply({"kind": "restore test", "items": items})
 
 
-def ask_test(node: Node, actor: Actor, _: Call) -> Reply:
+def start_restore_test(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
     """Start a restore test on this node and return the name under which it will be listed."""
-    return Reply({"name": node.restore_tests.start(actor=actor)})
+    return ApiReply({"name": node.restore_tests.start(actor=actor)})
 
 
-def shown_test(test: RestoreTest, cluster: str) -> dict[str, Any]:
+def serialize_restore_test(test: RestoreTest, cluster: str) -> dict[str, Any]:
     """Return a restore test in the JSON form that the API and the CLI use."""
     document: dict[str, Any] = {"name": test.name, **to_json(test)}
     for key in ("started", "ended", "scheduled"):
@@ -160,24 +164,26 @@ def shown_test(test: RestoreTest, cluster: str) -> dict[str, Any]:
     return {**document, "recovery_s": recovery_s, "evidence": of_test(test, cluster).to_json()}
 
 
-_TEST: Final = schemas.answer(name=schemas.TEXT, verdict=schemas.TEXT, started_at=schemas.TIME)
+_TEST: Final = schemas.make_response(
+    name=schemas.TEXT, verdict=schemas.TEXT, started_at=schemas.TIME
+)
 
 
-def examine(node: Node, actor: Actor, _: Call) -> Reply:
+def diagnose_backups(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
     """Check everything that backups depend on, including one access to each destination."""
-    return Reply({"items": [finding.to_json() for finding in node.doctor.examine(actor=actor)]})
+    return ApiReply({"items": [finding.to_json() for finding in node.doctor.examine(actor=actor)]})
 
 
-def confirm(node: Node, actor: Actor, call: Call) -> Reply:
+def confirm_key_copy(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Record that the caller has a copy of the key that new backups are encrypted with."""
-    body = documents.fields(call, "key copy", "key_id")
-    key_id = documents.required(body, "key copy", "key_id")
+    body = documents.validate_fields(call, "key copy", "key_id")
+    key_id = documents.require_field(body, "key copy", "key_id")
     node.doctor.confirm(key_id, actor=actor)
-    return Reply({"key_id": key_id})
+    return ApiReply({"key_id": key_id})
 
 
-_FINDING: Final = schemas.answer(
-    level=schemas.one_of("ok", "warn", "fail"),
+_FINDING: Final = schemas.make_response(
+    level=schemas.make_enum("ok", "warn", "fail"),
     subject=schemas.TEXT,
     text=schemas.TEXT,
     action=schemas.TEXT,
@@ -188,68 +194,97 @@ ROUTES: Final = (
     Route(
         "GET",
         "/v1/backup/schedule",
-        timetable,
-        answer=schemas.answer(words=schemas.TEXT, next_at=schemas.listed(schemas.TIME)),
+        get_backup_schedule,
+        response=schemas.make_response(
+            words=schemas.TEXT, next_at=schemas.make_array(schemas.TIME)
+        ),
     ),
-    Route("GET", "/v1/backup/runs", runs, answer=schemas.items(_RUN)),
-    Route("GET", "/v1/backup/runs/{name}", run, answer=_RUN),
+    Route("GET", "/v1/backup/runs", list_backup_runs, response=schemas.make_list_response(_RUN)),
+    Route("GET", "/v1/backup/runs/{name}", get_backup_run, response=_RUN),
     Route(
         "POST",
         "/v1/backup/runs",
-        ask,
-        is_once=True,
-        body=schemas.body(accept_older=schemas.FLAG),
-        answer=_RUN,
+        start_backup,
+        is_idempotent=True,
+        body=schemas.make_request_body(accept_older=schemas.FLAG),
+        response=_RUN,
     ),
-    Route("GET", "/v1/backup/status", overview, answer=schemas.answer(holds=schemas.FLAG)),
-    Route("GET", "/v1/backup/position", position, answer=_POSITION),
-    Route("POST", "/v1/backup/flush", flush, answer=_POSITION),
+    Route(
+        "GET",
+        "/v1/backup/status",
+        get_backup_status,
+        response=schemas.make_response(holds=schemas.FLAG),
+    ),
+    Route("GET", "/v1/backup/position", get_backup_position, response=_POSITION),
+    Route("POST", "/v1/backup/flush", flush_backup, response=_POSITION),
     Route(
         "GET",
         "/v1/backup/export",
-        Stream.EXPORT,
+        StreamRoute.EXPORT,
         query="at_ms before_revision timeline confirm_cluster dest snapshot_only ignore_running "
         "with_key",
     ),
-    Route("GET", "/v1/backup/timeline", timeline, query="dest", answer=_TIMELINES),
-    Route("POST", "/v1/backup/verify", verify, query="dest", answer=_VERIFIED),
-    Route("GET", "/v1/backup/archives", archives, query="dest", answer=schemas.items(schemas.MAP)),
+    Route("GET", "/v1/backup/timeline", describe_timelines, query="dest", response=_TIMELINES),
+    Route("POST", "/v1/backup/verify", verify_stored_backups, query="dest", response=_VERIFIED),
+    Route(
+        "GET",
+        "/v1/backup/archives",
+        list_archives,
+        query="dest",
+        response=schemas.make_list_response(schemas.MAP),
+    ),
     Route(
         "POST",
         "/v1/backup/archives",
-        reconcile,
-        answer=schemas.answer(warnings=schemas.listed(schemas.TEXT)),
+        reconcile_archives,
+        response=schemas.make_response(warnings=schemas.make_array(schemas.TEXT)),
     ),
     Route(
         "DELETE",
         "/v1/backup/archives/{name}",
         delete_archive,
         query="dest newest",
-        answer={"type": "object", "additionalProperties": _DELETED},
+        response={"type": "object", "additionalProperties": _DELETED},
     ),
-    Route("GET", "/v1/backup/retention", plans, query="dest versions", answer=schemas.MAP),
+    Route(
+        "GET",
+        "/v1/backup/retention",
+        get_retention_plans,
+        query="dest versions",
+        response=schemas.MAP,
+    ),
     Route(
         "POST",
         "/v1/backup/retention/{dest}",
-        prune,
-        body=schemas.body(
+        prune_backups,
+        body=schemas.make_request_body(
             "delete",
-            delete=schemas.listed(schemas.TEXT),
+            delete=schemas.make_array(schemas.TEXT),
             changes=schemas.TEXT,
             versions=schemas.FLAG,
         ),
-        answer=_DELETED,
+        response=_DELETED,
     ),
-    Route("GET", "/v1/backup/tests", list_tests, answer=schemas.items(_TEST)),
-    Route("POST", "/v1/backup/tests", ask_test, answer=schemas.answer(name=schemas.TEXT)),
     Route(
-        "POST", "/v1/backup/doctor", examine, answer=schemas.answer(items=schemas.listed(_FINDING))
+        "GET", "/v1/backup/tests", list_restore_tests, response=schemas.make_list_response(_TEST)
+    ),
+    Route(
+        "POST",
+        "/v1/backup/tests",
+        start_restore_test,
+        response=schemas.make_response(name=schemas.TEXT),
+    ),
+    Route(
+        "POST",
+        "/v1/backup/doctor",
+        diagnose_backups,
+        response=schemas.make_response(items=schemas.make_array(_FINDING)),
     ),
     Route(
         "POST",
         "/v1/backup/key-copies",
-        confirm,
-        body=schemas.body("key_id", key_id=schemas.TEXT),
-        answer=schemas.answer(key_id=schemas.TEXT),
+        confirm_key_copy,
+        body=schemas.make_request_body("key_id", key_id=schemas.TEXT),
+        response=schemas.make_response(key_id=schemas.TEXT),
     ),
 )

@@ -17,12 +17,12 @@ from ..catalogue.members import shown
 from ..errors import UsageError
 from ..raft.interface import Mode
 from . import documents, schemas
-from .node_interface import Node
-from .status import member_warnings
-from .wire import Call, Reply
+from .node_interface import ApiNode
+from .status import get_member_warnings
+from .wire import ApiCall, ApiReply
 
 
-def members(node: Node, actor: Actor, call: Call) -> Reply:
+def list_members(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """List all members as the leader sees them, or as this node does in a stale read.
 
     The response includes this node's warnings, for example about unreachable members.
@@ -31,144 +31,147 @@ def members(node: Node, actor: Actor, call: Call) -> Reply:
     body = {
         "kind": "member",
         "items": items,
-        "warnings": member_warnings(node.status().raft, actor),
+        "warnings": get_member_warnings(node.status().raft, actor),
     }
-    return Reply(body, stale=call.is_stale)
+    return ApiReply(body, stale=call.is_stale)
 
 
-def remove(node: Node, actor: Actor, call: Call) -> Reply:
+def remove_member(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Remove a member by name or id, and optionally revoke its certificates."""
-    member, revoke = call.names["name"], call.flag("revoke")
+    member, revoke = call.names["name"], call.parse_flag("revoke")
     if revoke and node.status().tls is None:
         raise UsageError(
             f"the cluster does not use TLS, so {member} has no certificate to revoke",
             hint="omit the revoke option; the nodes are reachable only from this machine",
         )
     node.members.remove(member, revoke=revoke, actor=actor)
-    return Reply({"removed": member})
+    return ApiReply({"removed": member})
 
 
-def transfer_leader(node: Node, actor: Actor, call: Call) -> Reply:
+def transfer_leader(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Transfer leadership to the voter in `to`, or to the most up-to-date voter."""
-    to = documents.fields(call, "transfer-leader", "to").get("to")
+    to = documents.validate_fields(call, "transfer-leader", "to").get("to")
     [leader] = shown([node.members.transfer_leader(to or "", actor=actor)], actor)
-    return Reply(leader)
+    return ApiReply(leader)
 
 
-def sync_time(node: Node, actor: Actor, call: Call) -> Reply:
+def sync_time(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Advance the cluster's time to match the members' clocks. This cannot be undone."""
     documents.refuse_fields(call)
-    return Reply({"moved_s": node.members.sync_time(actor=actor)})
+    return ApiReply({"moved_s": node.members.sync_time(actor=actor)})
 
 
-def join(node: Node, actor: Actor, call: Call) -> Reply:
+def join_cluster(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Join the cluster of the member at `address`. This node's data directory must be empty."""
     actor.check_operator("a node joins a cluster")
-    body = documents.fields(call, "join", "address")
-    address = documents.required(body, "join", "address")
+    body = documents.validate_fields(call, "join", "address")
+    address = documents.require_field(body, "join", "address")
     node.lifecycle.join(address)
-    return Reply({"joining": address})
+    return ApiReply({"joining": address})
 
 
 _NUMBER_MAX: Final = 2**53  # Every JSON parser represents numbers up to this one exactly.
 
 
-def audit_records(node: Node, actor: Actor, call: Call) -> Reply:
+def list_audit_records(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """List the latest audit records, or those after record number `after`, oldest first."""
     records = node.audit.list(
-        limit=call.number("limit", maximum=limits.AUDIT_ROWS) or NEWEST,
-        after=call.number("after", maximum=_NUMBER_MAX),
-        rights=call.flag("rights"),
+        limit=call.parse_integer("limit", maximum=limits.AUDIT_ROWS) or NEWEST,
+        after=call.parse_integer("after", maximum=_NUMBER_MAX),
+        rights=call.parse_flag("rights"),
         contains=call.query.get("contains", ""),
         consistency=call.consistency,
         actor=actor,
     )
-    return Reply(
+    return ApiReply(
         {"kind": "audit", "items": [record.to_json() for record in records]}, stale=call.is_stale
     )
 
 
-def audit_chain(node: Node, actor: Actor, call: Call) -> Reply:
+def get_audit_chain(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Return the stored audit chain in base64, so that the caller can verify it."""
     data = node.audit.chain(consistency=call.consistency, actor=actor)
-    return Reply({"chain": base64.b64encode(data).decode()}, stale=call.is_stale)
+    return ApiReply({"chain": base64.b64encode(data).decode()}, stale=call.is_stale)
 
 
-def try_channels(node: Node, actor: Actor, _: Call) -> Reply:
+def send_test_alerts(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
     """Send a test message to each of this node's alert channels and return the results."""
     problems = node.alerts.test(actor=actor)
-    return Reply(
+    return ApiReply(
         {"channels": [{"name": name, "problem": problem} for name, problem in problems.items()]}
     )
 
 
-def acknowledge(node: Node, actor: Actor, call: Call) -> Reply:
+def acknowledge_alert(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Acknowledge the alert with this `name` and `subject` on all nodes until it resolves."""
-    body = documents.fields(call, "acknowledgement", "name subject")
-    name, subject = documents.required(body, "acknowledgement", "name"), body.get("subject") or ""
-    return Reply(told_of(node.alerts.acknowledge(name, subject, actor=actor)))
+    body = documents.validate_fields(call, "acknowledgement", "name subject")
+    name, subject = (
+        documents.require_field(body, "acknowledgement", "name"),
+        body.get("subject") or "",
+    )
+    return ApiReply(told_of(node.alerts.acknowledge(name, subject, actor=actor)))
 
 
-def resume(node: Node, actor: Actor, call: Call) -> Reply:
+def resume_cluster(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """End a split-brain conflict or a pause, or declare the other nodes destroyed."""
     actor.check_operator("a running node changes its generation")
-    body = documents.fields(call, "resume", "others_destroyed")
+    body = documents.validate_fields(call, "resume", "others_destroyed")
     node.lifecycle.resume(others_destroyed=bool(body.get("others_destroyed")), actor=actor)
-    return Reply(node.status().to_json())
+    return ApiReply(node.status().to_json())
 
 
-def yield_to(node: Node, actor: Actor, call: Call) -> Reply:
+def yield_generation(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Abandon this node's generation in favor of another node's."""
     actor.check_operator("a running node changes its generation")
-    body = documents.fields(call, "yield", "to confirm_cluster")
-    to, cluster = (documents.required(body, "yield", f) for f in ("to", "confirm_cluster"))
-    return Reply({"done": node.lifecycle.yield_to(to, confirm_cluster=cluster)})
+    body = documents.validate_fields(call, "yield", "to confirm_cluster")
+    to, cluster = (documents.require_field(body, "yield", f) for f in ("to", "confirm_cluster"))
+    return ApiReply({"done": node.lifecycle.yield_to(to, confirm_cluster=cluster)})
 
 
-MEMBER: Final = schemas.titled(
+MEMBER: Final = schemas.add_title(
     "Member",
-    schemas.answer(
+    schemas.make_response(
         name=schemas.TEXT,
         member_id=schemas.TEXT,
-        address=schemas.optional(schemas.TEXT),
-        role=schemas.one_of("voter", "learner"),
+        address=schemas.make_nullable(schemas.TEXT),
+        role=schemas.make_enum("voter", "learner"),
         voter=schemas.FLAG,
         is_leader=schemas.FLAG,
         is_connected=schemas.FLAG,
-        match_index=schemas.optional(schemas.COUNT),
-        lag=schemas.optional(schemas.COUNT),
-        heard_s=schemas.optional(schemas.NUMBER),
-        clock_ahead_s=schemas.optional(schemas.NUMBER),
+        match_index=schemas.make_nullable(schemas.COUNT),
+        lag=schemas.make_nullable(schemas.COUNT),
+        heard_s=schemas.make_nullable(schemas.NUMBER),
+        clock_ahead_s=schemas.make_nullable(schemas.NUMBER),
         version=schemas.TEXT,
     ),
 )
-STATUS: Final = schemas.titled(
+STATUS: Final = schemas.add_title(
     "Status",
-    schemas.answer(
+    schemas.make_response(
         **dict.fromkeys(
             ("cluster", "cluster_id", "node", "caller", "member_id", "version"), schemas.TEXT
         ),
-        mode=schemas.one_of(*Mode),
+        mode=schemas.make_enum(*Mode),
         mode_since=schemas.TIME,
         **dict.fromkeys(("has_quorum", "is_ready", "is_paused"), schemas.FLAG),
         **dict.fromkeys(("role", "fencing"), schemas.TEXT),
-        **dict.fromkeys(("leader", "restore_id"), schemas.optional(schemas.TEXT)),
+        **dict.fromkeys(("leader", "restore_id"), schemas.make_nullable(schemas.TEXT)),
         **dict.fromkeys(("term", "generation", "revision", "epoch"), schemas.COUNT),
-        age_s=schemas.optional(schemas.NUMBER),
-        members=schemas.listed(MEMBER),
+        age_s=schemas.make_nullable(schemas.NUMBER),
+        members=schemas.make_array(MEMBER),
         rows=schemas.MAP,
-        alerts=schemas.listed(schemas.MAP),
-        warnings=schemas.listed(schemas.TEXT),
+        alerts=schemas.make_array(schemas.MAP),
+        warnings=schemas.make_array(schemas.TEXT),
     ),
 )
-AUDIT_RECORD: Final = schemas.titled(
+AUDIT_RECORD: Final = schemas.add_title(
     "AuditRecord",
-    schemas.answer(
+    schemas.make_response(
         number=schemas.COUNT,
         time=schemas.TIME,
         actor=schemas.TEXT,
         source=schemas.TEXT,
-        what=schemas.listed(schemas.TEXT),
+        what=schemas.make_array(schemas.TEXT),
         result=schemas.TEXT,
         revision=schemas.COUNT,
     ),

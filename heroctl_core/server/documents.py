@@ -17,7 +17,7 @@ from ..base.json_text import replace_non_json
 from ..base.redaction import HIDDEN, is_plain_word
 from ..base.text import from_base64
 from ..errors import CommandRejected
-from .wire import Call, encode, encode_if_valid
+from .wire import ApiCall, encode, encode_if_valid
 
 # The fields that the cluster maintains for a resource: plain values, then `_ms` timestamps.
 _META_FIELDS: Final = ("version", "revision", "status", "state", "ttl_s", "problem")
@@ -26,19 +26,19 @@ _META_TIMES: Final = tuple(
 )
 
 
-class Shown(Protocol):
+class JsonConvertible(Protocol):
     """A catalogue value that can be converted to JSON."""
 
     def to_json(self) -> dict[str, Any]:
         """Return the value as a JSON object."""
 
 
-def invalid(message: str) -> CommandRejected:
+def make_invalid_error(message: str) -> CommandRejected:
     """Return the error for an invalid request document."""
     return CommandRejected("invalid", message)
 
 
-def document(resource: Shown) -> dict[str, Any]:
+def serialize_resource(resource: JsonConvertible) -> dict[str, Any]:
     """Return a resource as a document, with the fields that the cluster maintains in `meta`."""
     content = resource.to_json()
     meta: dict[str, Any] = {
@@ -70,7 +70,7 @@ _format_time: Final = lru_cache(maxsize=4096)(
 )  # Many series share the same timestamps.
 
 
-def series(metric_series: Shown, *, with_samples: bool) -> dict[str, Any]:
+def serialize_series(metric_series: JsonConvertible, *, with_samples: bool) -> dict[str, Any]:
     """Return a metric series as a document, with millisecond times so it can be written back."""
     content = metric_series.to_json()
     result: dict[str, Any] = {
@@ -91,7 +91,7 @@ def series(metric_series: Shown, *, with_samples: bool) -> dict[str, Any]:
     return result
 
 
-def fields(call: Call, kind: str, allowed: str, *, key: str = "name") -> dict[str, Any]:
+def validate_fields(call: ApiCall, kind: str, allowed: str, *, key: str = "name") -> dict[str, Any]:
     """Return the request body after checking its kind, its name and its field names.
 
     Raises:
@@ -100,14 +100,14 @@ def fields(call: Call, kind: str, allowed: str, *, key: str = "name") -> dict[st
     """
     body = call.body
     if not isinstance(body, dict):
-        raise invalid(f"the body is {type_of(body)}, not a {kind} document")
+        raise make_invalid_error(f"the body is {type_of(body)}, not a {kind} document")
     if body.get("kind", kind) != kind:
-        raise invalid(
+        raise make_invalid_error(
             f"the body is of kind {_quote_unless_secret(body['kind'], kind)}; allowed here: {kind}"
         )
     name = call.names.get("name")
     if name is not None and body.get(key, name) != name:
-        raise invalid(
+        raise make_invalid_error(
             f"the body has the {key} {_quote_unless_secret(body[key], kind)}, "
             f"but the path has {name!r}"
         )
@@ -119,14 +119,14 @@ def fields(call: Call, kind: str, allowed: str, *, key: str = "name") -> dict[st
         # A missing space or quote turns part of a secret into a key, usually without a value.
         is_field = is_plain_word(unknown[0]) and body[unknown[0]] is not None
         field = unknown[0] if kind != "secret" or is_field else HIDDEN
-        raise invalid(f"{kind}: unknown field {field}{suggestion}; allowed: {allowed}")
+        raise make_invalid_error(f"{kind}: unknown field {field}{suggestion}; allowed: {allowed}")
     return body
 
 
-def refuse_fields(call: Call) -> None:
+def refuse_fields(call: ApiCall) -> None:
     """Raise CommandRejected unless the body is empty, so that no option is silently ignored."""
     if call.body not in (None, {}):
-        raise invalid("this request takes no fields in its body; send {}")
+        raise make_invalid_error("this request takes no fields in its body; send {}")
 
 
 def _quote_unless_secret(value: object, kind: str) -> str:
@@ -137,88 +137,92 @@ def _quote_unless_secret(value: object, kind: str) -> str:
     return repr(value) if is_safe else HIDDEN
 
 
-def node_spec(call: Call) -> dict[str, Any]:
+def parse_node_spec(call: ApiCall) -> dict[str, Any]:
     """Return the address, labels and resources from a node document."""
-    body = fields(call, "node", "address labels resources")
+    body = validate_fields(call, "node", "address labels resources")
     return {
-        "address": required(body, "node", "address"),
+        "address": require_field(body, "node", "address"),
         "labels": body.get("labels"),
         "resources": body.get("resources") or {},
     }
 
 
-def required(body: Mapping[str, Any], kind: str, field: str) -> Any:
+def require_field(body: Mapping[str, Any], kind: str, field: str) -> Any:
     """Return a field of the body, or raise CommandRejected if it is missing or null."""
     if body.get(field) is None:
-        raise invalid(f"{kind}: {field} is missing")
+        raise make_invalid_error(f"{kind}: {field} is missing")
     return body[field]
 
 
-def secret_value(name: str, body: Mapping[str, Any]) -> bytes:
+def parse_secret_value(name: str, body: Mapping[str, Any]) -> bytes:
     """Return the plaintext value from a secret's document. Errors never quote the value."""
     text, encoded = body.get("value"), body.get("value_base64")
     if (text is None) == (encoded is None):
-        raise invalid(f"secret {name}: specify exactly one of value and value_base64")
+        raise make_invalid_error(f"secret {name}: specify exactly one of value and value_base64")
     if text is not None:
         return str(text).encode()
     try:
         return from_base64(encoded)  # type: ignore[arg-type]
     except (AttributeError, ValueError) as error:
-        raise invalid(f"secret {name}: value_base64 is not base64") from error
+        raise make_invalid_error(f"secret {name}: value_base64 is not base64") from error
 
 
-def time_ms(field_label: str, text: object) -> int:
+def parse_time_ms(field_label: str, text: object) -> int:
     """Convert an RFC 3339 time, or Unix time in seconds or milliseconds, to milliseconds."""
     if isinstance(text, int) and not isinstance(text, bool):
         return unix_ms(text)
     try:
         moment = datetime.fromisoformat(text)  # type: ignore[arg-type]
     except (TypeError, ValueError) as error:
-        raise invalid(
+        raise make_invalid_error(
             f"{field_label} is {text!r}; allowed: a time such as 2027-01-01T00:00:00Z"
         ) from error
     if moment.tzinfo is None:
-        raise invalid(f"{field_label} is {text!r} without a time zone; add Z for UTC")
+        raise make_invalid_error(f"{field_label} is {text!r} without a time zone; add Z for UTC")
     # timestamp() returns float seconds, which can be off by one millisecond.
     delta = moment - datetime(1970, 1, 1, tzinfo=UTC)
     return (delta.days * 86_400 + delta.seconds) * 1000 + delta.microseconds // 1000
 
 
-def expiry_ms(expires: object, now_ms: int) -> int:
+def parse_expiry_ms(expires: object, now_ms: int) -> int:
     """Return a token's expiry time, given as a timestamp or as a duration such as `24h`."""
     duration_s = span_s(expires) if isinstance(expires, str) else None
     try:
         end_ms = (
-            time_ms("token: expires", expires) if duration_s is None else now_ms + duration_s * 1000
+            parse_time_ms("token: expires", expires)
+            if duration_s is None
+            else now_ms + duration_s * 1000
         )
     except CommandRejected as error:
         error.hint = "a duration from now, such as 24h or 30d, is also allowed"
         raise
     if end_ms <= now_ms:
-        raise invalid(f"token: expires is {expires}, which is in the past")
+        raise make_invalid_error(f"token: expires is {expires}, which is in the past")
     return end_ms
 
 
-def samples(body: Mapping[str, Any]) -> list[tuple[int, Any]]:
+def parse_samples(body: Mapping[str, Any]) -> list[tuple[int, Any]]:
     """Return the samples of a metrics document, from `samples` or `start`, `step_s`, `values`."""
     pairs = body.get("samples")
     if pairs is not None:
         return list(_parse_sample_pairs(pairs))
-    start_ms = time_ms("metrics: start", required(body, "metrics", "start"))
-    step_s = required(body, "metrics", "step_s")
-    values = required(body, "metrics", "values")
+    start_ms = parse_time_ms("metrics: start", require_field(body, "metrics", "start"))
+    step_s = require_field(body, "metrics", "step_s")
+    values = require_field(body, "metrics", "values")
     if not step_s > 0:
-        raise invalid(f"metrics: step_s is {step_s!r:.40}; allowed: a number above 0")
+        raise make_invalid_error(f"metrics: step_s is {step_s!r:.40}; allowed: a number above 0")
     # This also rejects NaN, which results from 0 * infinity.
     if not (len(values) - 1) * step_s * 1000 < 2**63:
-        raise invalid("metrics: step_s is too large: the last sample would have no valid time")
+        raise make_invalid_error(
+            "metrics: step_s is too large: the last sample would have no valid time"
+        )
     return [(start_ms + round(i * step_s * 1000), value) for i, value in enumerate(values)]
 
 
 def _parse_sample_pairs(pairs: list[list[Any]]) -> Iterator[tuple[int, Any]]:
     for number, pair in enumerate(pairs, 1):
         if len(pair) != 2:
-            raise invalid(f"metrics: sample {number} must be [time, value]")
+            raise make_invalid_error(f"metrics: sample {number} must be [time, value]")
         if isinstance(pair[1], str):
-            raise invalid(f"metrics: value {number} is text, not a number")
-        yield time_ms(f"metrics: sample {number}", pair[0]), pair[1]
+            raise make_invalid_error(f"metrics: value {number} is text, not a number")
+        yield parse_time_ms(f"metrics: sample {number}", pair[0]), pair[1]

@@ -13,12 +13,12 @@ from ..catalogue.extensions import ExtensionTable
 from ..errors import CommandRejected, UsageError
 from ..values.rows import ExtensionRow
 from . import documents, resources, schemas
-from .node_interface import Node
+from .node_interface import ApiNode
 from .route import Route
-from .wire import Call, Reply
+from .wire import ApiCall, ApiReply
 
 
-def rows(node: Node, actor: Actor, call: Call) -> Reply:
+def list_extension_rows(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """List one page of an extension table's rows by key, or only the row with `key`."""
     table, query = _get_permitted_table(node, actor, call, "list", "read"), call.query
     if "key" in query:
@@ -28,8 +28,8 @@ def rows(node: Node, actor: Actor, call: Call) -> Reply:
             )
         row = table.get(query["key"], consistency=call.consistency, actor=actor)
         items = [] if row is None else [ExtensionRow(table.table, query["key"], row)]
-        return Reply(resources.page(table.table, items, 2), stale=call.is_stale)
-    limit = call.number("limit", maximum=resources.PAGE_ITEMS) or resources.PAGE_ITEMS
+        return ApiReply(resources.encode_page(table.table, items, 2), stale=call.is_stale)
+    limit = call.parse_integer("limit", maximum=resources.PAGE_ITEMS) or resources.PAGE_ITEMS
     items = table.list(
         query.get("prefix", ""),
         limit=limit,
@@ -37,23 +37,25 @@ def rows(node: Node, actor: Actor, call: Call) -> Reply:
         consistency=call.consistency,
         actor=actor,
     )
-    return Reply(resources.page(table.table, items, limit), stale=call.is_stale)
+    return ApiReply(resources.encode_page(table.table, items, limit), stale=call.is_stale)
 
 
-def call_extension(node: Node, actor: Actor, call: Call) -> Reply:
+def call_extension(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Replicate a payload and have the extension apply it on every node."""
-    body = documents.fields(call, "call", "payload")
+    body = documents.validate_fields(call, "call", "payload")
     try:
-        payload = from_base64(documents.required(body, "call", "payload"))
+        payload = from_base64(documents.require_field(body, "call", "payload"))
     except (AttributeError, ValueError) as error:
-        raise documents.invalid("call: payload is not base64") from error
+        raise documents.make_invalid_error("call: payload is not base64") from error
     written = _get_permitted_table(node, actor, call, "write").call(
         payload, request_id=call.request_id, actor=actor
     )
-    return Reply(written.to_json(), revision=written.revision)
+    return ApiReply(written.to_json(), revision=written.revision)
 
 
-def _get_permitted_table(node: Node, actor: Actor, call: Call, *actions: str) -> ExtensionTable:
+def _get_permitted_table(
+    node: ApiNode, actor: Actor, call: ApiCall, *actions: str
+) -> ExtensionTable:
     """Return the table named in the path if the actor may perform one of `actions` on it.
 
     Permissions are checked first, so that other callers cannot learn which tables exist.
@@ -71,24 +73,24 @@ def _get_permitted_table(node: Node, actor: Actor, call: Call, *actions: str) ->
 
 
 _BYTES: Final = {**schemas.TEXT, "contentEncoding": "base64"}
-_ROW: Final = schemas.titled(
-    "ExtensionRow", schemas.answer(kind=schemas.TEXT, name=schemas.NAME, row=_BYTES)
+_ROW: Final = schemas.add_title(
+    "ExtensionRow", schemas.make_response(kind=schemas.TEXT, name=schemas.NAME, row=_BYTES)
 )
 
 ROUTES: Final = (
     Route(
         "GET",
         "/v1/extensions/{name}",
-        rows,
+        list_extension_rows,
         query="key prefix limit after consistency",
-        answer=schemas.page(_ROW),
+        response=schemas.make_page_response(_ROW),
     ),
     Route(
         "POST",
         "/v1/extensions/{name}",
         call_extension,
-        is_once=True,
-        body=schemas.body("payload", payload=_BYTES),
-        answer=schemas.WRITTEN,
+        is_idempotent=True,
+        body=schemas.make_request_body("payload", payload=_BYTES),
+        response=schemas.WRITTEN,
     ),
 )

@@ -12,18 +12,20 @@ from ..catalogue.access_control.authorization import Actor
 from ..catalogue.resources.versions import Versioned
 from ..errors import UsageError
 from . import documents
-from .node_interface import Node
-from .route import Function
-from .wire import Call, Reply
+from .node_interface import ApiNode
+from .route import RouteHandler
+from .wire import ApiCall, ApiReply
 
 _SYSTEM_FIELDS: Final = ("kind", "name", "meta")
 _REVISION_LIST: Final = re.compile(r"[0-9]{1,18}(,[0-9]{1,18})*")
 
 
-def history(kind: str, get_service: Callable[[Node], Versioned[Any]]) -> Function:
+def make_history_handler(
+    kind: str, get_service: Callable[[ApiNode], Versioned[Any]]
+) -> RouteHandler:
     """Return a handler that lists the versions of a resource of this kind."""
 
-    def list_versions(node: Node, actor: Actor, call: Call) -> Reply:
+    def list_versions(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
         """List the retained versions of the resource, newest first.
 
         `meta.changes` has the old and new value of each field that differs from the previous
@@ -33,7 +35,9 @@ def history(kind: str, get_service: Callable[[Node], Versioned[Any]]) -> Functio
         versions = get_service(node).history(
             call.names["name"], consistency=call.consistency, actor=actor
         )
-        items = [documents.make_encodable(documents.document(version)) for version in versions]
+        items = [
+            documents.make_encodable(documents.serialize_resource(version)) for version in versions
+        ]
         authors = node.audit.authors([version.revision for version in versions], actor=actor)
         for item, previous in zip_longest(items, items[1:]):
             meta = item["meta"]
@@ -43,7 +47,7 @@ def history(kind: str, get_service: Callable[[Node], Versioned[Any]]) -> Functio
                 meta["changes"] = differences(
                     _select_user_fields(previous), _select_user_fields(item)
                 )
-        return Reply({"kind": kind, "items": items, "next": None}, stale=call.is_stale)
+        return ApiReply({"kind": kind, "items": items, "next": None}, stale=call.is_stale)
 
     return list_versions
 
@@ -53,11 +57,11 @@ def _select_user_fields(document: Mapping[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in document.items() if key not in _SYSTEM_FIELDS}
 
 
-def authors(node: Node, actor: Actor, call: Call) -> Reply:
+def get_revision_authors(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Return the author of each given revision that is still in the audit log."""
     actor.check("read", "operator", "audit")
     text = call.query.get("revisions", "")
     if not _REVISION_LIST.fullmatch(text):
         raise UsageError("revisions must be comma-separated numbers, such as 17,42")
     by_revision = node.audit.authors([*map(int, text.split(","))], actor=actor)
-    return Reply({"authors": {str(revision): by for revision, by in by_revision.items()}})
+    return ApiReply({"authors": {str(revision): by for revision, by in by_revision.items()}})

@@ -28,7 +28,7 @@ from .status import Status
 Samples = Mapping[tuple[str, ...], float]
 
 
-def backup_samples(
+def collect_backup_metrics(
     archives: Iterable[Archive], destinations: Sequence[str], now_ms: int
 ) -> Mapping[str, Samples]:
     """Return the backup metrics by name, with the labels that `FAMILIES` declares.
@@ -60,7 +60,9 @@ def backup_samples(
     }
 
 
-def restore_test_samples(tests: Sequence[RestoreTest], now_ms: int) -> Mapping[str, Samples]:
+def collect_restore_test_metrics(
+    tests: Sequence[RestoreTest], now_ms: int
+) -> Mapping[str, Samples]:
     """Return the restore test metrics by name, if any test exists. `tests` is newest first."""
     if not tests:
         return {}
@@ -75,7 +77,7 @@ def restore_test_samples(tests: Sequence[RestoreTest], now_ms: int) -> Mapping[s
     }
 
 
-def task_samples(tasks: Iterable[Task]) -> Mapping[str, Samples]:
+def collect_task_metrics(tasks: Iterable[Task]) -> Mapping[str, Samples]:
     """Return the metrics of scheduled tasks by name."""
     return {
         "heroctl_task_last_success_timestamp_seconds": {
@@ -102,11 +104,11 @@ def _find_latest_times(times: Iterable[tuple[tuple[str, ...], int]], now_ms: int
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
-Value = float | Samples | CommitTimes
+MetricValue = float | Samples | CommitTimes
 
 
 @dataclass(frozen=True, slots=True)
-class Family:
+class MetricFamily:
     """The type, help text and label names of a metric."""
 
     kind: str
@@ -114,106 +116,114 @@ class Family:
     labels: tuple[str, ...] = ()
 
 
-FAMILIES: Final[dict[str, Family]] = {
-    "heroctl_raft_has_quorum": Family(
+FAMILIES: Final[dict[str, MetricFamily]] = {
+    "heroctl_raft_has_quorum": MetricFamily(
         "gauge", "1 while this node is in contact with a majority that can elect a leader."
     ),
-    "heroctl_raft_is_leader": Family("gauge", "1 while this node is the leader."),
-    "heroctl_raft_tick_age_seconds": Family(
+    "heroctl_raft_is_leader": MetricFamily("gauge", "1 while this node is the leader."),
+    "heroctl_raft_tick_age_seconds": MetricFamily(
         "gauge", "Seconds since the last iteration of the Raft event loop."
     ),
-    "heroctl_raft_log_entries": Family("gauge", "Number of Raft log entries not yet compacted."),
-    "heroctl_raft_commit_seconds": Family(
+    "heroctl_raft_log_entries": MetricFamily(
+        "gauge", "Number of Raft log entries not yet compacted."
+    ),
+    "heroctl_raft_commit_seconds": MetricFamily(
         "histogram", "Time from this node receiving a write until its outcome is known."
     ),
-    "heroctl_raft_leader_changes_total": Family(
+    "heroctl_raft_leader_changes_total": MetricFamily(
         "counter", "Number of leader changes that this node has seen."
     ),
-    "heroctl_raft_failed_installs_total": Family(
+    "heroctl_raft_failed_installs_total": MetricFamily(
         "counter", "Number of Raft snapshots from a leader that could not be installed."
     ),
-    "heroctl_raft_peers_cut_off_total": Family(
+    "heroctl_raft_peers_cut_off_total": MetricFamily(
         "counter", "Number of connections closed because the peer sent invalid data."
     ),
-    "heroctl_clock_ahead_seconds": Family(
+    "heroctl_clock_ahead_seconds": MetricFamily(
         "gauge", "Seconds by which this node's clock is ahead of most members' clocks."
     ),
-    "heroctl_state_ahead_seconds": Family(
+    "heroctl_state_ahead_seconds": MetricFamily(
         "gauge", "Seconds by which the time used for timestamps and expiry is ahead of real time."
     ),
-    "heroctl_read_only_seconds_total": Family(
+    "heroctl_read_only_seconds_total": MetricFamily(
         "counter", "Time spent without a quorum since this node started."
     ),
-    "heroctl_generation": Family(
+    "heroctl_generation": MetricFamily(
         "gauge", "Cluster generation, which increases with an offline restore or forced bootstrap."
     ),
-    "heroctl_revision": Family("gauge", "Current revision of the replicated state."),
-    "heroctl_state_rows": Family("gauge", "Number of rows in the state, by kind.", ("kind",)),
-    "heroctl_tls_certificate_expiry_timestamp_seconds": Family(
+    "heroctl_revision": MetricFamily("gauge", "Current revision of the replicated state."),
+    "heroctl_state_rows": MetricFamily("gauge", "Number of rows in the state, by kind.", ("kind",)),
+    "heroctl_tls_certificate_expiry_timestamp_seconds": MetricFamily(
         "gauge", "Expiry time of the node and CA certificates; absent without TLS.", ("kind",)
     ),
-    "heroctl_backup_last_success_timestamp_seconds": Family(
+    "heroctl_backup_last_success_timestamp_seconds": MetricFamily(
         "gauge", "Creation time of the newest verified snapshot at the destination.", ("dest",)
     ),
-    "heroctl_backup_last_attempt_timestamp_seconds": Family(
+    "heroctl_backup_last_attempt_timestamp_seconds": MetricFamily(
         "gauge", "Time of the last attempt to store a copy at the destination.", ("dest",)
     ),
-    "heroctl_backup_duration_seconds": Family(
+    "heroctl_backup_duration_seconds": MetricFamily(
         "gauge", "Duration of the latest backup made by this node, by phase.", ("phase",)
     ),
-    "heroctl_backup_size_bytes": Family(
+    "heroctl_backup_size_bytes": MetricFamily(
         "gauge", "Total size of the verified copies at the destination.", ("dest",)
     ),
-    "heroctl_backup_failures_total": Family(
+    "heroctl_backup_failures_total": MetricFamily(
         "counter", "Number of failures to save or upload a backup on this node.", ("dest", "reason")
     ),
-    "heroctl_backup_copies": Family(
+    "heroctl_backup_copies": MetricFamily(
         "gauge", "Number of known backup copies, by destination and state.", ("dest", "state")
     ),
-    "heroctl_backup_exposure_seconds": Family(
+    "heroctl_backup_exposure_seconds": MetricFamily(
         "gauge",
         "Age of the oldest change not yet at the destination; absent without continuous backup.",
         ("dest",),
     ),
-    "heroctl_restore_test_last_success_timestamp_seconds": Family(
+    "heroctl_restore_test_last_success_timestamp_seconds": MetricFamily(
         "gauge", "Time at which a restore test last passed."
     ),
-    "heroctl_restore_test_last_verdict": Family(
+    "heroctl_restore_test_last_verdict": MetricFamily(
         "gauge", "1 for the verdict of the latest restore test, 0 for the others.", ("verdict",)
     ),
-    "heroctl_restore_test_duration_seconds": Family(
+    "heroctl_restore_test_duration_seconds": MetricFamily(
         "gauge", "Duration of the latest restore test."
     ),
-    "heroctl_task_last_success_timestamp_seconds": Family(
+    "heroctl_task_last_success_timestamp_seconds": MetricFamily(
         "gauge", "Time of the last successful run of a scheduled task.", ("task",)
     ),
-    "heroctl_task_next_run_timestamp_seconds": Family(
+    "heroctl_task_next_run_timestamp_seconds": MetricFamily(
         "gauge", "Time at which a scheduled task is due; in the past while a run waits.", ("task",)
     ),
-    "heroctl_alerts": Family(
+    "heroctl_alerts": MetricFamily(
         "gauge", "Number of active alerts, as seen by this node.", ("name", "severity")
     ),
-    "heroctl_alert_failures_total": Family(
+    "heroctl_alert_failures_total": MetricFamily(
         "counter", "Number of notifications that could not be delivered to a channel.", ("channel",)
     ),
-    "heroctl_log_dropped_lines_total": Family(
+    "heroctl_log_dropped_lines_total": MetricFamily(
         "counter", "Log lines dropped because the log output was blocked or failed."
     ),
-    "heroctl_metrics_collector_failed": Family(
+    "heroctl_metrics_collector_failed": MetricFamily(
         "gauge", "1 if the metrics of this collector are missing from this scrape.", ("collector",)
     ),
-    "process_start_time_seconds": Family("gauge", "Start time of the process."),
-    "process_cpu_seconds_total": Family("counter", "CPU time used by the process."),
-    "process_resident_memory_bytes": Family("gauge", "Resident memory size of the process."),
-    "process_open_fds": Family("gauge", "Number of open file descriptors."),
-    "process_max_fds": Family("gauge", "Maximum number of open file descriptors."),
+    "process_start_time_seconds": MetricFamily("gauge", "Start time of the process."),
+    "process_cpu_seconds_total": MetricFamily("counter", "CPU time used by the process."),
+    "process_resident_memory_bytes": MetricFamily("gauge", "Resident memory size of the process."),
+    "process_open_fds": MetricFamily("gauge", "Number of open file descriptors."),
+    "process_max_fds": MetricFamily("gauge", "Maximum number of open file descriptors."),
 }
 
 
-def collect(collectors: Mapping[str, Callable[[], Mapping[str, Value]]]) -> dict[str, Value]:
+def run_collectors(
+    collectors: Mapping[str, Callable[[], Mapping[str, MetricValue]]],
+) -> dict[str, MetricValue]:
     """Merge the metrics of all collectors. One that fails is reported and does not stop others."""
-    isolation, values, failed = Isolation(), dict[str, Value](), dict[tuple[str, ...], float]()
-    nothing: Mapping[str, Value] = {}
+    isolation, values, failed = (
+        Isolation(),
+        dict[str, MetricValue](),
+        dict[tuple[str, ...], float](),
+    )
+    nothing: Mapping[str, MetricValue] = {}
     for name, collector in collectors.items():
         part = f"metrics collector {name}"
         values.update(isolation.run(part, collector, nothing))
@@ -221,10 +231,12 @@ def collect(collectors: Mapping[str, Callable[[], Mapping[str, Value]]]) -> dict
     return {**values, "heroctl_metrics_collector_failed": failed}
 
 
-def exposition(status: Status, extra_metrics: Mapping[str, Value], actor: Actor = OPERATOR) -> str:
+def render_exposition(
+    status: Status, extra_metrics: Mapping[str, MetricValue], actor: Actor = OPERATOR
+) -> str:
     """Render a node's status and the `extra_metrics` in the Prometheus text format."""
     raft = status.raft
-    values: dict[str, Value] = {
+    values: dict[str, MetricValue] = {
         "heroctl_raft_has_quorum": int(status.has_quorum),
         "heroctl_raft_is_leader": int(raft.role == "leader"),
         "heroctl_raft_tick_age_seconds": round(raft.tick_age_s, 6),
@@ -265,7 +277,7 @@ def exposition(status: Status, extra_metrics: Mapping[str, Value], actor: Actor 
     )
 
 
-def _filter_visible_samples(family: Family, value: Value, actor: Actor) -> Value:
+def _filter_visible_samples(family: MetricFamily, value: MetricValue, actor: Actor) -> MetricValue:
     """Drop the samples whose first label names something that `actor` may not see."""
     if not family.labels or not isinstance(value, Mapping):
         return value
@@ -304,7 +316,7 @@ def _collect_certificate_expiry(status: Status) -> Samples:
     }
 
 
-def _render_family(name: str, value: Value) -> Iterator[str]:
+def _render_family(name: str, value: MetricValue) -> Iterator[str]:
     if value == {}:
         return
     family = FAMILIES[name]
@@ -334,7 +346,7 @@ def _escape_label_value(text: str) -> str:
 _PROC_SELF = Path("/proc/self")
 
 
-def process_facts() -> Mapping[str, float]:
+def collect_process_metrics() -> Mapping[str, float]:
     """Read the current metrics of this process from /proc, which takes about 50 µs."""
     ticks = os.sysconf("SC_CLK_TCK")
     # The program name is in parentheses and may contain spaces; see proc(5).

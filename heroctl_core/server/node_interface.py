@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from ..recovery.target import DrillResult
 
 
-class Doctor(Protocol):
+class DoctorInterface(Protocol):
     """Diagnoses the backup setup.
 
     `examine` and `confirm` raise CommandRejected with the reason `denied` if the actor lacks
@@ -67,7 +67,7 @@ class Doctor(Protocol):
         """Record that the actor has a copy of the backup key; raise WrongKey for any other key."""
 
 
-class Snapshots(Protocol):
+class SnapshotInterface(Protocol):
     """Saves snapshots of a node's state."""
 
     def save(self, path: Path, *, encrypted: bool = True, actor: Actor = ...) -> Snapshot:
@@ -80,14 +80,14 @@ class Snapshots(Protocol):
         """
 
 
-class Report(Protocol):
+class RestoreReportInterface(Protocol):
     """The result of a restore or of its dry run."""
 
     def to_json(self) -> dict[str, Any]:
         """Return the report as a JSON object."""
 
 
-class Lifecycle(Protocol):
+class LifecycleInterface(Protocol):
     """Operations that change the generation of a running node."""
 
     def join(self, address: str) -> None:
@@ -98,7 +98,7 @@ class Lifecycle(Protocol):
             UsageError: The address is invalid.
         """
 
-    def force_bootstrap(self, archive: Path, options: RestoreOptions) -> Report:
+    def force_bootstrap(self, archive: Path, options: RestoreOptions) -> RestoreReportInterface:
         """Make this node the only voter of a new generation that has the archive's state.
 
         Raises:
@@ -108,7 +108,9 @@ class Lifecycle(Protocol):
                 `conflict`).
         """
 
-    def restore_online(self, archive: Path, options: RestoreOptions, actor: Actor) -> Report:
+    def restore_online(
+        self, archive: Path, options: RestoreOptions, actor: Actor
+    ) -> RestoreReportInterface:
         """Replace the cluster's state with the archive's, on all nodes at once.
 
         Raises:
@@ -138,7 +140,7 @@ class Lifecycle(Protocol):
         """
 
 
-class DrillHost(Protocol):
+class RestoreTestHostInterface(Protocol):
     """Runs restore tests on this node on behalf of other clusters."""
 
     def admit(self, authorization: str) -> None:
@@ -148,7 +150,7 @@ class DrillHost(Protocol):
         """Restore the archive and return the test result. `key` decrypts only this archive."""
 
 
-class Node(Protocol):
+class ApiNode(Protocol):
     """A running node as the API server sees it. All members are thread-safe."""
 
     @property
@@ -186,7 +188,7 @@ class Node(Protocol):
     @property
     def watches(self) -> Watches: ...
     @property
-    def snapshot(self) -> Snapshots: ...
+    def snapshot(self) -> SnapshotInterface: ...
     @property
     def planned(self) -> Planned: ...
     @property
@@ -196,13 +198,13 @@ class Node(Protocol):
     @property
     def continuous_backup(self) -> ContinuousBackup: ...
     @property
-    def doctor(self) -> Doctor: ...
+    def doctor(self) -> DoctorInterface: ...
     @property
     def restore_tests(self) -> RestoreTests: ...
     @property
-    def drill_host(self) -> DrillHost: ...
+    def drill_host(self) -> RestoreTestHostInterface: ...
     @property
-    def lifecycle(self) -> Lifecycle: ...
+    def lifecycle(self) -> LifecycleInterface: ...
     @property
     def spool_dir(self) -> Path: ...
 

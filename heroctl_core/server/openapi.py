@@ -10,15 +10,15 @@ from ..base.request_ids import KEY_PATTERN
 from ..version import __version__
 from . import schemas, wire
 from .metrics import CONTENT_TYPE as PROMETHEUS
-from .operation_ids import operation_id
-from .route import Route, Stream
+from .operation_ids import derive_operation_id
+from .route import Route, StreamRoute
 
 _PATH_PARAMETER: Final = re.compile(r"\{(\w+)\}")
 _BYTES: Final = {"type": "string", "format": "binary"}
 _CONTENT_TYPES: Final[dict[object, str]] = {
-    Stream.WATCH: wire.EVENTS_TYPE,
-    Stream.SNAPSHOT: wire.SNAPSHOT_TYPE,
-    Stream.EXPORT: wire.SNAPSHOT_TYPE,
+    StreamRoute.WATCH: wire.EVENTS_TYPE,
+    StreamRoute.SNAPSHOT: wire.SNAPSHOT_TYPE,
+    StreamRoute.EXPORT: wire.SNAPSHOT_TYPE,
     "/metrics": PROMETHEUS,
 }
 _API_DESCRIPTION: Final = (
@@ -42,7 +42,7 @@ _HEADERS: Final[dict[str, tuple[str, schemas.Schema]]] = {
 }
 
 
-def document(routes: Iterable[Route]) -> dict[str, Any]:
+def build_openapi_document(routes: Iterable[Route]) -> dict[str, Any]:
     """Build the OpenAPI document for `routes`.
 
     Each schema with a title is defined once under that name, so that a generated client has a
@@ -92,14 +92,14 @@ def _add_default_title(schema: schemas.Schema, name: str) -> schemas.Schema:
 
 
 def _build_operation(route: Route) -> dict[str, Any]:
-    name = operation_id(
-        route.method, route.template, is_list="items" in route.answer.get("properties", ())
+    name = derive_operation_id(
+        route.method, route.template, is_list="items" in route.response.get("properties", ())
     )
     title = name.title().replace("_", "")
     content = (
-        _CONTENT_TYPES.get(route.function) or _CONTENT_TYPES.get(route.path) or "application/json"
+        _CONTENT_TYPES.get(route.handler) or _CONTENT_TYPES.get(route.path) or "application/json"
     )
-    response = _add_default_title(route.answer, f"{title}Answer") or (
+    response = _add_default_title(route.response, f"{title}Answer") or (
         schemas.ANY if content == "application/json" else schemas.TEXT
     )
     operation: dict[str, Any] = {
@@ -111,12 +111,12 @@ def _build_operation(route: Route) -> dict[str, Any]:
             "default": {"$ref": "#/components/responses/Problem"},
         },
     }
-    if route.function in (Stream.DRILL, Stream.RESTORE, Stream.RESTORE_ONLINE):
+    if route.handler in (StreamRoute.DRILL, StreamRoute.RESTORE, StreamRoute.RESTORE_ONLINE):
         operation["requestBody"] = {"content": {"application/octet-stream": {"schema": _BYTES}}}
     elif route.takes_body:
         schema = {"application/json": {"schema": _add_default_title(route.body, f"{title}Body")}}
         operation["requestBody"] = {"required": True, "content": schema}
-    if route.is_open:
+    if route.is_public:
         operation["security"] = []
     return operation
 

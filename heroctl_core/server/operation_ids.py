@@ -56,7 +56,7 @@ _EXPLICIT_IDS: Final = {
 }
 
 
-def operation_id(method: str, template: str, *, is_list: bool) -> str:
+def derive_operation_id(method: str, template: str, *, is_list: bool) -> str:
     """Return the operation id of a route. `is_list` means that its response has `items`."""
     if special := _EXPLICIT_IDS.get(f"{method} {template}"):
         return special

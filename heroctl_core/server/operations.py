@@ -31,28 +31,28 @@ from ..state.extensions import SETTINGS
 from ..state.machine import Row, StateMachine, View
 from ..state.outcome import Outcome, Stamp
 from . import documents, resources, schemas, wire
-from .node_interface import Node
-from .route import Function
+from .node_interface import ApiNode
+from .route import RouteHandler
 from .validation import compile_schema
-from .wire import Call, Reply
+from .wire import ApiCall, ApiReply
 
 T = TypeVar("T")
 
 _VALIDATORS: Final = {
     validator.kind: validator
-    for schema in (*schemas.OPERATION["anyOf"], *schemas.CHECKED["anyOf"])
+    for schema in (*schemas.OPERATION["anyOf"], *schemas.CHECK_OPERATION["anyOf"])
     if (validator := compile_schema(schema)) is not None
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Operation:
+class BatchOperation:
     """One operation of a batch. `call` is the request that its kind's own route would receive."""
 
     number: int  # The position in the batch, starting at 1.
     action: str
     kind: str
-    call: Call
+    call: ApiCall
 
     @property
     def name(self) -> str:
@@ -64,12 +64,12 @@ class Operation:
         _VALIDATORS[self.kind].check({**self.call.body, "expect": self.call.expect}, self.name)
 
 
-def read(
-    call: Call, request_kind: str, *, actions: str, kinds: str, limit: int
-) -> Iterator[Operation]:
+def parse_operations(
+    call: ApiCall, request_kind: str, *, actions: str, kinds: str, limit: int
+) -> Iterator[BatchOperation]:
     """Yield the operations of a body: at most `limit`, each with one of these actions and kinds."""
-    body = documents.fields(call, request_kind, "operations")
-    entries = documents.required(body, request_kind, "operations")
+    body = documents.validate_fields(call, request_kind, "operations")
+    entries = documents.require_field(body, request_kind, "operations")
     if len(entries) > limit:
         raise CommandRejected(
             "too_large", f"the {request_kind} has {len(entries)} operations, the limit is {limit}"
@@ -81,17 +81,19 @@ def read(
             _require_choice(entry, label, "kind", kinds),
         )
         key = "series" if kind == "metrics" else "name"
-        names = {"name": documents.required(entry, label, key)}
+        names = {"name": documents.require_field(entry, label, key)}
         body = {key: value for key, value in entry.items() if key not in ("action", "expect")}
-        yield Operation(number, action, kind, Call(names, {}, body, None, entry.get("expect")))
+        yield BatchOperation(
+            number, action, kind, ApiCall(names, {}, body, None, entry.get("expect"))
+        )
 
 
 def _require_choice(operation: dict[str, Any], label: str, field: str, allowed: str) -> str:
-    word = documents.required(operation, label, field)
+    word = documents.require_field(operation, label, field)
     if not isinstance(word, str) or word not in allowed.split():
         choices = ", ".join(allowed.split())
         quoted = repr(word) if isinstance(word, str) and is_plain_word(word) else type_of(word)
-        raise documents.invalid(f"{label}: {field} is {quoted}; allowed: {choices}")
+        raise documents.make_invalid_error(f"{label}: {field} is {quoted}; allowed: {choices}")
     return word
 
 
@@ -105,7 +107,7 @@ _INDEPENDENT_TABLES: Final = (
 )
 _TRANSACTION_KINDS: Final = ("job", "secret", "setting", "ingress", "node", "lock")
 # For each kind, a function that returns its service, and the handler that writes one row.
-_KINDS: Final[dict[str, tuple[Callable[[Node], Resource[Any]], Function]]] = {
+_KINDS: Final[dict[str, tuple[Callable[[ApiNode], Resource[Any]], RouteHandler]]] = {
     "job": (lambda node: node.jobs, resources.put_job),
     "secret": (lambda node: node.secrets, resources.put_secret),
     "setting": (lambda node: node.settings, resources.put_setting),
@@ -117,14 +119,18 @@ _KINDS: Final[dict[str, tuple[Callable[[Node], Resource[Any]], Function]]] = {
 }
 
 
-def transact(node: Node, actor: Actor, call: Call) -> Command:
+def build_transaction(node: ApiNode, actor: Actor, call: ApiCall) -> Command:
     """Apply all operations atomically, with a single revision."""
     kinds, limit = " ".join(_TRANSACTION_KINDS), limits.TRANSACTION_OPERATIONS
-    operations = read(call, "transaction", actions="put delete expect", kinds=kinds, limit=limit)
+    operations = parse_operations(
+        call, "transaction", actions="put delete expect", kinds=kinds, limit=limit
+    )
     return Transaction([operation(_build_numbered_part(node, actor, item)) for item in operations])
 
 
-def _build_numbered_part(node: Node, actor: Actor, item: Operation) -> Command | Expectation:
+def _build_numbered_part(
+    node: ApiNode, actor: Actor, item: BatchOperation
+) -> Command | Expectation:
     """Build one part of a transaction, prefixing any error with the operation's number."""
     try:
         return _build_transaction_part(node, actor, item)
@@ -133,26 +139,28 @@ def _build_numbered_part(node: Node, actor: Actor, item: Operation) -> Command |
         raise CommandRejected(error.reason, message, hint=error.hint) from error
 
 
-def _build_transaction_part(node: Node, actor: Actor, item: Operation) -> Command | Expectation:
+def _build_transaction_part(
+    node: ApiNode, actor: Actor, item: BatchOperation
+) -> Command | Expectation:
     item.check_types()
     call = item.call
     service = node.locks if item.kind == "lock" else _KINDS[item.kind][0](node)
     if item.action != "expect" and not isinstance(service, Resource):
-        raise documents.invalid(f"a {item.kind} supports only the action expect")
+        raise documents.make_invalid_error(f"a {item.kind} supports only the action expect")
     if item.action == "put":
         return cast("Command", _KINDS[item.kind][1](node, actor, call))
     part: Command | Expectation
     if isinstance(service, Resource) and item.action == "delete":
         part = service.delete_command(item.name, expect=call.expect)
     elif call.expect is None:
-        raise documents.invalid("expect is missing")
+        raise documents.make_invalid_error("expect is missing")
     else:
         part = service.expectation(item.name, call.expect)
-    documents.fields(call, item.kind, "")
+    documents.validate_fields(call, item.kind, "")
     return part
 
 
-def get(node: Node, actor: Actor, call: Call) -> Reply:
+def read_documents(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Return the documents that the operations name, omitting those that do not exist.
 
     `next` is the number of the first operation that did not fit into this response.
@@ -160,10 +168,10 @@ def get(node: Node, actor: Actor, call: Call) -> Reply:
     encoded: list[bytes] = []
     refused: list[dict[str, Any]] = []
     consistency, remaining_bytes, next_number = call.consistency, resources.PAGE_BYTES, None
-    for item in read(
+    for item in parse_operations(
         call, "read", actions="get", kinds=" ".join(_KINDS), limit=limits.API_OPERATIONS
     ):
-        documents.fields(item.call, item.kind, "")
+        documents.validate_fields(item.call, item.kind, "")
         if remaining_bytes <= 0:
             next_number = item.number
             break
@@ -176,14 +184,14 @@ def get(node: Node, actor: Actor, call: Call) -> Reply:
                 refused.append({"operation": item.number, **_describe_rejection(error, call)})
                 continue
         else:
-            encoded.append(documents.encode_document(documents.document(resource)))
+            encoded.append(documents.encode_document(documents.serialize_resource(resource)))
             remaining_bytes -= len(encoded[-1])
         consistency = "stale"  # The first read has already confirmed that this node is up to date.
     parts = b",".join(encoded), wire.encode(refused), wire.encode(next_number)
-    return Reply(b'{"items":[%b],"refused":%b,"next":%b}' % parts, stale=call.is_stale)
+    return ApiReply(b'{"items":[%b],"refused":%b,"next":%b}' % parts, stale=call.is_stale)
 
 
-def _describe_rejection(error: HeroctlError, call: Call) -> dict[str, Any]:
+def _describe_rejection(error: HeroctlError, call: ApiCall) -> dict[str, Any]:
     """Return the problem document for a failed operation.
 
     A denial is raised instead if this node's permissions may be out of date, so that the request is
@@ -191,20 +199,24 @@ def _describe_rejection(error: HeroctlError, call: Call) -> dict[str, Any]:
     """
     if error.reason == "denied" and call.may_be_behind and not call.is_stale:
         raise error
-    return wire.problem(error)
+    return wire.build_problem_document(error)
 
 
-def check(node: Node, actor: Actor, call: Call) -> Reply:
+def check_operations(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Report which of the operations would be rejected, without writing anything.
 
     An operation may depend on what the preceding ones write.
     """
     kinds, limit = " ".join([*_KINDS, "metrics"]), limits.API_OPERATIONS
-    operations = list(read(call, "check", actions="put delete", kinds=kinds, limit=limit))
+    operations = list(
+        parse_operations(call, "check", actions="put delete", kinds=kinds, limit=limit)
+    )
     view = node.view()
     # Denied operations are rejected without reading any rows.
     allowed = [item for item in operations if _is_permitted(actor, item)]
-    dry_run = trial(view, _select_affected_rows(view, allowed), node.acl.time_ms())
+    dry_run = create_dry_run_catalogue(
+        view, _select_affected_rows(view, allowed), node.acl.time_ms()
+    )
     refused = {}
     # Ingress deletions come first, because another route may replace them in the same transaction.
     for item in sorted(
@@ -214,31 +226,31 @@ def check(node: Node, actor: Actor, call: Call) -> Reply:
             _apply_to_dry_run(dry_run, actor, item)
         except HeroctlError as error:
             refused[item.number] = _describe_rejection(error, call)
-    return Reply(
+    return ApiReply(
         {"items": [{"operation": number, **refused[number]} for number in sorted(refused)]}
     )
 
 
-def _is_permitted(actor: Actor, item: Operation) -> bool:
+def _is_permitted(actor: Actor, item: BatchOperation) -> bool:
     action = "write" if item.action == "put" else "delete"
     return actor.may(action, "acl" if item.kind in _ACL_KINDS else item.kind, str(item.name))
 
 
-def _apply_to_dry_run(dry_run: Catalogue, actor: Actor, item: Operation) -> None:
+def _apply_to_dry_run(dry_run: Catalogue, actor: Actor, item: BatchOperation) -> None:
     item.check_types()
-    put: Function = resources.append_samples
-    delete: Function = resources.delete_series
+    put: RouteHandler = resources.append_samples
+    delete: RouteHandler = resources.delete_series
     if item.kind != "metrics":
         get_service, put = _KINDS[item.kind]
-        delete = resources.deletes(get_service)
+        delete = resources.make_delete_handler(get_service)
     # These handlers use only the catalogue of the node.
-    node = cast("Node", CatalogueParts(dry_run))
+    node = cast("ApiNode", CatalogueParts(dry_run))
     result = (put if item.action == "put" else delete)(node, actor, item.call)
-    if not isinstance(result, Reply):
+    if not isinstance(result, ApiReply):
         written(dry_run.submit(result, actor).result())
 
 
-def _select_affected_rows(view: View, operations: Sequence[Operation]) -> Iterator[Row]:
+def _select_affected_rows(view: View, operations: Sequence[BatchOperation]) -> Iterator[Row]:
     """Yield the rows that are needed to validate the operations.
 
     Ingress routes that the operations overwrite are left out, because two routes may swap places.
@@ -268,7 +280,7 @@ def _select_affected_rows(view: View, operations: Sequence[Operation]) -> Iterat
                 yield table, key, row
 
 
-def trial(view: View, rows: Iterable[Row], time_ms: int) -> Catalogue:
+def create_dry_run_catalogue(view: View, rows: Iterable[Row], time_ms: int) -> Catalogue:
     """Return a temporary catalogue that contains only `rows` and has the time `time_ms`.
 
     It encrypts secrets with a key of its own, so it does not need the cluster's key and cannot

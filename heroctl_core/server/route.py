@@ -11,15 +11,15 @@ from ..catalogue.access_control.authorization import Actor
 from ..errors import CommandRejected, UsageError
 from ..state.commands import Command
 from . import schemas
-from .node_interface import Node
+from .node_interface import ApiNode
 from .schemas import Schema
 from .validation import Validator, compile_schema
-from .wire import Call, Reply
+from .wire import ApiCall, ApiReply
 
-Function = Callable[[Node, Actor, Call], Reply | Command]
+RouteHandler = Callable[[ApiNode, Actor, ApiCall], ApiReply | Command]
 
 
-class Stream(Enum):
+class StreamRoute(Enum):
     """The streaming routes, which are implemented in http/. Each value is an OpenAPI summary."""
 
     WATCH = "Stream changes as server-sent events, from a cursor or from now on."
@@ -50,15 +50,15 @@ class Route:
 
     method: str
     path: str
-    function: Function | Stream
-    is_open: bool = False
-    is_quick: bool = False
+    handler: RouteHandler | StreamRoute
+    is_public: bool = False
+    is_nonblocking: bool = False
     is_scrape: bool = False
     is_conditional: bool = False
-    is_once: bool = False
+    is_idempotent: bool = False
     query: str = ""
     body: Schema = field(default_factory=lambda: schemas.ANY)
-    answer: Schema = field(default_factory=lambda: schemas.ANY)
+    response: Schema = field(default_factory=lambda: schemas.ANY)
     _validator: Validator | None = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -78,7 +78,7 @@ class Route:
     def headers(self) -> tuple[str, ...]:
         """The names of the request headers that the route supports, besides Authorization."""
         conditions = ("If-Match", "If-None-Match") if self.is_conditional else ()
-        return (*conditions, "Idempotency-Key") if self.is_once else conditions
+        return (*conditions, "Idempotency-Key") if self.is_idempotent else conditions
 
     def check_body(self, body: object, name: str | None) -> None:
         """Raise CommandRejected if the type of a value in the body does not match its schema."""
@@ -99,9 +99,9 @@ class Route:
     @property
     def summary(self) -> str:
         """The description of the route for OpenAPI, taken from the handler's docstring."""
-        if isinstance(self.function, Stream):
-            return self.function.value
-        return " ".join((self.function.__doc__ or "").split())
+        if isinstance(self.handler, StreamRoute):
+            return self.handler.value
+        return " ".join((self.handler.__doc__ or "").split())
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,10 +132,10 @@ class Router:
             name, _, pattern = parameter.removesuffix("}").partition(":")
             path = self._paths.setdefault(start, _PathRoutes(name, bool(pattern)))
             path.routes[route.method] = route
-            if route.method == "GET" and not isinstance(route.function, Stream):
+            if route.method == "GET" and not isinstance(route.handler, StreamRoute):
                 path.routes["HEAD"] = route  # The response is sent without its body.
 
-    def find(self, method: str, raw_path: str) -> tuple[Route, dict[str, str]]:
+    def find_route(self, method: str, raw_path: str) -> tuple[Route, dict[str, str]]:
         """Return the route for a method and an undecoded path, and the path's parameters.
 
         Raises:
@@ -148,11 +148,11 @@ class Router:
             return route, names
         error = CommandRejected("not_found", f"no route {method} {_decode_path(raw_path)}")
         if path.routes:
-            error.hint = f"allowed: {self.allowed(raw_path)}"
+            error.hint = f"allowed: {self.format_allowed_methods(raw_path)}"
             error.http_status = 405
         raise error
 
-    def allowed(self, raw_path: str) -> str:
+    def format_allowed_methods(self, raw_path: str) -> str:
         """Return the methods that a path supports, formatted for the Allow header."""
         return ", ".join(sorted(self._match_path(raw_path)[0].routes))
 

@@ -1,6 +1,6 @@
 """The API's route table, which is independent of any HTTP library.
 
-Each handler takes the node, the actor and the call. It returns a Reply or a Command that is then
+Each handler takes the node, the actor and the call. It returns a reply or a command that is then
 proposed for the actor, or raises a HeroctlError. The node's services check the permissions.
 """
 
@@ -33,31 +33,36 @@ from . import (
     schemas,
     tasks,
 )
-from .metrics import backup_samples, process_facts, restore_test_samples, task_samples
-from .node_interface import Node
-from .restores import options_of, restore_stored
-from .route import Function, Route, Stream
+from .metrics import (
+    collect_backup_metrics,
+    collect_process_metrics,
+    collect_restore_test_metrics,
+    collect_task_metrics,
+)
+from .node_interface import ApiNode
+from .restores import parse_restore_options, restore_stored_backup
+from .route import Route, RouteHandler, StreamRoute
 from .status import STALLED_AFTER_S
-from .wire import Call, Reply, encode, summary
+from .wire import ApiCall, ApiReply, encode, summarize_snapshot
 
 if TYPE_CHECKING:
     from ..backup.save import Snapshot
 
 
-def status(node: Node, actor: Actor, _: Call) -> Reply:
+def get_status(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
     """Return the status of the cluster as this node sees it."""
-    return Reply(node.status().to_json(actor))
+    return ApiReply(node.status().to_json(actor))
 
 
-def livez(node: Node, _: Actor, __: Call) -> Reply:
+def check_liveness(node: ApiNode, _: Actor, __: ApiCall) -> ApiReply:
     """Check that this node's Raft thread is running (liveness probe)."""
     age_s = node.status().raft.tick_age_s
     if age_s > STALLED_AFTER_S:
         raise NodeFault(f"the Raft thread has been blocked for {age_s:.1f} s")
-    return Reply({"status": "ok"})
+    return ApiReply({"status": "ok"})
 
 
-def readyz(node: Node, _: Actor, __: Call) -> Reply:
+def check_readiness(node: ApiNode, _: Actor, __: ApiCall) -> ApiReply:
     """Check that this node accepts writes (readiness probe)."""
     node_status = node.status()
     if node_status.mode is Mode.STARTING:
@@ -66,15 +71,15 @@ def readyz(node: Node, _: Actor, __: Call) -> Reply:
         raise ReadOnly(f"mode is {node_status.mode}")
     if not node_status.is_ready:
         raise NotApplied(node_status.stall or "no leader is known")
-    return Reply({"status": "ok", "mode": str(node_status.mode)})
+    return ApiReply({"status": "ok", "mode": str(node_status.mode)})
 
 
-def prometheus(node: Node, _: Actor, __: Call) -> Reply:
+def get_node_metrics(node: ApiNode, _: Actor, __: ApiCall) -> ApiReply:
     """Return the node's own metrics in the Prometheus text format."""
     return _render_metrics(node, OPERATOR)
 
 
-def _get_node_metrics_with_token(node: Node, actor: Actor, _: Call) -> Reply:
+def _get_node_metrics_with_token(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
     if actor.name == ANONYMOUS:
         error = CommandRejected(
             "denied", "no token was given, and api.metrics_require_token is set"
@@ -86,42 +91,44 @@ def _get_node_metrics_with_token(node: Node, actor: Actor, _: Call) -> Reply:
 
 def require_token_for_metrics(route: Route) -> Route:
     """Return the route as it is served with `api.metrics_require_token`."""
-    if route.function is not prometheus:
+    if route.handler is not get_node_metrics:
         return route
-    return replace(route, function=_get_node_metrics_with_token, is_open=False)
+    return replace(route, handler=_get_node_metrics_with_token, is_public=False)
 
 
-def _render_metrics(node: Node, actor: Actor) -> Reply:
+def _render_metrics(node: ApiNode, actor: Actor) -> ApiReply:
     node_status, now_ms = node.status(), SystemClock().time_ms()
     locations = places_in_use(
         node_status.destinations, (member.name for member in node_status.raft.members)
     )
-    extra_metrics = metrics.collect(
+    extra_metrics = metrics.run_collectors(
         {
-            "process": process_facts,
-            "backups": lambda: backup_samples(
+            "process": collect_process_metrics,
+            "backups": lambda: collect_backup_metrics(
                 within_reach(node.backups.archives(), locations), node_status.destinations, now_ms
             ),
-            "restore_tests": lambda: restore_test_samples(node.backups.restore_tests(), now_ms),
-            "tasks": lambda: task_samples(node.tasks.here()),
+            "restore_tests": lambda: collect_restore_test_metrics(
+                node.backups.restore_tests(), now_ms
+            ),
+            "tasks": lambda: collect_task_metrics(node.tasks.here()),
         }
     )
-    text = metrics.exposition(node_status, extra_metrics, actor)
-    return Reply(text.encode(), content_type=metrics.CONTENT_TYPE)
+    text = metrics.render_exposition(node_status, extra_metrics, actor)
+    return ApiReply(text.encode(), content_type=metrics.CONTENT_TYPE)
 
 
 def save_snapshot(
-    node: Node, actor: Actor, call: Call, directory: Path
+    node: ApiNode, actor: Actor, call: ApiCall, directory: Path
 ) -> tuple[Path, Snapshot, dict[str, Any]]:
     """Save a verified archive in `directory` and return its path, details and summary.
 
     With the `upload` flag, the archive also becomes a backup. The summary's `run` is then the name
     of the backup run, or None if there is no quorum to record it.
     """
-    path, encrypted = directory / "snapshot", not call.flag("unencrypted")
-    if not call.flag("upload"):
+    path, encrypted = directory / "snapshot", not call.parse_flag("unencrypted")
+    if not call.parse_flag("upload"):
         saved = node.snapshot.save(path, encrypted=encrypted, actor=actor)
-        return path, saved, summary(saved)
+        return path, saved, summarize_snapshot(saved)
     if not encrypted:
         raise UsageError("an unencrypted snapshot cannot be uploaded to backup destinations")
     node.planned.check(actor)
@@ -130,44 +137,50 @@ def save_snapshot(
         run = node.planned.take(path, saved.warning, actor=actor).name
     except NotApplied:
         run = None
-    return path, saved, {**summary(saved), "run": run}
+    return path, saved, {**summarize_snapshot(saved), "run": run}
 
 
-def restore(
-    node: Node, actor: Actor, call: Call, archive: Path, *, file_key: bytes | None = None
-) -> Reply:
+def force_bootstrap(
+    node: ApiNode, actor: Actor, call: ApiCall, archive: Path, *, file_key: bytes | None = None
+) -> ApiReply:
     """Force a bootstrap from `archive`, or preview it with `dry_run`, and return the report."""
-    options = options_of(actor, call, file_key)
-    return Reply(node.lifecycle.force_bootstrap(archive, options).to_json())
+    options = parse_restore_options(actor, call, file_key)
+    return ApiReply(node.lifecycle.force_bootstrap(archive, options).to_json())
 
 
 def restore_online(
-    node: Node, actor: Actor, call: Call, archive: Path, *, file_key: bytes | None = None
-) -> Reply:
+    node: ApiNode, actor: Actor, call: ApiCall, archive: Path, *, file_key: bytes | None = None
+) -> ApiReply:
     """Restore `archive` into the running cluster, or preview it, and return the report."""
-    options = options_of(actor, call, file_key)
-    return Reply(node.lifecycle.restore_online(archive, options, actor).to_json())
+    options = parse_restore_options(actor, call, file_key)
+    return ApiReply(node.lifecycle.restore_online(archive, options, actor).to_json())
 
 
-def description(_: Node, __: Actor, ___: Call) -> Reply:
+def get_openapi_document(_: ApiNode, __: Actor, ___: ApiCall) -> ApiReply:
     """Return this OpenAPI document."""
-    return Reply(_encode_openapi_document())
+    return ApiReply(_encode_openapi_document())
 
 
 @cache
 def _encode_openapi_document() -> bytes:
-    return encode(openapi.document(ROUTES))
+    return encode(openapi.build_openapi_document(ROUTES))
 
 
 def _build_resource_routes(
-    kind: str, path: str, get_service: Callable[[Node], Resource[Any]], put: Function
+    kind: str, path: str, get_service: Callable[[ApiNode], Resource[Any]], put: RouteHandler
 ) -> tuple[Route, ...]:
     """Return the list, get, put and delete routes for a kind of resource."""
-    item_path, document_schema = f"{path}/{{name:.+}}", schemas.shown(kind)
+    item_path, document_schema = f"{path}/{{name:.+}}", schemas.make_read_schema(kind)
     written = schemas.PUT_TOKEN if kind == "token" else schemas.WRITTEN
     is_nonblocking = kind in _NONBLOCKING_KINDS
-    delete = resources.drops(get_service) if is_nonblocking else resources.deletes(get_service)
-    write_route = partial(Route, is_conditional=True, is_once=True, is_quick=is_nonblocking)
+    delete = (
+        resources.make_nonblocking_delete_handler(get_service)
+        if is_nonblocking
+        else resources.make_delete_handler(get_service)
+    )
+    write_route = partial(
+        Route, is_conditional=True, is_idempotent=True, is_nonblocking=is_nonblocking
+    )
     list_query = "prefix limit after consistency" + (
         " label.KEY selector" if kind in _LABELLED_KINDS else ""
     )
@@ -177,29 +190,32 @@ def _build_resource_routes(
         Route(
             "GET",
             path,
-            resources.lists(kind, get_service),
+            resources.make_list_handler(kind, get_service),
             query=list_query,
-            answer=schemas.page(document_schema),
+            response=schemas.make_page_response(document_schema),
         ),
         Route(
             "GET",
             item_path,
-            resources.gets(get_service),
+            resources.make_get_handler(get_service),
             query="consistency",
-            answer=document_schema,
+            response=document_schema,
         ),
-        write_route("PUT", item_path, put, body=schemas.DOCUMENTS[kind], answer=written),
-        write_route("DELETE", item_path, delete, answer=schemas.WRITTEN),
+        write_route("PUT", item_path, put, body=schemas.DOCUMENTS[kind], response=written),
+        write_route("DELETE", item_path, delete, response=schemas.WRITTEN),
     )
 
 
 def _build_versioned_routes(
-    kind: str, path: str, get_service: Callable[[Node], Versioned[Any]], put: Function
+    kind: str, path: str, get_service: Callable[[ApiNode], Versioned[Any]], put: RouteHandler
 ) -> tuple[Route, ...]:
     """Return the standard routes of a resource plus its history and revert routes."""
     list_route, _, *writes = _build_resource_routes(kind, path, get_service, put)
-    name_parameter, document_schema = "{name:.+}", schemas.shown(kind)
-    get, list_versions = resources.gets_version(get_service), history.history(kind, get_service)
+    name_parameter, document_schema = "{name:.+}", schemas.make_read_schema(kind)
+    get, list_versions = (
+        resources.make_versioned_get_handler(get_service),
+        history.make_history_handler(kind, get_service),
+    )
     return (
         list_route,
         Route(
@@ -207,7 +223,7 @@ def _build_versioned_routes(
             f"{path}/{name_parameter}",
             get,
             query="version consistency",
-            answer=document_schema,
+            response=document_schema,
         ),
         *writes,
         Route(
@@ -215,36 +231,36 @@ def _build_versioned_routes(
             f"/v1/{kind}-history/{name_parameter}",
             list_versions,
             query="consistency",
-            answer=schemas.page(document_schema),
+            response=schemas.make_page_response(document_schema),
         ),
         Route(
             "POST",
             f"/v1/{kind}-revert/{name_parameter}",
-            resources.reverts(get_service),
+            resources.make_revert_handler(get_service),
             is_conditional=True,
-            is_once=True,
+            is_idempotent=True,
             body=schemas.REVERT,
-            answer=schemas.WRITTEN,
+            response=schemas.WRITTEN,
         ),
     )
 
 
-def rotation(node: Node, actor: Actor, _: Call) -> Reply:
+def get_key_rotation(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
     """Return the progress of rotating the key that encrypts secrets."""
-    return Reply(node.rotation.progress(actor=actor).to_json())
+    return ApiReply(node.rotation.progress(actor=actor).to_json())
 
 
-def rotate(node: Node, actor: Actor, call: Call) -> Reply:
+def start_key_rotation(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Start rotating the key that encrypts secrets, or return the rotation in progress."""
-    return Reply(node.rotation.begin(request_id=call.request_id, actor=actor).to_json())
+    return ApiReply(node.rotation.begin(request_id=call.request_id, actor=actor).to_json())
 
 
 # Writes of other kinds can block: secrets wait for the keyring, and ACL writes for current rows.
 _NONBLOCKING_KINDS: Final = ("job", "setting", "ingress", "node")
 _LABELLED_KINDS: Final = ("job", "node")
 _SERIES_PATH: Final = "/v1/metrics/{name:.+}"
-_HEALTH: Final = schemas.answer(status=schemas.TEXT)
-_ALL_SERIES: Final = schemas.page(schemas.SERIES)
+_HEALTH: Final = schemas.make_response(status=schemas.TEXT)
+_ALL_SERIES: Final = schemas.make_page_response(schemas.SERIES)
 _RESTORE_QUERY: Final = (
     "confirm_cluster expect_sha256 unencrypted revoke_tokens paused archive_name without "
     "dry_run plan"
@@ -257,10 +273,10 @@ ROUTES: Final[tuple[Route, ...]] = (
         "PUT",
         "/v1/job-status/{name:.+}",
         resources.put_job_status,
-        is_quick=True,
-        is_once=True,
+        is_nonblocking=True,
+        is_idempotent=True,
         body=schemas.JOB_STATUS,
-        answer=schemas.WRITTEN,
+        response=schemas.WRITTEN,
     ),
     *_build_versioned_routes(
         "secret", "/v1/secrets", lambda node: node.secrets, resources.put_secret
@@ -284,190 +300,212 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         "PUT",
         "/v1/node-heartbeat/{name:.+}",
-        resources.heartbeat,
+        resources.record_heartbeat,
         body=schemas.HEARTBEAT,
-        answer=schemas.answer(state=schemas.TEXT),
+        response=schemas.make_response(state=schemas.TEXT),
     ),
-    Route("POST", "/v1/acl/bootstrap", resources.bootstrap, answer=schemas.MADE),
-    Route("POST", "/v1/acl/reset", resources.reset, answer=schemas.MADE),
+    Route("POST", "/v1/acl/bootstrap", resources.bootstrap_acl, response=schemas.FIRST_TOKEN),
+    Route("POST", "/v1/acl/reset", resources.reset_acl, response=schemas.FIRST_TOKEN),
     Route(
         "GET",
         "/v1/acl/can",
-        resources.can,
+        resources.check_token_permission,
         query="token action resource name consistency",
-        answer=schemas.answer(allowed=schemas.FLAG, why=schemas.TEXT),
+        response=schemas.make_response(allowed=schemas.FLAG, why=schemas.TEXT),
     ),
     Route(
         "GET",
         "/v1/acl/who",
-        resources.who,
+        resources.list_permitted_tokens,
         query="action resource name consistency",
-        answer=schemas.items(
-            schemas.answer(token=schemas.TEXT, allowed=schemas.FLAG, why=schemas.TEXT)
+        response=schemas.make_list_response(
+            schemas.make_response(token=schemas.TEXT, allowed=schemas.FLAG, why=schemas.TEXT)
         ),
     ),
-    Route("GET", "/v1/keyring", rotation, answer=schemas.ROTATION),
-    Route("POST", "/v1/keyring/rotate", rotate, is_once=True, answer=schemas.ROTATION),
+    Route("GET", "/v1/keyring", get_key_rotation, response=schemas.ROTATION),
     Route(
-        "GET", "/v1/metrics", resources.list_series, query="prefix consistency", answer=_ALL_SERIES
+        "POST",
+        "/v1/keyring/rotate",
+        start_key_rotation,
+        is_idempotent=True,
+        response=schemas.ROTATION,
+    ),
+    Route(
+        "GET",
+        "/v1/metrics",
+        resources.list_series,
+        query="prefix consistency",
+        response=_ALL_SERIES,
     ),
     Route(
         "GET",
         _SERIES_PATH,
         resources.get_samples,
         query="label.KEY selector since until step_s aggregate consistency",
-        answer=_ALL_SERIES,
+        response=_ALL_SERIES,
     ),
     Route(
         "POST",
         "/v1/metrics",
         resources.append_samples,
-        is_once=True,
+        is_idempotent=True,
         body=schemas.BATCH,
-        answer=schemas.answer(revision=schemas.COUNT, samples=schemas.COUNT),
+        response=schemas.make_response(revision=schemas.COUNT, samples=schemas.COUNT),
     ),
     Route(
         "DELETE",
         _SERIES_PATH,
         resources.delete_series,
-        is_once=True,
+        is_idempotent=True,
         query="label.KEY",
-        answer=schemas.WRITTEN,
+        response=schemas.WRITTEN,
     ),
     Route(
         "POST",
         "/v1/transaction",
-        operations.transact,
-        is_once=True,
-        body=schemas.body("operations", operations=schemas.listed(schemas.OPERATION)),
-        answer=schemas.WRITTEN,
+        operations.build_transaction,
+        is_idempotent=True,
+        body=schemas.make_request_body(
+            "operations", operations=schemas.make_array(schemas.OPERATION)
+        ),
+        response=schemas.WRITTEN,
     ),
     Route(
         "POST",
         "/v1/read",
-        operations.get,
+        operations.read_documents,
         query="consistency",
-        body=schemas.body("operations", operations=schemas.listed(schemas.NAMED)),
-        answer=schemas.answer(
-            items=schemas.listed(schemas.MAP),
-            refused=schemas.listed(schemas.REFUSAL),
-            next=schemas.optional(schemas.COUNT),
+        body=schemas.make_request_body(
+            "operations", operations=schemas.make_array(schemas.READ_OPERATION)
+        ),
+        response=schemas.make_response(
+            items=schemas.make_array(schemas.MAP),
+            refused=schemas.make_array(schemas.REFUSAL),
+            next=schemas.make_nullable(schemas.COUNT),
         ),
     ),
     Route(
         "POST",
         "/v1/check",
-        operations.check,
-        body=schemas.body("operations", operations=schemas.listed(schemas.CHECKED)),
-        answer=schemas.answer(items=schemas.listed(schemas.REFUSAL)),
+        operations.check_operations,
+        body=schemas.make_request_body(
+            "operations", operations=schemas.make_array(schemas.CHECK_OPERATION)
+        ),
+        response=schemas.make_response(items=schemas.make_array(schemas.REFUSAL)),
     ),
-    Route("GET", "/v1/watch", Stream.WATCH, query="prefix since rows", answer=schemas.EVENTS),
-    Route("GET", "/v1/snapshot", Stream.SNAPSHOT, query="unencrypted upload"),
+    Route(
+        "GET", "/v1/watch", StreamRoute.WATCH, query="prefix since rows", response=schemas.EVENTS
+    ),
+    Route("GET", "/v1/snapshot", StreamRoute.SNAPSHOT, query="unencrypted upload"),
     Route(
         "POST",
         "/v1/snapshot",
-        Stream.RESTORE_ONLINE,
+        StreamRoute.RESTORE_ONLINE,
         query=_ONLINE_RESTORE_QUERY,
-        answer=schemas.MAP,
+        response=schemas.MAP,
     ),
-    Route("POST", "/v1/drill", Stream.DRILL, is_open=True, answer=schemas.MAP),
-    Route("POST", "/v1/restore", Stream.RESTORE, query=_RESTORE_QUERY, answer=schemas.MAP),
+    Route("POST", "/v1/drill", StreamRoute.DRILL, is_public=True, response=schemas.MAP),
+    Route("POST", "/v1/restore", StreamRoute.RESTORE, query=_RESTORE_QUERY, response=schemas.MAP),
     Route(
         "POST",
         "/v1/backup/restore/{name}",
-        restore_stored,
+        restore_stored_backup,
         query=_ONLINE_RESTORE_QUERY.replace(" archive_name", ""),
-        answer=schemas.MAP,
+        response=schemas.MAP,
     ),
-    Route("GET", "/v1/status", status, answer=cluster.STATUS),
+    Route("GET", "/v1/status", get_status, response=cluster.STATUS),
     Route(
         "GET",
         "/v1/audit",
-        cluster.audit_records,
+        cluster.list_audit_records,
         query="after limit rights contains consistency",
-        answer=schemas.items(cluster.AUDIT_RECORD),
+        response=schemas.make_list_response(cluster.AUDIT_RECORD),
     ),
     Route(
         "GET",
         "/v1/audit/authors",
-        history.authors,
+        history.get_revision_authors,
         query="revisions",
-        answer=schemas.answer(authors=schemas.TEXTS),
+        response=schemas.make_response(authors=schemas.TEXT_MAP),
     ),
     Route(
         "GET",
         "/v1/audit/chain",
-        cluster.audit_chain,
+        cluster.get_audit_chain,
         query="consistency",
-        answer=schemas.answer(chain=schemas.TEXT),
+        response=schemas.make_response(chain=schemas.TEXT),
     ),
     Route(
         "GET",
         "/v1/cluster/members",
-        cluster.members,
+        cluster.list_members,
         query="consistency",
-        answer=schemas.items(cluster.MEMBER),
+        response=schemas.make_list_response(cluster.MEMBER),
     ),
     Route(
         "DELETE",
         "/v1/cluster/members/{name}",
-        cluster.remove,
+        cluster.remove_member,
         query="revoke",
-        answer=schemas.answer(removed=schemas.TEXT),
+        response=schemas.make_response(removed=schemas.TEXT),
     ),
     Route(
         "POST",
         "/v1/cluster/transfer-leader",
         cluster.transfer_leader,
-        body=schemas.body(to=schemas.optional(schemas.TEXT)),
-        answer=cluster.MEMBER,
+        body=schemas.make_request_body(to=schemas.make_nullable(schemas.TEXT)),
+        response=cluster.MEMBER,
     ),
     Route(
         "POST",
         "/v1/cluster/sync-time",
         cluster.sync_time,
-        answer=schemas.answer(moved_s=schemas.NUMBER),
+        response=schemas.make_response(moved_s=schemas.NUMBER),
     ),
     Route(
         "POST",
         "/v1/cluster/join",
-        cluster.join,
-        body=schemas.body("address", address=schemas.TEXT),
-        answer=schemas.answer(joining=schemas.TEXT),
+        cluster.join_cluster,
+        body=schemas.make_request_body("address", address=schemas.TEXT),
+        response=schemas.make_response(joining=schemas.TEXT),
     ),
     Route(
         "POST",
         "/v1/cluster/resume",
-        cluster.resume,
-        body=schemas.body(others_destroyed=schemas.FLAG),
-        answer=cluster.STATUS,
+        cluster.resume_cluster,
+        body=schemas.make_request_body(others_destroyed=schemas.FLAG),
+        response=cluster.STATUS,
     ),
     Route(
         "POST",
         "/v1/cluster/yield",
-        cluster.yield_to,
-        body=schemas.body("to confirm_cluster", to=schemas.TEXT, confirm_cluster=schemas.TEXT),
-        answer=schemas.answer(done=schemas.TEXT),
+        cluster.yield_generation,
+        body=schemas.make_request_body(
+            "to confirm_cluster", to=schemas.TEXT, confirm_cluster=schemas.TEXT
+        ),
+        response=schemas.make_response(done=schemas.TEXT),
     ),
     Route(
         "POST",
         "/v1/alerts/test",
-        cluster.try_channels,
-        answer=schemas.answer(channels=schemas.listed(schemas.MAP)),
+        cluster.send_test_alerts,
+        response=schemas.make_response(channels=schemas.make_array(schemas.MAP)),
     ),
     Route(
         "POST",
         "/v1/alerts/acknowledge",
-        cluster.acknowledge,
-        body=schemas.body("name", name=schemas.TEXT, subject=schemas.optional(schemas.TEXT)),
-        answer=schemas.MAP,
+        cluster.acknowledge_alert,
+        body=schemas.make_request_body(
+            "name", name=schemas.TEXT, subject=schemas.make_nullable(schemas.TEXT)
+        ),
+        response=schemas.MAP,
     ),
     *locks.ROUTES,
     *backups.ROUTES,
     *tasks.ROUTES,
     *extensions.ROUTES,
-    Route("GET", "/v1/openapi.json", description, is_open=True, answer=schemas.MAP),
-    Route("GET", "/livez", livez, is_open=True, answer=_HEALTH),
-    Route("GET", "/readyz", readyz, is_open=True, answer=_HEALTH),
-    Route("GET", "/metrics", prometheus, is_open=True, is_scrape=True),
+    Route("GET", "/v1/openapi.json", get_openapi_document, is_public=True, response=schemas.MAP),
+    Route("GET", "/livez", check_liveness, is_public=True, response=_HEALTH),
+    Route("GET", "/readyz", check_readiness, is_public=True, response=_HEALTH),
+    Route("GET", "/metrics", get_node_metrics, is_public=True, is_scrape=True),
 )

@@ -20,37 +20,37 @@ NUMBER: Final[Schema] = {"type": "number"}
 COUNT: Final[Schema] = {"type": "integer", "minimum": 0}
 FLAG: Final[Schema] = {"type": "boolean"}
 TIME: Final[Schema] = {"type": "string", "format": "date-time"}
-SPAN: Final[Schema] = {"type": "string", "pattern": "^[0-9]{1,6}[smhd]$"}
+DURATION: Final[Schema] = {"type": "string", "pattern": "^[0-9]{1,6}[smhd]$"}
 MAP: Final[Schema] = {"type": "object"}
-TEXTS: Final[Schema] = {"type": "object", "additionalProperties": TEXT}
+TEXT_MAP: Final[Schema] = {"type": "object", "additionalProperties": TEXT}
 
 
-def titled(title: str, schema: Schema) -> Schema:
+def add_title(title: str, schema: Schema) -> Schema:
     """Return `schema` with a title, which becomes a type name in generated clients."""
     return {**schema, "title": title}
 
 
-def optional(schema: Schema) -> Schema:
+def make_nullable(schema: Schema) -> Schema:
     """Return a schema that allows either `schema` or null."""
     return {"anyOf": [schema, {"type": "null"}]}
 
 
-def listed(schema: Schema) -> Schema:
+def make_array(schema: Schema) -> Schema:
     """Return the schema of an array whose items match `schema`."""
     return {"type": "array", "items": schema}
 
 
-def items(schema: Schema) -> Schema:
+def make_list_response(schema: Schema) -> Schema:
     """Return the schema of a response that lists all items without pagination."""
-    return answer(kind=TEXT, items=listed(schema))
+    return make_response(kind=TEXT, items=make_array(schema))
 
 
-def one_of(*words: str) -> Schema:
+def make_enum(*words: str) -> Schema:
     """Return the schema of a string that must be one of `words`."""
     return {**TEXT, "const": words[0]} if len(words) == 1 else {**TEXT, "enum": [*map(str, words)]}
 
 
-def body(required: str = "", **fields: Schema) -> Schema:
+def make_request_body(required: str = "", **fields: Schema) -> Schema:
     """Return the schema of a request body that allows only `fields`.
 
     `required` is a space-separated list of the fields that must be present and not null.
@@ -63,42 +63,45 @@ def body(required: str = "", **fields: Schema) -> Schema:
     }
 
 
-def answer(**fields: Schema) -> Schema:
+def make_response(**fields: Schema) -> Schema:
     """Return the schema of a response that has all `fields`. Later releases may add more."""
     return {"type": "object", "properties": fields, "required": list(fields)}
 
 
 def _make_write_schema(kind: str, required: str = "", **fields: Schema) -> Schema:
     """Return the schema for writing a document. It allows `meta`, so reads can be written back."""
-    written = body(required, kind=one_of(kind), name=NAME, meta=ANY, **fields)
-    return titled(f"{kind.title()}Document", written)
+    written = make_request_body(required, kind=make_enum(kind), name=NAME, meta=ANY, **fields)
+    return add_title(f"{kind.title()}Document", written)
 
 
-_RULE: Final = titled(
+_RULE: Final = add_title(
     "Rule",
-    body(
+    make_request_body(
         "resource name actions",
         resource=TEXT,
         name=TEXT,
-        actions=listed(TEXT),
-        effect=one_of("allow", "deny"),
+        actions=make_array(TEXT),
+        effect=make_enum("allow", "deny"),
     ),
 )
 
 # The schema for writing each kind of document.
 DOCUMENTS: Final[Mapping[str, Schema]] = {
-    "job": _make_write_schema("job", "spec", spec=MAP, labels=optional(TEXTS)),
+    "job": _make_write_schema("job", "spec", spec=MAP, labels=make_nullable(TEXT_MAP)),
     "secret": _make_write_schema(
-        "secret", value=optional(TEXT), value_base64=optional(TEXT), metadata=optional(TEXTS)
+        "secret",
+        value=make_nullable(TEXT),
+        value_base64=make_nullable(TEXT),
+        metadata=make_nullable(TEXT_MAP),
     ),
     "setting": _make_write_schema("setting", "value", value=ANY),
-    "policy": _make_write_schema("policy", "rules", rules=listed(_RULE)),
-    "role": _make_write_schema("role", "policies", policies=listed(TEXT)),
+    "policy": _make_write_schema("policy", "rules", rules=make_array(_RULE)),
+    "role": _make_write_schema("role", "policies", policies=make_array(TEXT)),
     "token": _make_write_schema(
         "token",
-        policies=optional(listed(TEXT)),
-        roles=optional(listed(TEXT)),
-        expires=optional({"anyOf": [TIME, SPAN, {"type": "integer"}]}),
+        policies=make_nullable(make_array(TEXT)),
+        roles=make_nullable(make_array(TEXT)),
+        expires=make_nullable({"anyOf": [TIME, DURATION, {"type": "integer"}]}),
         accessor=ANY,
     ),
     "ingress": _make_write_schema(
@@ -111,33 +114,42 @@ DOCUMENTS: Final[Mapping[str, Schema]] = {
         tls=FLAG,
     ),
     "node": _make_write_schema(
-        "node", "address", address=TEXT, labels=optional(TEXTS), resources=optional(MAP)
+        "node",
+        "address",
+        address=TEXT,
+        labels=make_nullable(TEXT_MAP),
+        resources=make_nullable(MAP),
     ),
 }
-JOB_STATUS: Final = body("status", kind=one_of("job status"), name=NAME, meta=ANY, status=MAP)
-REVERT: Final = titled(
-    "Revert", body(kind=one_of("revert"), name=NAME, meta=ANY, version=optional(COUNT))
+JOB_STATUS: Final = make_request_body(
+    "status", kind=make_enum("job status"), name=NAME, meta=ANY, status=MAP
 )
-HEARTBEAT: Final = body(kind=one_of("heartbeat"), name=NAME, meta=ANY, ttl_s=optional(COUNT))
-_SAMPLES: Final = listed(
+REVERT: Final = add_title(
+    "Revert",
+    make_request_body(kind=make_enum("revert"), name=NAME, meta=ANY, version=make_nullable(COUNT)),
+)
+HEARTBEAT: Final = make_request_body(
+    kind=make_enum("heartbeat"), name=NAME, meta=ANY, ttl_s=make_nullable(COUNT)
+)
+_SAMPLES: Final = make_array(
     # Each sample is [time, value].
-    {**listed({"type": ["string", "number"]}), "minItems": 2, "maxItems": 2}
+    {**make_array({"type": ["string", "number"]}), "minItems": 2, "maxItems": 2}
 )
-METRICS: Final = titled(
+METRICS: Final = add_title(
     "MetricsDocument",
-    body(
+    make_request_body(
         "series",
-        kind=one_of("metrics"),
+        kind=make_enum("metrics"),
         series=NAME,
         meta=ANY,
-        labels=optional(TEXTS),
-        samples=optional(_SAMPLES),
-        start=optional({"anyOf": [TIME, {"type": "integer"}]}),
-        step_s=optional(NUMBER),
-        values=optional(listed(NUMBER)),
+        labels=make_nullable(TEXT_MAP),
+        samples=make_nullable(_SAMPLES),
+        start=make_nullable({"anyOf": [TIME, {"type": "integer"}]}),
+        step_s=make_nullable(NUMBER),
+        values=make_nullable(make_array(NUMBER)),
     ),
 )
-BATCH: Final[Schema] = {"anyOf": [METRICS, listed(METRICS)]}
+BATCH: Final[Schema] = {"anyOf": [METRICS, make_array(METRICS)]}
 
 
 def _make_operation_schema(name: str, actions: str, *kinds: str, **extra_fields: Schema) -> Schema:
@@ -148,19 +160,19 @@ def _make_operation_schema(name: str, actions: str, *kinds: str, **extra_fields:
 
     def build_alternative(document: Schema) -> Schema:
         key = "series" if "series" in document["properties"] else "name"
-        fields = {"action": one_of(*actions.split()), **document["properties"], **extra_fields}
+        fields = {"action": make_enum(*actions.split()), **document["properties"], **extra_fields}
         schema = {"type": "object", "properties": fields, "required": ["action", "kind", key]}
-        return titled(document["title"].replace("Document", name), schema)
+        return add_title(document["title"].replace("Document", name), schema)
 
     return {"anyOf": [build_alternative(DOCUMENTS.get(kind, METRICS)) for kind in kinds]}
 
 
-_LOCK_OPERATION: Final = titled(
+_LOCK_OPERATION: Final = add_title(
     "LockOperation",
-    body(
+    make_request_body(
         "action kind name expect",
-        action=one_of("expect"),
-        kind=one_of("lock"),
+        action=make_enum("expect"),
+        kind=make_enum("lock"),
         name=NAME,
         expect={**COUNT, "description": "the fencing token of the lock"},
     ),
@@ -169,15 +181,17 @@ _WRITE_OPERATION: Final = _make_operation_schema(
     "Operation",
     "put delete expect",
     *("job", "secret", "setting", "ingress", "node"),
-    expect=optional(COUNT),
+    expect=make_nullable(COUNT),
 )
 OPERATION: Final = {"anyOf": [*_WRITE_OPERATION["anyOf"], _LOCK_OPERATION]}
-CHECKED: Final = _make_operation_schema(
-    "Check", "put delete", *DOCUMENTS, "metrics", expect=optional(COUNT)
+CHECK_OPERATION: Final = _make_operation_schema(
+    "Check", "put delete", *DOCUMENTS, "metrics", expect=make_nullable(COUNT)
 )
-NAMED: Final = titled(
+READ_OPERATION: Final = add_title(
     "Named",
-    body("action kind name", action=one_of("get"), kind=one_of(*DOCUMENTS), name=NAME),
+    make_request_body(
+        "action kind name", action=make_enum("get"), kind=make_enum(*DOCUMENTS), name=NAME
+    ),
 )
 
 
@@ -187,13 +201,15 @@ def _add_optional_fields(schema: Schema, **extra_fields: Schema) -> Schema:
 
 
 # Response schemas.
-WRITTEN: Final = titled("Written", answer(revision=COUNT))
-MADE: Final = titled("FirstToken", answer(revision=COUNT, accessor=TEXT, token=TEXT))
-PUT_TOKEN: Final = titled(
-    "TokenWritten", _add_optional_fields(answer(revision=COUNT, accessor=TEXT), token=TEXT)
+WRITTEN: Final = add_title("Written", make_response(revision=COUNT))
+FIRST_TOKEN: Final = add_title(
+    "FirstToken", make_response(revision=COUNT, accessor=TEXT, token=TEXT)
+)
+PUT_TOKEN: Final = add_title(
+    "TokenWritten", _add_optional_fields(make_response(revision=COUNT, accessor=TEXT), token=TEXT)
 )
 META: Final = _add_optional_fields(
-    titled("Meta", answer(revision=COUNT)),
+    add_title("Meta", make_response(revision=COUNT)),
     version=COUNT,
     status=MAP,
     state=TEXT,
@@ -212,45 +228,49 @@ EVENTS: Final = {
     "An `end` event carries a problem document. `prefix` is a collection followed by a name "
     "prefix, such as jobs/web.",
 }
-ROTATION: Final = titled("KeyRotation", answer(secrets=COUNT, left=COUNT, done=FLAG))
+ROTATION: Final = add_title("KeyRotation", make_response(secrets=COUNT, left=COUNT, done=FLAG))
 SERIES: Final = _add_optional_fields(
-    titled("Series", answer(kind=one_of("metrics"), series=NAME, labels=TEXTS, meta=MAP)),
+    add_title(
+        "Series", make_response(kind=make_enum("metrics"), series=NAME, labels=TEXT_MAP, meta=MAP)
+    ),
     samples=_SAMPLES,
 )
 PROBLEM: Final = {
     "title": "Problem",
     **_add_optional_fields(
-        answer(type=TEXT, title=TEXT, status=COUNT, detail=TEXT, reason=TEXT, exit_code=COUNT),
+        make_response(
+            type=TEXT, title=TEXT, status=COUNT, detail=TEXT, reason=TEXT, exit_code=COUNT
+        ),
         hint=TEXT,
     ),
     "description": "RFC 9457. `reason` and `exit_code` are for programs; `hint` suggests a fix.",
 }
-REFUSAL: Final = titled(
+REFUSAL: Final = add_title(
     "Refusal",
     {
-        **answer(operation=COUNT, reason=TEXT, detail=TEXT),
+        **make_response(operation=COUNT, reason=TEXT, detail=TEXT),
         "description": "The error of one operation",
     },
 )
 
 
-def shown(kind: str) -> Schema:
+def make_read_schema(kind: str) -> Schema:
     """Return the schema of a document as it is read, including its `meta` field."""
     fields, required = (DOCUMENTS[kind][part] for part in ("properties", "required"))
     always = ["kind", "name", "meta", *required]
     schema = {"type": "object", "properties": {**fields, "meta": META}, "required": always}
-    return titled(kind.title(), schema)
+    return add_title(kind.title(), schema)
 
 
-def page(item: Schema) -> Schema:
+def make_page_response(item: Schema) -> Schema:
     """Return the schema of one page of a list. `next` is the `after` value for the next page."""
     schema = _add_optional_fields(
-        answer(kind=TEXT, items=listed(item), next=optional(TEXT)), total=COUNT
+        make_response(kind=TEXT, items=make_array(item), next=make_nullable(TEXT)), total=COUNT
     )
-    return titled(f"{item['title']}Page", schema) if "title" in item else schema
+    return add_title(f"{item['title']}Page", schema) if "title" in item else schema
 
 
-_SWITCH: Final = titled("Switch", one_of("0", "1"))
+_SWITCH: Final = add_title("Switch", make_enum("0", "1"))
 
 # The description and schema of each query parameter.
 QUERY: Final[Mapping[str, tuple[str, Schema]]] = {
@@ -271,7 +291,7 @@ QUERY: Final[Mapping[str, tuple[str, Schema]]] = {
     "confirm_cluster": ("the cluster whose state is replaced, as a confirmation", TEXT),
     "consistency": (
         "stale: read this node's local state, which also works without a quorum",
-        titled("Consistency", one_of("linearizable", "stale")),
+        add_title("Consistency", make_enum("linearizable", "stale")),
     ),
     "contains": ("only records whose actor, action or result contains this text", TEXT),
     "dest": ("the name of a backup destination; the default is all destinations", TEXT),
@@ -281,7 +301,7 @@ QUERY: Final[Mapping[str, tuple[str, Schema]]] = {
     "key": ("the key of a single row to return", TEXT),
     "label.KEY": (  # In OpenAPI, each property of an object is a separate parameter.
         "only resources with this label; use one parameter per label, such as label.team=shop",
-        {**TEXTS, "propertyNames": {"pattern": r"^label\.."}},
+        {**TEXT_MAP, "propertyNames": {"pattern": r"^label\.."}},
     ),
     "lease": ("the id of the lease that holds the lock", TEXT),
     "lacks_copies": ("1: only jobs whose status has fewer `running` than `replicas`", _SWITCH),

@@ -227,7 +227,7 @@ class Status:
                 *([_PAUSED_WARNING] if self.is_paused else ()),
                 *filter(None, [self.stall]),
                 *self.process_warnings,
-                *member_warnings(raft, actor),
+                *get_member_warnings(raft, actor),
                 *_filter_warnings(self.tls.warnings if self.tls else (), "operator", actor),
                 *_filter_warnings(self.exposed, "acl", actor, ANONYMOUS),
                 *_filter_warnings(self.backup, "backup", actor),
@@ -251,7 +251,7 @@ class Status:
         return {**lag, "text": text, "destinations": visible}
 
 
-def member_warnings(raft: RaftStatus, actor: Actor) -> list[str]:
+def get_member_warnings(raft: RaftStatus, actor: Actor) -> list[str]:
     """Return the warnings about Raft and other members, which can contain addresses."""
     return _filter_warnings(raft.warnings, "operator", actor)
 

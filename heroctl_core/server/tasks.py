@@ -11,46 +11,46 @@ from ..catalogue.access_control.authorization import Actor
 from ..tasks.records import kept
 from ..values.tasks import TaskRun, TaskRunState
 from . import documents, resources, schemas
-from .node_interface import Node
+from .node_interface import ApiNode
 from .route import Route
-from .wire import Call, Reply
+from .wire import ApiCall, ApiReply
 
 _DUE_MS_MAX: Final = 253_402_300_799_999  # The end of the year 9999.
 
 
-def run(node: Node, actor: Actor, call: Call) -> Reply:
+def request_task_run(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Request a manual run of a task, which starts as soon as a process can run it."""
     run = node.tasks.run(call.names["name"], request_id=call.request_id, actor=actor)
-    return Reply(run.to_json())
+    return ApiReply(run.to_json())
 
 
-def pause(node: Node, actor: Actor, call: Call) -> Reply:
+def set_task_paused(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Pause or resume the scheduled runs of a task."""
-    body = documents.fields(call, "pause", "paused")
-    is_paused = documents.required(body, "pause", "paused")
+    body = documents.validate_fields(call, "pause", "paused")
+    is_paused = documents.require_field(body, "pause", "paused")
     (node.tasks.pause if is_paused else node.tasks.resume)(call.names["name"], actor=actor)
-    return Reply({"paused": is_paused})
+    return ApiReply({"paused": is_paused})
 
 
-def claim(node: Node, actor: Actor, call: Call) -> Reply:
+def claim_task_run(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Claim the due run for the holder of the task's lock. `run` is null if none is due."""
     from ..tasks.scheduling import Holder, plan_of  # Imported late because it loads croniter.
 
-    body = documents.fields(call, "claim", "cron zone late_s on_lost runner fence")
+    body = documents.validate_fields(call, "claim", "cron zone late_s on_lost runner fence")
     plan = plan_of(*(body.get(field) for field in ("cron", "zone", "late_s", "on_lost")))
-    runner, fence = (documents.required(body, "claim", field) for field in ("runner", "fence"))
+    runner, fence = (documents.require_field(body, "claim", field) for field in ("runner", "fence"))
     if fence < 1:
-        raise documents.invalid("claim: fence must be the revision of the lock")
+        raise documents.make_invalid_error("claim: fence must be the revision of the lock")
     claimed = node.tasks.claim(call.names["name"], plan, Holder(runner, fence), actor=actor)
-    return Reply({"run": None if claimed is None else kept(claimed)})
+    return ApiReply({"run": None if claimed is None else kept(claimed)})
 
 
-def end(node: Node, actor: Actor, call: Call) -> Reply:
+def finish_task_run(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Record the result of a claimed run: `done`, or `failed` with an error."""
-    body = documents.fields(call, "end", "due_ms attempt fence state error")
+    body = documents.validate_fields(call, "end", "due_ms attempt fence state error")
     state, error = body.get("state"), body.get("error")
     if state not in (TaskRunState.DONE, TaskRunState.FAILED):
-        raise documents.invalid("end: state must be done or failed")
+        raise documents.make_invalid_error("end: state must be done or failed")
     match body:
         # The run may be added to a restored record, where an unreadable value would remain.
         case {"due_ms": int(due_ms), "attempt": int(attempt), "fence": int(fence)} if (
@@ -58,106 +58,108 @@ def end(node: Node, actor: Actor, call: Call) -> Reply:
         ):
             run = TaskRun(due_ms, due_ms, due_ms, attempt=attempt, fence=fence)
         case _:
-            raise documents.invalid(
+            raise documents.make_invalid_error(
                 "end: due_ms, attempt and fence must be those of the claimed run"
             )
     node.tasks.note_end(call.names["name"], run, TaskRunState(state), error, actor=actor)
-    return Reply({})
+    return ApiReply({})
 
 
-_RUN: Final = schemas.titled(
+_RUN: Final = schemas.add_title(
     "TaskRun",
-    schemas.answer(
+    schemas.make_response(
         due_at=schemas.TIME,
         first_at=schemas.TIME,
         noted_at=schemas.TIME,
-        ended_at=schemas.optional(schemas.TIME),
-        state=schemas.one_of(*TaskRunState),
+        ended_at=schemas.make_nullable(schemas.TIME),
+        state=schemas.make_enum(*TaskRunState),
         runner=schemas.TEXT,
         fence=schemas.COUNT,
         attempt=schemas.COUNT,
-        by=schemas.optional(schemas.TEXT),
-        error=schemas.optional(schemas.TEXT),
+        by=schemas.make_nullable(schemas.TEXT),
+        error=schemas.make_nullable(schemas.TEXT),
     ),
 )
-_TASK: Final = schemas.titled(
+_TASK: Final = schemas.add_title(
     "Task",
-    schemas.answer(
-        kind=schemas.one_of("task"),
+    schemas.make_response(
+        kind=schemas.make_enum("task"),
         name=schemas.NAME,
         cron=schemas.TEXT,
         zone=schemas.TEXT,
-        next_at=schemas.optional(schemas.TIME),
-        done_at=schemas.optional(schemas.TIME),
-        process=schemas.optional(schemas.TEXT),
-        paused_by=schemas.optional(schemas.TEXT),
-        runs=schemas.listed(_RUN),
+        next_at=schemas.make_nullable(schemas.TIME),
+        done_at=schemas.make_nullable(schemas.TIME),
+        process=schemas.make_nullable(schemas.TEXT),
+        paused_by=schemas.make_nullable(schemas.TEXT),
+        runs=schemas.make_array(_RUN),
         meta=schemas.META,
     ),
 )
 _PLAN: Final = {
     "cron": schemas.TEXT,
     "zone": schemas.TEXT,
-    "late_s": schemas.optional(schemas.COUNT),
-    "on_lost": schemas.one_of("leave", "again"),
+    "late_s": schemas.make_nullable(schemas.COUNT),
+    "on_lost": schemas.make_enum("leave", "again"),
 }
 
 ROUTES: Final = (
     Route(
         "GET",
         "/v1/tasks",
-        resources.lists("task", lambda node: node.tasks),
+        resources.make_list_handler("task", lambda node: node.tasks),
         query="prefix limit after before consistency",
-        answer=schemas.page(_TASK),
+        response=schemas.make_page_response(_TASK),
     ),
     Route(
         "GET",
         "/v1/tasks/{name:.+}",
-        resources.gets(lambda node: node.tasks),
+        resources.make_get_handler(lambda node: node.tasks),
         query="consistency",
-        answer=_TASK,
+        response=_TASK,
     ),
     Route(
         "DELETE",
         "/v1/tasks/{name:.+}",
-        resources.deletes(lambda node: node.tasks),
+        resources.make_delete_handler(lambda node: node.tasks),
         is_conditional=True,
-        is_once=True,
-        answer=schemas.WRITTEN,
+        is_idempotent=True,
+        response=schemas.WRITTEN,
     ),
     Route(
         "POST",
         "/v1/task-run/{name:.+}",
-        run,
-        is_once=True,
-        answer=schemas.answer(due_at=schemas.TIME, state=schemas.TEXT, by=schemas.TEXT),
+        request_task_run,
+        is_idempotent=True,
+        response=schemas.make_response(due_at=schemas.TIME, state=schemas.TEXT, by=schemas.TEXT),
     ),
     Route(
         "PUT",
         "/v1/task-pause/{name:.+}",
-        pause,
-        body=schemas.body("paused", paused=schemas.FLAG),
-        answer=schemas.answer(paused=schemas.FLAG),
+        set_task_paused,
+        body=schemas.make_request_body("paused", paused=schemas.FLAG),
+        response=schemas.make_response(paused=schemas.FLAG),
     ),
     Route(
         "POST",
         "/v1/task-claim/{name:.+}",
-        claim,
-        body=schemas.body("cron runner fence", runner=schemas.TEXT, fence=schemas.COUNT, **_PLAN),
-        answer=schemas.answer(run=schemas.optional(schemas.MAP)),
+        claim_task_run,
+        body=schemas.make_request_body(
+            "cron runner fence", runner=schemas.TEXT, fence=schemas.COUNT, **_PLAN
+        ),
+        response=schemas.make_response(run=schemas.make_nullable(schemas.MAP)),
     ),
     Route(
         "POST",
         "/v1/task-end/{name:.+}",
-        end,
-        body=schemas.body(
+        finish_task_run,
+        body=schemas.make_request_body(
             "due_ms attempt fence state",
             due_ms=schemas.COUNT,
             attempt=schemas.COUNT,
             fence=schemas.COUNT,
-            state=schemas.one_of("done", "failed"),
-            error=schemas.optional(schemas.TEXT),
+            state=schemas.make_enum("done", "failed"),
+            error=schemas.make_nullable(schemas.TEXT),
         ),
-        answer=schemas.MAP,
+        response=schemas.MAP,
     ),
 )

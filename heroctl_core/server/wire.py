@@ -27,7 +27,7 @@ SNAPSHOT_TYPE: Final = "application/vnd.heroctl.snapshot"
 _ETAG: Final = re.compile(r'"?([0-9]{1,19})"?')
 
 
-class Call(NamedTuple):
+class ApiCall(NamedTuple):
     """A parsed and validated request, as passed to a route handler.
 
     Attributes:
@@ -81,14 +81,14 @@ class Call(NamedTuple):
             raise UsageError("label.KEY and selector cannot be combined; use only one of them")
         return self.labels if selector is None else selector
 
-    def flag(self, name: str) -> bool:
+    def parse_flag(self, name: str) -> bool:
         """Return whether a boolean query parameter is 1. It may also be 0 or absent."""
         value = self.query.get(name, "0")
         if value not in ("0", "1"):
             raise UsageError(f"{name} is {value!r}; allowed: 0 or 1")
         return value == "1"
 
-    def number(self, name: str, *, maximum: int) -> int | None:
+    def parse_integer(self, name: str, *, maximum: int) -> int | None:
         """Return a query parameter as an integer from 1 to `maximum`, or None if it is absent."""
         text = self.query.get(name)
         if text is None:
@@ -98,7 +98,7 @@ class Call(NamedTuple):
         return int(text)
 
 
-class Reply(NamedTuple):
+class ApiReply(NamedTuple):
     """The response that a route handler returns.
 
     `stale` means that the body comes from this node's local state. `revision` is the revision of
@@ -127,7 +127,7 @@ _STRICT_ENCODER: Final = json.JSONEncoder(
 )
 
 
-def request_id(header: str | None) -> bytes | None:
+def parse_idempotency_key(header: str | None) -> bytes | None:
     """Convert an Idempotency-Key to a request id. None lets the catalogue generate one."""
     if header is None:
         return None
@@ -137,7 +137,7 @@ def request_id(header: str | None) -> bytes | None:
     return converted
 
 
-def expectation(if_match: str | None, if_none_match: str | None) -> int | None:
+def parse_expected_revision(if_match: str | None, if_none_match: str | None) -> int | None:
     """Return the revision that a write expects: 0 for `If-None-Match: *`, or None for any.
 
     A mismatch is a conflict with status 409, as it is for a transaction or a state machine rule.
@@ -155,7 +155,7 @@ def expectation(if_match: str | None, if_none_match: str | None) -> int | None:
     return int(match[1])
 
 
-def problem(error: HeroctlError) -> dict[str, Any]:
+def build_problem_document(error: HeroctlError) -> dict[str, Any]:
     """Return the RFC 9457 problem document for an error."""
     document: dict[str, Any] = {
         "type": f"urn:heroctl:problem:{error.reason}",
@@ -170,7 +170,7 @@ def problem(error: HeroctlError) -> dict[str, Any]:
     return document
 
 
-def summary(saved: Snapshot) -> dict[str, Any]:
+def summarize_snapshot(saved: Snapshot) -> dict[str, Any]:
     """Return the snapshot details that are sent in the X-Heroctl-Snapshot header."""
     return {
         "size_bytes": saved.size_bytes,

@@ -26,7 +26,7 @@ from heroctl_core.server.routes import ROUTES
 from tests.harness.api_examples import LEASE, NAME, seed
 from tests.harness.forked import ForkedCluster
 
-DOCUMENT: dict[str, Any] = json.loads(json.dumps(openapi.document(ROUTES)))
+DOCUMENT: dict[str, Any] = json.loads(json.dumps(openapi.build_openapi_document(ROUTES)))
 SCHEMA = schemathesis.openapi.from_dict(DOCUMENT)
 ENDLESS = "/v1/watch"  # has tests of its own
 OPERATIONS = {

@@ -29,7 +29,7 @@ from heroctl_core.config.documents import read_documents, values_of
 from heroctl_core.config.model import Limits
 from heroctl_core.errors import CommandRejected, ConfigError, UsageError
 from heroctl_core.server import documents, wire
-from heroctl_core.server.route import Stream
+from heroctl_core.server.route import StreamRoute
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.extensions import Extension
 from heroctl_core.tasks.scheduling import plan_of
@@ -102,9 +102,9 @@ def check_scalars(text: str) -> None:
     """Require that the parsers of header and query values raise only their documented errors."""
     parsers: tuple[Callable[[str], object], ...] = (
         parse_marked,
-        wire.request_id,
-        lambda value: wire.expectation(value, None),
-        lambda value: documents.expiry_ms(value, 0),
+        wire.parse_idempotency_key,
+        lambda value: wire.parse_expected_revision(value, None),
+        lambda value: documents.parse_expiry_ms(value, 0),
     )
     for parse in parsers:
         with suppress(CommandRejected, UsageError):
@@ -153,7 +153,7 @@ class _Server:
     def check_reads(self) -> None:
         """Require that whatever was accepted can be listed and saved."""
         for route in ROUTES:
-            if route.method == "GET" and route.function is not Stream.WATCH:
+            if route.method == "GET" and route.handler is not StreamRoute.WATCH:
                 target = re.sub(r"\{.*\}", api_examples.NAME, route.path)
                 self.check_request(Request("GET", target, {}, b""))
 

@@ -159,10 +159,11 @@ def check_rendering(node: MemoryNode) -> None:
     values = [value for kind in kinds for value in kind.list()]
     values += node.extensions["notes"].list()
     values += [node.secrets.get(each.name) for each in node.secrets.list()]
-    rendered = [documents.document(value) for value in values]
+    rendered = [documents.serialize_resource(value) for value in values]
     for series in node.metrics.list():
         rendered += [
-            documents.series(s, with_samples=True) for s in node.metrics.get(series.series)
+            documents.serialize_series(s, with_samples=True)
+            for s in node.metrics.get(series.series)
         ]
     json.loads(wire.encode([rendered, node.status().to_json(OPERATOR)]), parse_constant=pytest.fail)
     node.backups.runs()
@@ -202,7 +203,7 @@ def check_refused_or_harmless(command: c.Command, directory: Path) -> Outcome | 
         assert 0 < len(error.message.encode()) <= 4 * limits.REJECTION_CHARACTERS
         return None
     check_replication(node, command, outcome)
-    wire.encode([documents.document(record) for record in node.audit.list()])
+    wire.encode([documents.serialize_resource(record) for record in node.audit.list()])
     if isinstance(outcome, Applied):
         check_rendering(node)
         assert violations(node.view()) == []

@@ -17,7 +17,7 @@ from heroctl_core.catalogue.backup_records import (
     places_in_use,
     within_reach,
 )
-from heroctl_core.server.metrics import backup_samples
+from heroctl_core.server.metrics import collect_backup_metrics
 
 DEPLOY = Path(__file__).resolve().parents[2] / "examples" / "deploy"
 DAY_MS = 86_400_000
@@ -156,7 +156,7 @@ def _series(
 ) -> Iterator[dict[str, str]]:
     """What a node tells on each day, as promtool reads it."""
     told = [
-        backup_samples(
+        collect_backup_metrics(
             within_reach(archives, places_in_use(destinations, ["n1"])),
             destinations,
             DAYS * DAY_MS,

@@ -101,7 +101,7 @@ def test_a_choice_moves_with_its_row(tmp_path: Path) -> None:
     (tmp_path / "node").mkdir()
     with (
         serve(tmp_path / "node") as served,
-        web.served(lambda: Client(f"unix:{served.socket}")) as link,
+        web.serve_console(lambda: Client(f"unix:{served.socket}")) as link,
         chromium() as browser,
         window(browser) as page,
     ):

@@ -12,13 +12,13 @@ from heroctl_core.client.http_client import path_of
 from heroctl_core.errors import CommandRejected
 
 from ...commands.acl import ACTIONS
-from ..cluster import Cluster
-from ..listing import Pages, find
-from ..page import Page, Request
+from ..cluster import ClusterApi
+from ..listing import Pagination, fetch_list_page
+from ..page import ConsolePage, PageRequest
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class PermissionCheck:
     """A check of whether a token may perform an action, and its result.
 
     `allowed` is None if there is no result. `why` is then empty or explains why the check failed.
@@ -32,7 +32,7 @@ class Question:
 
 
 @dataclass(frozen=True, slots=True)
-class Policy:
+class PolicyRow:
     """A policy with its rules in words and the tokens that hold it."""
 
     name: str
@@ -41,31 +41,31 @@ class Policy:
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
+class AccessPage:
     """The model of the access control page."""
 
-    question: Question
+    question: PermissionCheck
     actions: tuple[str, ...]
-    policies: tuple[Policy, ...]
-    pages: Pages
+    policies: tuple[PolicyRow, ...]
+    pages: Pagination
     sees_all: bool  # False if the user may not see every policy and token.
 
 
-def read(cluster: Cluster, request: Request) -> Page:
+def load_access_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the access control page, including the result of a submitted permission check."""
-    policies = find(cluster, request, "acl", "policies")
-    holders_by_policy = holders(
+    policies = fetch_list_page(cluster, request, "acl", "policies")
+    holders_by_policy = map_policy_holders(
         _fetch_all_acl_items(cluster, "roles"),
         _fetch_all_acl_items(cluster, "tokens"),
         request.now_ms,
     )
-    model = Access(
+    model = AccessPage(
         _run_permission_check(cluster, request),
         ACTIONS,
         tuple(
-            Policy(
+            PolicyRow(
                 policy["name"],
-                tuple(map(sentence, policy["rules"])),
+                tuple(map(describe_rule, policy["rules"])),
                 holders_by_policy.get(policy["name"], ()),
             )
             for policy in policies.items
@@ -73,10 +73,10 @@ def read(cluster: Cluster, request: Request) -> Page:
         policies.pages,
         policies.sees_all,
     )
-    return Page("Access control", "access.html", model, watch="acl/")
+    return ConsolePage("Access control", "access.html", model, watch="acl/")
 
 
-def _fetch_all_acl_items(cluster: Cluster, kind: str) -> list[Mapping[str, Any]]:
+def _fetch_all_acl_items(cluster: ClusterApi, kind: str) -> list[Mapping[str, Any]]:
     page = cluster.get(path_of("acl", kind))
     items: list[Mapping[str, Any]] = page["items"]
     while page["next"]:
@@ -85,23 +85,25 @@ def _fetch_all_acl_items(cluster: Cluster, kind: str) -> list[Mapping[str, Any]]
     return items
 
 
-def _run_permission_check(cluster: Cluster, request: Request) -> Question:
+def _run_permission_check(cluster: ClusterApi, request: PageRequest) -> PermissionCheck:
     token, action, what = (request.query.get(name, "") for name in ("token", "action", "what"))
-    unanswered = Question(token, action, what)
+    unanswered = PermissionCheck(token, action, what)
     kind, slash, name = what.partition("/")
     if not (token and action and what):
         return unanswered
     if not (kind and slash and name):
-        return Question(token, action, what, None, "enter a kind and a name, such as job/web")
+        return PermissionCheck(
+            token, action, what, None, "enter a kind and a name, such as job/web"
+        )
     query = {"token": token, "action": action, "resource": kind, "name": name}
     try:
         decision = cluster.get(path_of("acl", "can"), query)
     except CommandRejected as error:  # as for a token that does not exist
-        return Question(token, action, what, None, error.message)
-    return Question(token, action, what, decision["allowed"], decision["why"])
+        return PermissionCheck(token, action, what, None, error.message)
+    return PermissionCheck(token, action, what, decision["allowed"], decision["why"])
 
 
-def holders(
+def map_policy_holders(
     roles: Sequence[Mapping[str, Any]], tokens: Sequence[Mapping[str, Any]], now_ms: int
 ) -> dict[str, tuple[str, ...]]:
     """Map each policy to the tokens that hold it, directly or through a role."""
@@ -119,7 +121,7 @@ def holders(
     return by_policy
 
 
-def sentence(rule: Mapping[str, Any]) -> str:
+def describe_rule(rule: Mapping[str, Any]) -> str:
     """Describe a policy rule in words, such as `may read job web`."""
     verb = "must not" if rule["effect"] == "deny" else "may"
     joined = (" or " if rule["effect"] == "deny" else " and ").join(rule["actions"])

@@ -9,10 +9,10 @@ from heroctl_core import limits
 from heroctl_core.client.http_client import path_of
 
 from ...commands.audit import briefly
-from ..cluster import Cluster
-from ..formatting import link, number, query
-from ..listing import PER_PAGE, Cell, Column, Listing, Pages
-from ..page import Page, Request, State
+from ..cluster import ClusterApi
+from ..formatting import build_detail_url, build_query_string, format_number
+from ..listing import PER_PAGE, Cell, Column, ListPage, Pagination
+from ..page import ConsolePage, PageRequest, StatusBadge
 
 _KINDS_WITH_PAGE = ("job", "secret")
 _COLUMNS = (
@@ -24,61 +24,65 @@ _COLUMNS = (
 )
 
 
-def read(cluster: Cluster, request: Request) -> Page:
+def load_audit_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load one page of audit records, starting at the position in the `from` parameter."""
-    first, only = request.first, request.query.get("only", "")
+    first, only = request.first_position, request.query.get("only", "")
     search = request.query.get("q", "").strip()
     limit = min(first + PER_PAGE, limits.AUDIT_ROWS)
     parameters = {"limit": limit, "rights": only == "rights", "contains": search or None}
     records = cluster.get(path_of("audit"), parameters)["items"]
-    return Page("Audit log", "list.html", listed(records[::-1], first, search, only))
+    return ConsolePage(
+        "Audit log", "list.html", build_audit_list(records[::-1], first, search, only)
+    )
 
 
-def listed(
+def build_audit_list(
     records: Sequence[Mapping[str, Any]], first: int, search: str = "", only: str = ""
-) -> Listing:
+) -> ListPage:
     """Build the list of `records`, which are newest first, starting at position `first`."""
     visible = records[first - 1 : first - 1 + PER_PAGE]
     last = first - 1 + len(visible)
 
     def build_page_link(position: int) -> str:
-        return query(q=search, only=only, **({"from": position} if position > 1 else {}))
+        return build_query_string(
+            q=search, only=only, **({"from": position} if position > 1 else {})
+        )
 
-    return Listing(
+    return ListPage(
         "Audit log",
         "Recorded actions, newest first.",
         _COLUMNS,
-        tuple(map(cells, visible)),
+        tuple(map(build_record_cells, visible)),
         "No record matches." if search or only or first > 1 else "No records yet.",
         search,
         "Actor or action",
         "ana  or  job web",
         choices={"": "Everything", "rights": "Permissions, snapshots and restores"},
         only=only,
-        pages=Pages(
-            f"{number(first)}–{number(last)}, newest first" if visible else "",
+        pages=Pagination(
+            f"{format_number(first)}–{format_number(last)}, newest first" if visible else "",
             next=build_page_link(last + 1) if len(records) > last else "",
-            back=build_page_link(first - PER_PAGE) if first > 1 else "",
+            previous=build_page_link(first - PER_PAGE) if first > 1 else "",
         ),
     )
 
 
-def what(record: Mapping[str, Any]) -> Cell:
+def build_action_cell(record: Mapping[str, Any]) -> Cell:
     """Return the cell that describes a record's action, with a link to its job or secret."""
     actions = briefly(record["what"])
     verb, kind, name = (*actions[0].split(" ", 2), "", "")[:3] if actions else ("", "", "")
     if len(actions) > 1 or verb != "put" or kind not in _KINDS_WITH_PAGE:
         return Cell(", ".join(actions))
-    return Cell(f"{kind} {name}", f"{verb} ", link(f"{kind}s", name))
+    return Cell(f"{kind} {name}", f"{verb} ", build_detail_url(f"{kind}s", name))
 
 
-def cells(record: Mapping[str, Any]) -> tuple[Cell, ...]:
+def build_record_cells(record: Mapping[str, Any]) -> tuple[Cell, ...]:
     """Return the table cells for an audit record."""
     is_applied = record["result"] == "applied"
     return (
         Cell(at=record["time"]),
         Cell(record["actor"]),
-        what(record),
+        build_action_cell(record),
         Cell(record["source"]),
-        Cell(state=State("ok" if is_applied else "warn", record["result"])),
+        Cell(state=StatusBadge("ok" if is_applied else "warn", record["result"])),
     )

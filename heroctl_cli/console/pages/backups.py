@@ -12,53 +12,53 @@ from heroctl_core.client.http_client import path_of
 from heroctl_core.errors import UsageError
 
 from .. import copies, recovery
-from ..cluster import Cluster
-from ..facts import Fact, explain_standstill
-from ..formatting import day, moment, number
-from ..listing import Pages
-from ..page import Page, Request
-from ..restoring import Plans, Restore, restore_of
+from ..cluster import ClusterApi
+from ..facts import SummaryTile, explain_schedule_hold
+from ..formatting import format_date, format_number, format_time
+from ..listing import Pagination
+from ..page import ConsolePage, PageRequest
+from ..restoring import RestorePanel, RestorePreviewCache, build_restore_panel
 
 _PER_PAGE: Final = 14
 _RECENT_TESTS: Final = 5
-_PREVIEWS: Final = Plans()
+_PREVIEWS: Final = RestorePreviewCache()
 
 
 @dataclass(frozen=True, slots=True)
-class Backups:
+class BackupsPage:
     """The model of the backups page.
 
     `preview_url` requests the preview of the selected backup. `first` is the position of the first
     row.
     """
 
-    answer: str
-    facts: tuple[Fact, ...]
-    matrix: copies.Matrix
-    pages: Pages
+    summary: str
+    facts: tuple[SummaryTile, ...]
+    matrix: copies.BackupTable
+    pages: Pagination
     first: int
-    restore: Restore | None
+    restore: RestorePanel | None
     is_only_on_nodes: bool  # No destination has the chosen backup.
-    ask: str
-    any_second_days: int
-    year: recovery.Year | None
-    tests: tuple[recovery.Test, ...]
+    preview_url: str
+    point_in_time_days: int
+    year: recovery.RecoveryChart | None
+    tests: tuple[recovery.RestoreTestRow, ...]
 
 
-def read(cluster: Cluster, request: Request) -> Page:
+def load_backups_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the backups page, with the restore panel for the selected backup."""
     backup_status = cluster.get(path_of("backup", "status"), node_local=True)
     schedule = cluster.get(path_of("backup", "schedule"), node_local=True)
-    tests = cluster.allowed(path_of("backup", "tests"), node_local=True)
+    tests = cluster.get_if_permitted(path_of("backup", "tests"), node_local=True)
     if (preview_name := request.query.get("plan")) is not None:
-        _PREVIEWS.ask(cluster, preview_name, request.now_ms)
-    model = backups(
+        _PREVIEWS.request_preview(cluster, preview_name, request.now_ms)
+    model = build_backups_page(
         cluster.status, backup_status, schedule, tests["items"] if tests else (), request, _PREVIEWS
     )
-    return Page("Backups", "backups.html", model)
+    return ConsolePage("Backups", "backups.html", model)
 
 
-def act(cluster: Cluster, request: Request) -> None:
+def start_backup_or_test(cluster: ClusterApi, request: PageRequest) -> None:
     """Start a backup or a restore test, as the submitted form requests."""
     action = request.form.get("do")
     if action not in ("runs", "tests"):
@@ -66,35 +66,40 @@ def act(cluster: Cluster, request: Request) -> None:
     cluster.write("POST", path_of("backup", action), {})
 
 
-def backups(
+def build_backups_page(
     status: Mapping[str, Any],
     backup_status: Mapping[str, Any],
     schedule: Mapping[str, Any],
     tests: Sequence[Mapping[str, Any]],
-    request: Request,
-    previews: Plans,
-) -> Backups:
+    request: PageRequest,
+    previews: RestorePreviewCache,
+) -> BackupsPage:
     """Build the model of the backups page from the API responses."""
     now_ms, total = request.now_ms, len(backup_status["snapshots"])
     # Old backups may have been deleted in the meantime.
-    first = request.first if request.first <= total else 1
-    all_rows = copies.matrix(backup_status, 1, total).rows
-    verified = [backup for backup in all_rows if backup.can_be_chosen]
+    first = request.first_position if request.first_position <= total else 1
+    all_rows = copies.build_backup_table(backup_status, 1, total).rows
+    verified = [backup for backup in all_rows if backup.is_selectable]
     requested = request.query.get("of")
     selected = next((row for row in verified if row.name == requested), next(iter(verified), None))
-    table, name = copies.matrix(backup_status, first, _PER_PAGE), selected.name if selected else ""
-    return Backups(
+    table, name = (
+        copies.build_backup_table(backup_status, first, _PER_PAGE),
+        selected.name if selected else "",
+    )
+    return BackupsPage(
         _describe_backup_count(len(verified), total),
         _build_tiles(status, backup_status, schedule, now_ms),
         table,
         _build_pagination(first, len(table.rows), total, requested),
         first,
-        None if selected is None else restore_of(selected, tests, previews.get(name, now_ms)),
+        None
+        if selected is None
+        else build_restore_panel(selected, tests, previews.get(name, now_ms)),
         selected is not None and all(copy.tone != "ok" for copy in selected.copies[1:]),
         "?" + urlencode({"of": name, "from": first, "plan": name}),
         schedule.get("keeps", {}).get("every_second_days", 0),
-        recovery.year_of(tests, now_ms) if tests else None,
-        recovery.newest_first(tests, _RECENT_TESTS),
+        recovery.build_recovery_chart(tests, now_ms) if tests else None,
+        recovery.list_recent_tests(tests, _RECENT_TESTS),
     )
 
 
@@ -103,18 +108,22 @@ def _describe_backup_count(verified_count: int, total: int) -> str:
         return "There is no backup yet."
     if verified_count == total:
         return "Every backup has a confirmed copy."
-    return f"{number(verified_count)} of {number(total)} backups have a confirmed copy."
+    return (
+        f"{format_number(verified_count)} of {format_number(total)} backups have a confirmed copy."
+    )
 
 
-def _build_pagination(first: int, row_count: int, total: int, selected: str | None) -> Pages:
+def _build_pagination(first: int, row_count: int, total: int, selected: str | None) -> Pagination:
     def build_page_link(position: int) -> str:
         return "?" + urlencode({"from": position} | ({"of": selected} if selected else {}))
 
     last = first + row_count - 1
-    return Pages(
-        f"{number(first)}–{number(last)} of {number(total)}" if total > _PER_PAGE else "",
+    return Pagination(
+        f"{format_number(first)}–{format_number(last)} of {format_number(total)}"
+        if total > _PER_PAGE
+        else "",
         next=build_page_link(last + 1) if last < total else "",
-        back=build_page_link(max(1, first - _PER_PAGE)) if first > 1 else "",
+        previous=build_page_link(max(1, first - _PER_PAGE)) if first > 1 else "",
     )
 
 
@@ -123,7 +132,7 @@ def _build_tiles(
     backup_status: Mapping[str, Any],
     schedule: Mapping[str, Any],
     now_ms: int,
-) -> tuple[Fact, ...]:
+) -> tuple[SummaryTile, ...]:
     keys = (_summarize_backup_key(key, now_ms) for key in backup_status.get("keys", ())[:1])
     return (
         _summarize_next_backup(status, backup_status, schedule, now_ms),
@@ -138,32 +147,34 @@ def _summarize_next_backup(
     backup_status: Mapping[str, Any],
     schedule: Mapping[str, Any],
     now_ms: int,
-) -> Fact:
+) -> SummaryTile:
     if backup_status["next_run"] is None:
-        return Fact("Next backup", "None", "Automatic backups are off.", "bad")
-    if reason := explain_standstill(status):
-        return Fact("Next backup", "On hold", reason, "warn")
+        return SummaryTile("Next backup", "None", "Automatic backups are off.", "bad")
+    if reason := explain_schedule_hold(status):
+        return SummaryTile("Next backup", "On hold", reason, "warn")
     description = schedule["words"]
     note = f"{description[0].upper()}{description[1:]}."
-    return Fact("Next backup", moment(backup_status["next_run"], now_ms), note)
+    return SummaryTile("Next backup", format_time(backup_status["next_run"], now_ms), note)
 
 
-def _summarize_backup_lag(backup_status: Mapping[str, Any]) -> Fact:
+def _summarize_backup_lag(backup_status: Mapping[str, Any]) -> SummaryTile:
     """Summarize the backup lag of each destination, as `heroctl backup status` reports it."""
     if (lag := backup_status.get("exposure")) is None:
         note = "Enable backup.continuous to upload changes between backups."
-        return Fact("Changes since the last backup", "Not stored", note)
+        return SummaryTile("Changes since the last backup", "Not stored", note)
     destinations = lag["destinations"].items()
     lag_text = ", ".join(f"{name} {entry['lacks_s']:.0f} s" for name, entry in destinations)
     if problems := [
         f"{name}: {entry['problem']}" for name, entry in destinations if entry.get("problem")
     ]:
-        return Fact("Backup lag", lag_text, "; ".join(problems), "warn")
+        return SummaryTile("Backup lag", lag_text, "; ".join(problems), "warn")
     limit = " These are upper bounds; the leader has exact values." if lag.get("at_most") else ""
-    return Fact("Backup lag", lag_text, f"Changes are uploaded at a fixed interval.{limit}")
+    return SummaryTile("Backup lag", lag_text, f"Changes are uploaded at a fixed interval.{limit}")
 
 
-def _summarize_retention(backup_status: Mapping[str, Any], schedule: Mapping[str, Any]) -> Fact:
+def _summarize_retention(
+    backup_status: Mapping[str, Any], schedule: Mapping[str, Any]
+) -> SummaryTile:
     retention = schedule.get("keeps", {})
     spans = ("daily", "weekly", "monthly", "yearly")
     longer_periods = [f"{retention[span]} {span}" for span in spans if retention.get(span)]
@@ -174,11 +185,12 @@ def _summarize_retention(backup_status: Mapping[str, Any], schedule: Mapping[str
     )
     if backup_status["next_run"] is None:
         note = "Nothing is deleted while automatic backups are off."
-    return Fact("Retention", counted(retention.get("retention_days", 0), "day"), note)
+    return SummaryTile("Retention", counted(retention.get("retention_days", 0), "day"), note)
 
 
-def _summarize_backup_key(key: Mapping[str, Any], now_ms: int) -> Fact:
+def _summarize_backup_key(key: Mapping[str, Any], now_ms: int) -> SummaryTile:
     if key["copied_at"] is None:
-        return Fact("Backup key", key["key_id"], "No copy of it has been confirmed.", "warn")
-    note = f"{key['by'] or 'An unknown user'} confirmed a copy on {day(key['copied_at'], now_ms)}."
-    return Fact("Backup key", key["key_id"], note)
+        return SummaryTile("Backup key", key["key_id"], "No copy of it has been confirmed.", "warn")
+    confirmed_by = key["by"] or "An unknown user"
+    note = f"{confirmed_by} confirmed a copy on {format_date(key['copied_at'], now_ms)}."
+    return SummaryTile("Backup key", key["key_id"], note)

@@ -7,11 +7,11 @@ from typing import Any
 
 from heroctl_core.client.http_client import path_of
 
-from ..cluster import Cluster
-from ..formatting import link
-from ..listing import Cell, Column, Found, Listing, find
-from ..page import Page, Request
-from .jobs import copies
+from ..cluster import ClusterApi
+from ..formatting import build_detail_url
+from ..listing import Cell, Column, DocumentPage, ListPage, fetch_list_page
+from ..page import ConsolePage, PageRequest
+from .jobs import build_replica_badge
 
 _COLUMNS = (
     Column("Route", ""),
@@ -23,26 +23,31 @@ _COLUMNS = (
 )
 
 
-def read(cluster: Cluster, request: Request) -> Page:
+def load_ingress_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested page of ingress routes."""
-    result = find(cluster, request, "ingress")
+    result = fetch_list_page(cluster, request, "ingress")
     names = {route["job"] for route in result.items}
-    jobs = {name: cluster.allowed(path_of("jobs", name)) for name in names}
-    model = listed(result, jobs, cluster.status["rows"]["ingress"], request.query.get("q", ""))
-    return Page("Ingress", "list.html", model, watch="ingress/")
+    jobs = {name: cluster.get_if_permitted(path_of("jobs", name)) for name in names}
+    model = build_route_list(
+        result, jobs, cluster.status["rows"]["ingress"], request.query.get("q", "")
+    )
+    return ConsolePage("Ingress", "list.html", model, watch="ingress/")
 
 
-def listed(result: Found, jobs: Mapping[str, Any], total: int, search: str) -> Listing:
+def build_route_list(
+    result: DocumentPage, jobs: Mapping[str, Any], total: int, search: str
+) -> ListPage:
     """Build the list of routes, out of `total` routes in the cluster.
 
     `jobs` has the target job of each route by name, or None if the user may not see it.
     """
-    return Listing(
+    return ListPage(
         "Ingress",
         result.describe_total(total, "route", "routes"),
         _COLUMNS,
         tuple(
-            (*cells(route, jobs[route["job"]]), *result.changed(route)) for route in result.items
+            (*build_route_cells(route, jobs[route["job"]]), *result.build_modified_cells(route))
+            for route in result.items
         ),
         result.describe_empty(
             "route", "No routes yet. Create one with heroctl ingress put -f FILE."
@@ -53,12 +58,15 @@ def listed(result: Found, jobs: Mapping[str, Any], total: int, search: str) -> L
     )
 
 
-def cells(route: Mapping[str, Any], job: Mapping[str, Any] | None) -> tuple[Cell, ...]:
+def build_route_cells(route: Mapping[str, Any], job: Mapping[str, Any] | None) -> tuple[Cell, ...]:
     """Return the table cells for an ingress route."""
     scheme = "https" if route.get("tls", True) else "http"
     return (
         Cell(route["name"]),
-        Cell(state=copies(job) if job else None),
+        Cell(state=build_replica_badge(job) if job else None),
         Cell(f"{route['host']}{route['path']}", f"{scheme}://"),
-        Cell(f"{route['job']}:{route['port']}", href=link("jobs", route["job"]) if job else ""),
+        Cell(
+            f"{route['job']}:{route['port']}",
+            href=build_detail_url("jobs", route["job"]) if job else "",
+        ),
     )

@@ -13,11 +13,17 @@ from urllib.parse import urlencode
 from heroctl_core.base.formatting import as_last_argument
 from heroctl_core.client.http_client import path_of
 
-from ..cluster import Cluster
-from ..formatting import link
-from ..page import Page, Request, State
-from ..versions import Version, Writers, revert, versions, writers
-from .jobs import copies, image_parts
+from ..cluster import ClusterApi
+from ..formatting import build_detail_url
+from ..page import ConsolePage, PageRequest, StatusBadge
+from ..versions import (
+    PermittedWriters,
+    VersionEntry,
+    build_version_entries,
+    fetch_permitted_writers,
+    revert_to_version,
+)
+from .jobs import build_replica_badge, split_image
 
 # The headings for keys of a status and of a spec. Any other key is shown as it is.
 _STATUS_HEADINGS: Final = {"running": "Running", "nodes": "Nodes"}
@@ -36,7 +42,7 @@ _SPEC_HEADINGS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class FieldLine:
     """One line of a field's value, with its key if it comes from a map, and an optional link."""
 
     value: str
@@ -45,15 +51,15 @@ class Line:
 
 
 @dataclass(frozen=True, slots=True)
-class Field:
+class JobField:
     """A field of a job's spec or status, with its heading and its lines."""
 
     name: str
-    lines: tuple[Line, ...]
+    lines: tuple[FieldLine, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Image:
+class ImageHistory:
     """A job's image version, the time since which it is in use, and the previous image."""
 
     version: str
@@ -63,51 +69,56 @@ class Image:
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class JobPage:
     """The model of a job's detail page."""
 
     name: str
-    image: Image | None
-    copies: State | None
-    versions: tuple[Version, ...]
-    status: tuple[Field, ...]
+    image: ImageHistory | None
+    copies: StatusBadge | None
+    versions: tuple[VersionEntry, ...]
+    status: tuple[JobField, ...]
     status_at: str | None
-    spec: tuple[Field, ...]
-    labels: tuple[Line, ...]
+    spec: tuple[JobField, ...]
+    labels: tuple[FieldLine, ...]
     command: str
-    writers: Writers | None
+    writers: PermittedWriters | None
 
 
-def read(cluster: Cluster, request: Request) -> Page:
+def load_job_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the detail page of the job named in the request."""
     history = cluster.get(path_of("job-history", request.name))["items"]
-    allowed_writers = writers(cluster, "job", request.name)
-    return Page(
-        request.name, "job.html", shown(history, allowed_writers), watch=f"jobs/{request.name}"
+    allowed_writers = fetch_permitted_writers(cluster, "job", request.name)
+    return ConsolePage(
+        request.name,
+        "job.html",
+        build_job_page(history, allowed_writers),
+        watch=f"jobs/{request.name}",
     )
 
 
-def act(cluster: Cluster, request: Request) -> None:
+def revert_job(cluster: ClusterApi, request: PageRequest) -> None:
     """Revert the job to the version selected in the form."""
-    revert(cluster, request, "job")
+    revert_to_version(cluster, request, "job")
 
 
-def shown(history: Sequence[Mapping[str, Any]], allowed_writers: Writers | None = None) -> Job:
+def build_job_page(
+    history: Sequence[Mapping[str, Any]], allowed_writers: PermittedWriters | None = None
+) -> JobPage:
     """Build the model of a job's page from its versions, which are newest first."""
     job = history[0]
     meta = job["meta"]
     status = meta.get("status") or {}
     status_fields = status if isinstance(status, dict) else {"status": status}
-    return Job(
+    return JobPage(
         job["name"],
-        image(history),
-        copies(job),
-        versions(history),
-        tuple(fields(status_fields, _STATUS_HEADINGS)),
+        summarize_image_history(history),
+        build_replica_badge(job),
+        build_version_entries(history),
+        tuple(build_job_fields(status_fields, _STATUS_HEADINGS)),
         meta.get("status_at"),
-        tuple(fields(job["spec"], _SPEC_HEADINGS)),
+        tuple(build_job_fields(job["spec"], _SPEC_HEADINGS)),
         tuple(
-            Line(f"{key}={value}", href="/jobs?" + urlencode({"q": f"{key}={value}"}))
+            FieldLine(f"{key}={value}", href="/jobs?" + urlencode({"q": f"{key}={value}"}))
             for key, value in job["labels"].items()
         ),
         f"heroctl job get -o yaml {as_last_argument(job['name'])}",
@@ -115,41 +126,45 @@ def shown(history: Sequence[Mapping[str, Any]], allowed_writers: Writers | None 
     )
 
 
-def image(history: Sequence[Mapping[str, Any]]) -> Image | None:
+def summarize_image_history(history: Sequence[Mapping[str, Any]]) -> ImageHistory | None:
     """Return the job's image version, when it was set and the previous image, if it has one."""
     images = [item["spec"].get("image") for item in history]
-    name, version = image_parts(images[0])
+    name, version = split_image(images[0])
     if not version:
         return None
     count = len(list(takewhile(lambda candidate: candidate == images[0], images)))
     meta, before = history[count - 1]["meta"], ""
     if count < len(images) and isinstance(previous := images[count], str):
-        previous_name, previous_version = image_parts(previous)
+        previous_name, previous_version = split_image(previous)
         is_upgrade = previous_name == name and previous_version != version
         before = previous_version if is_upgrade else previous
-    return Image(version, meta["modified_at"], before, count < len(images) or meta["version"] == 1)
+    return ImageHistory(
+        version, meta["modified_at"], before, count < len(images) or meta["version"] == 1
+    )
 
 
-def fields(values: Mapping[str, Any], headings: Mapping[str, str]) -> Iterator[Field]:
+def build_job_fields(values: Mapping[str, Any], headings: Mapping[str, str]) -> Iterator[JobField]:
     """Yield a field for each key, starting with the keys in `headings` in their order."""
     known = {key: values[key] for key in headings if key in values}
     for key, value in {**known, **values}.items():
-        yield Field(
+        yield JobField(
             headings.get(key, key), tuple(_split_into_lines(value, is_secrets=key == "secrets"))
         )
 
 
-def _split_into_lines(value: Any, *, is_secrets: bool = False) -> Iterator[Line]:
+def _split_into_lines(value: Any, *, is_secrets: bool = False) -> Iterator[FieldLine]:
     if isinstance(value, dict):
         for key, item in value.items():
             is_name = is_secrets and isinstance(item, str)
-            yield Line(_format_value(item), key, link("secrets", item) if is_name else "")
+            yield FieldLine(
+                _format_value(item), key, build_detail_url("secrets", item) if is_name else ""
+            )
     elif isinstance(value, list) and all(_is_word(item) for item in value):
-        yield Line(", ".join(value))
+        yield FieldLine(", ".join(value))
     elif isinstance(value, list):
-        yield from (Line(_format_value(item)) for item in value)
+        yield from (FieldLine(_format_value(item)) for item in value)
     else:
-        yield Line(_format_value(value))
+        yield FieldLine(_format_value(value))
 
 
 def _is_word(value: Any) -> bool:

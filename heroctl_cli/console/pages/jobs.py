@@ -11,10 +11,10 @@ from typing import Any
 
 from heroctl_core.base.clock import rfc3339
 
-from ..cluster import Cluster
-from ..formatting import describe_cron, link, number
-from ..listing import Cell, Column, Found, Listing, find, labels
-from ..page import Page, Request, State
+from ..cluster import ClusterApi
+from ..formatting import build_detail_url, describe_cron, format_number
+from ..listing import Cell, Column, DocumentPage, ListPage, build_labels_cell, fetch_list_page
+from ..page import ConsolePage, PageRequest, StatusBadge
 
 _COLUMNS = (
     Column("Job", ""),
@@ -31,7 +31,7 @@ _ZONE_KEYS = ("timezone", "time_zone", "timeZone", "tz")
 _DAY_MS = 86_400_000
 
 
-def read(cluster: Cluster, request: Request) -> Page:
+def load_jobs_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested page of jobs."""
     today = rfc3339(request.now_ms // _DAY_MS * _DAY_MS)
     filters_by_choice: dict[str, dict[str, object]] = {
@@ -39,18 +39,20 @@ def read(cluster: Cluster, request: Request) -> Page:
         "today": {"changed_since": today},
     }
     only = request.query.get("only", "")
-    result = find(cluster, request, "jobs", has_labels=True, filters=filters_by_choice.get(only))
-    model = listed(result, cluster.status["rows"]["jobs"], request.query.get("q", ""), only)
-    return Page("Jobs", "list.html", model, watch="jobs/")
+    result = fetch_list_page(
+        cluster, request, "jobs", has_labels=True, filters=filters_by_choice.get(only)
+    )
+    model = build_job_list(result, cluster.status["rows"]["jobs"], request.query.get("q", ""), only)
+    return ConsolePage("Jobs", "list.html", model, watch="jobs/")
 
 
-def listed(result: Found, total: int, search: str, only: str = "") -> Listing:
+def build_job_list(result: DocumentPage, total: int, search: str, only: str = "") -> ListPage:
     """Build the list of jobs, out of `total` jobs in the cluster."""
-    return Listing(
+    return ListPage(
         "Jobs",
         f"{result.describe_total(total, 'job', 'jobs')} HeroCtl stores jobs and does not run them.",
         _COLUMNS,
-        tuple((*cells(job), *result.changed(job)) for job in result.items),
+        tuple((*build_job_cells(job), *result.build_modified_cells(job)) for job in result.items),
         result.describe_empty("job", "No jobs yet. Create them with heroctl apply -f DIRECTORY."),
         search,
         "Name or label",
@@ -61,26 +63,26 @@ def listed(result: Found, total: int, search: str, only: str = "") -> Listing:
     )
 
 
-def cells(job: Mapping[str, Any]) -> tuple[Cell, ...]:
+def build_job_cells(job: Mapping[str, Any]) -> tuple[Cell, ...]:
     """Return the cells for a job's name, replicas, schedule, image and labels."""
-    image_name, version = image_parts(job["spec"].get("image"))
+    image_name, version = split_image(job["spec"].get("image"))
     return (
-        Cell(job["name"], href=link("jobs", job["name"])),
-        Cell(state=copies(job)),
-        Cell(quiet=describe_schedule(job["spec"])),
+        Cell(job["name"], href=build_detail_url("jobs", job["name"])),
+        Cell(state=build_replica_badge(job)),
+        Cell(muted_prefix=describe_schedule(job["spec"])),
         Cell(version, image_name),
-        labels(job),
+        build_labels_cell(job),
     )
 
 
-def copies(job: Mapping[str, Any]) -> State | None:
+def build_replica_badge(job: Mapping[str, Any]) -> StatusBadge | None:
     """Return a badge with the running and desired replicas, or None if either is unknown."""
     status, desired = job["meta"].get("status"), job["spec"].get("replicas")
     running = status.get("running") if isinstance(status, dict) else None
     if type(running) is not int or type(desired) is not int:
         return None
-    label = f"{number(running)} of {number(desired)}"
-    return State("ok", label) if running >= desired else State("warn", label, "wait")
+    label = f"{format_number(running)} of {format_number(desired)}"
+    return StatusBadge("ok", label) if running >= desired else StatusBadge("warn", label, "wait")
 
 
 def describe_schedule(spec: Mapping[str, Any]) -> str:
@@ -92,7 +94,7 @@ def describe_schedule(spec: Mapping[str, Any]) -> str:
     return describe_cron(schedule, str(zone))
 
 
-def image_parts(image: object) -> tuple[str, str]:
+def split_image(image: object) -> tuple[str, str]:
     """Split an image into its name with a colon and its version, dropping the registry.
 
     An image without a version is returned whole as the second part.

@@ -8,10 +8,10 @@ from typing import Any
 
 from heroctl_core.errors import CommandRejected
 
-from ..cluster import Cluster
+from ..cluster import ClusterApi
 from ..formatting import describe_cron
-from ..listing import Cell, Column, Found, Listing, Pages, find
-from ..page import Page, Request, State, Tone
+from ..listing import Cell, Column, DocumentPage, ListPage, Pagination, fetch_list_page
+from ..page import ConsolePage, PageRequest, StatusBadge, Tone
 
 _LOCK_COLUMNS = (
     Column("Lock", ""),
@@ -36,55 +36,55 @@ _TONES: Mapping[str, Tone] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Coordination:
+class LocksPage:
     """The model of the locks and tasks page."""
 
-    locks: Listing
-    tasks: Listing
+    locks: ListPage
+    tasks: ListPage
 
 
-def read(cluster: Cluster, request: Request) -> Page:
+def load_locks_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested pages of the lock list and the task list."""
     locks, tasks = (
         _fetch_if_permitted(cluster, request, "locks"),
         _fetch_if_permitted(cluster, request, "tasks", "tasks"),
     )
     search = request.query.get("q", "")
-    model = Coordination(
-        Listing(
+    model = LocksPage(
+        ListPage(
             "Locks",
             "",
             _LOCK_COLUMNS,
-            tuple(lock_cells(lock) for lock in locks.items),
+            tuple(build_lock_cells(lock) for lock in locks.items),
             locks.describe_empty("lock", "No lock is held."),
             search,
             pages=locks.pages,
         ),
-        Listing(
+        ListPage(
             "Tasks",
             "",
             _TASK_COLUMNS,
-            tuple(task_cells(task, cluster.status) for task in tasks.items),
+            tuple(build_task_cells(task, cluster.status) for task in tasks.items),
             tasks.describe_empty("task", "No tasks yet. A service defines them with cp.task."),
             pages=tasks.pages,
         ),
     )
-    return Page("Locks and tasks", "locks.html", model, watch="locks/")
+    return ConsolePage("Locks and tasks", "locks.html", model, watch="locks/")
 
 
 def _fetch_if_permitted(
-    cluster: Cluster, request: Request, collection: str, list_id: str = ""
-) -> Found:
+    cluster: ClusterApi, request: PageRequest, collection: str, list_id: str = ""
+) -> DocumentPage:
     """Fetch one of the two lists, or an empty one if the user may not see it."""
     try:
-        return find(cluster, request, collection, list_id=list_id)
+        return fetch_list_page(cluster, request, collection, list_id=list_id)
     except CommandRejected as error:
         if error.reason != "denied":
             raise
-        return Found((), Pages(), {}, sees_all=False, is_filtered=False)
+        return DocumentPage((), Pagination(), {}, sees_all=False, is_filtered=False)
 
 
-def lock_cells(lock: Mapping[str, Any]) -> tuple[Cell, ...]:
+def build_lock_cells(lock: Mapping[str, Any]) -> tuple[Cell, ...]:
     """Return the table cells for a lock."""
     return (
         Cell(lock["name"]),
@@ -94,13 +94,15 @@ def lock_cells(lock: Mapping[str, Any]) -> tuple[Cell, ...]:
     )
 
 
-def task_cells(task: Mapping[str, Any], status: Mapping[str, Any]) -> tuple[Cell, ...]:
+def build_task_cells(task: Mapping[str, Any], status: Mapping[str, Any]) -> tuple[Cell, ...]:
     """Return the table cells for a scheduled task."""
     last = next(iter(task["runs"]), None)
     schedule = describe_cron(task["cron"], task["zone"])
     return (
         Cell(task["name"]),
-        Cell(state=State(_TONES.get(last["state"], "none"), last["state"])) if last else Cell(),
+        Cell(state=StatusBadge(_TONES.get(last["state"], "none"), last["state"]))
+        if last
+        else Cell(),
         Cell(schedule),
         Cell(task["process"] or ""),
         _build_next_run_cell(task, status),
@@ -118,4 +120,4 @@ def _build_next_run_cell(task: Mapping[str, Any], status: Mapping[str, Any]) -> 
         "unknown": task["next_at"] is None,
     }
     reason = next((text for text, applies in reasons.items() if applies), None)
-    return Cell(state=State("warn", reason)) if reason else Cell(at=task["next_at"])
+    return Cell(state=StatusBadge("warn", reason)) if reason else Cell(at=task["next_at"])

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ..cluster import Cluster
-from ..listing import Cell, Column, Found, Listing, find, labels
-from ..page import Page, Request, State
+from ..cluster import ClusterApi
+from ..listing import Cell, Column, DocumentPage, ListPage, build_labels_cell, fetch_list_page
+from ..page import ConsolePage, PageRequest, StatusBadge
 
 _COLUMNS = (
     Column("Machine", ""),
@@ -19,20 +19,20 @@ _COLUMNS = (
 )
 
 
-def read(cluster: Cluster, request: Request) -> Page:
+def load_machines_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested page of machines."""
-    result = find(cluster, request, "nodes", has_labels=True)
-    model = listed(result, cluster.status["rows"]["nodes"], request.query.get("q", ""))
-    return Page("Machines", "list.html", model, watch="nodes/")
+    result = fetch_list_page(cluster, request, "nodes", has_labels=True)
+    model = build_machine_list(result, cluster.status["rows"]["nodes"], request.query.get("q", ""))
+    return ConsolePage("Machines", "list.html", model, watch="nodes/")
 
 
-def listed(result: Found, total: int, search: str) -> Listing:
+def build_machine_list(result: DocumentPage, total: int, search: str) -> ListPage:
     """Build the list of machines, out of `total` machines in the cluster."""
-    return Listing(
+    return ListPage(
         "Machines",
         result.describe_total(total, "machine", "machines"),
         _COLUMNS,
-        tuple(map(cells, result.items)),
+        tuple(map(build_machine_cells, result.items)),
         result.describe_empty(
             "machine", "No machines yet. Register one with heroctl node put -f FILE."
         ),
@@ -43,15 +43,15 @@ def listed(result: Found, total: int, search: str) -> Listing:
     )
 
 
-def cells(machine: Mapping[str, Any]) -> tuple[Cell, ...]:
+def build_machine_cells(machine: Mapping[str, Any]) -> tuple[Cell, ...]:
     """Return the table cells for a machine. Its state is unknown until its first heartbeat."""
     meta, resources = machine["meta"], machine["resources"]
     state = meta.get("state")
     return (
         Cell(machine["name"]),
-        Cell(state=State("ok" if state == "ready" else "warn", state or "unknown")),
+        Cell(state=StatusBadge("ok" if state == "ready" else "warn", state or "unknown")),
         Cell(machine["address"]),
-        labels(machine),
-        Cell(quiet="" if state else "never", at=meta.get("seen_at")),
+        build_labels_cell(machine),
+        Cell(muted_prefix="" if state else "never", at=meta.get("seen_at")),
         Cell(", ".join(f"{key} {value}" for key, value in resources.items())),
     )

@@ -10,11 +10,11 @@ from heroctl_core.base.clock import rfc3339
 from heroctl_core.client.http_client import path_of
 
 from .. import charts, copies, facts, next_steps, recovery
-from ..cluster import Cluster
-from ..formatting import moment, number, since
-from ..health_summary import Verdict, is_new, verdict
+from ..cluster import ClusterApi
+from ..formatting import format_number, format_since_time, format_time
+from ..health_summary import HealthSummary, is_restore_untested, summarize_health
 from ..listing import Cell
-from ..page import Page, Request, State
+from ..page import ConsolePage, PageRequest, StatusBadge
 from . import audit
 
 _BACKUP_ROWS: Final = 4
@@ -35,7 +35,7 @@ _COMMIT_P99, _DISK_FREE, _DISK_SIZE, _BACKUP_LAG, _REVISION = (
 
 
 @dataclass(frozen=True, slots=True)
-class Answers:
+class OverviewResponses:
     """The API responses for the overview. One is empty or None if the user may not read it."""
 
     status: Mapping[str, Any]
@@ -48,18 +48,18 @@ class Answers:
 
 
 @dataclass(frozen=True, slots=True)
-class Node:
+class MemberRow:
     """A cluster member in the table of nodes. `behind` is its replication lag in log entries."""
 
     name: str
-    role: State
+    role: StatusBadge
     behind: str
     clock: str
     version: str
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class RecentChange:
     """A write in the table of recent changes."""
 
     at: str
@@ -68,42 +68,42 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True)
-class Overview:
+class OverviewPage:
     """The model of the overview page.
 
     `steps` is empty once a restore test has passed. `backups` is None if the user may not see
     backups.
     """
 
-    verdict: Verdict
-    alerts: tuple[next_steps.Alert, ...]
+    verdict: HealthSummary
+    alerts: tuple[next_steps.AlertItem, ...]
     warnings: tuple[str, ...]
-    steps: tuple[next_steps.Step, ...]
-    facts: tuple[facts.Fact, ...]
-    backups: copies.Matrix | None
-    year: recovery.Year | None
-    nodes: tuple[Node, ...]
-    changes: tuple[Change, ...]
-    week: tuple[charts.Line, ...]
+    steps: tuple[next_steps.SetupStep, ...]
+    facts: tuple[facts.SummaryTile, ...]
+    backups: copies.BackupTable | None
+    year: recovery.RecoveryChart | None
+    nodes: tuple[MemberRow, ...]
+    changes: tuple[RecentChange, ...]
+    week: tuple[charts.LineChart, ...]
 
 
-def read(cluster: Cluster, request: Request) -> Page:
+def load_overview_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the overview page."""
-    week = {"step_s": charts.STEP_S, "since": rfc3339(request.now_ms - charts.DAYS_MS)}
+    week = {"step_s": charts.STEP_S, "since": rfc3339(request.now_ms - charts.WINDOW_MS)}
 
     def fetch_series(name: str, aggregate: str) -> Sequence[Mapping[str, Any]]:
         query = {**week, "aggregate": aggregate}
-        response = cluster.allowed(path_of("metrics", name), query)
+        response = cluster.get_if_permitted(path_of("metrics", name), query)
         return response["items"] if response else ()
 
     def fetch_items(*parts: str, **query: object) -> Sequence[Mapping[str, Any]]:
-        response = cluster.allowed(path_of(*parts), query, node_local=parts[0] == "backup")
+        response = cluster.get_if_permitted(path_of(*parts), query, node_local=parts[0] == "backup")
         return response["items"] if response else ()
 
-    responses = Answers(
+    responses = OverviewResponses(
         cluster.status,
-        cluster.allowed(path_of("backup", "status"), node_local=True),
-        cluster.allowed(path_of("backup", "schedule"), node_local=True) or {},
+        cluster.get_if_permitted(path_of("backup", "status"), node_local=True),
+        cluster.get_if_permitted(path_of("backup", "schedule"), node_local=True) or {},
         fetch_items("backup", "tests"),
         fetch_items("cluster", "members"),
         fetch_items("audit", limit=_AUDIT_RECORDS),
@@ -118,49 +118,60 @@ def read(cluster: Cluster, request: Request) -> Page:
             }.items()
         },
     )
-    model = overview(responses, request.now_ms)
-    return Page(model.verdict.state.word, "overview.html", model)
+    model = build_overview_page(responses, request.now_ms)
+    return ConsolePage(model.verdict.state.label, "overview.html", model)
 
 
-def act(cluster: Cluster, request: Request) -> None:
+def acknowledge_alert(cluster: ClusterApi, request: PageRequest) -> None:
     """Acknowledge the alert named in the form on behalf of the user."""
     body = {"name": request.form.get("alert"), "subject": request.form.get("subject", "")}
     cluster.write("POST", path_of("alerts", "acknowledge"), body)
 
 
-def overview(responses: Answers, now_ms: int) -> Overview:
+def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPage:
     """Build the model of the overview page from the API responses."""
     status, backups, tests = responses.status, responses.backups, responses.tests
-    steps = next_steps.steps(status, backups) if backups is not None and is_new(status) else ()
-    recovery_s = recovery.last_recovery_s(tests)
-    return Overview(
-        verdict(status, now_ms, steps_left=next_steps.left(steps), recovery_s=recovery_s),
-        next_steps.alerts(status, now_ms),
+    steps = (
+        next_steps.build_setup_steps(status, backups)
+        if backups is not None and is_restore_untested(status)
+        else ()
+    )
+    recovery_s = recovery.find_last_recovery_time_s(tests)
+    return OverviewPage(
+        summarize_health(
+            status,
+            now_ms,
+            steps_left=next_steps.describe_remaining_steps(steps),
+            recovery_s=recovery_s,
+        ),
+        next_steps.build_alert_items(status, now_ms),
         tuple(status.get("warnings", ())),
         steps,
         _build_tiles(responses, now_ms),
-        copies.matrix(backups, 1, _BACKUP_ROWS) if backups and backups["snapshots"] else None,
-        recovery.year_of(tests, now_ms) if tests else None,
+        copies.build_backup_table(backups, 1, _BACKUP_ROWS)
+        if backups and backups["snapshots"]
+        else None,
+        recovery.build_recovery_chart(tests, now_ms) if tests else None,
         _build_member_rows(responses, now_ms),
         tuple(_list_recent_changes(responses.records, now_ms))[:_CHANGE_ROWS],
         _build_weekly_charts(responses, now_ms),
     )
 
 
-def _build_tiles(responses: Answers, now_ms: int) -> tuple[facts.Fact, ...]:
-    nodes, backups = facts.nodes(responses.status), responses.backups
+def _build_tiles(responses: OverviewResponses, now_ms: int) -> tuple[facts.SummaryTile, ...]:
+    nodes, backups = facts.summarize_nodes(responses.status), responses.backups
     if backups is None:
         return (nodes,)
     next_test = responses.schedule.get("next_test_at")
     return (
         nodes,
-        facts.newest_backup(responses.status, backups, now_ms),
-        facts.copies(backups),
-        facts.restore_test(responses.status, backups, responses.tests, next_test, now_ms),
+        facts.summarize_newest_backup(responses.status, backups, now_ms),
+        facts.summarize_copies(backups),
+        facts.summarize_restore_test(responses.status, backups, responses.tests, next_test, now_ms),
     )
 
 
-def _build_member_rows(responses: Answers, now_ms: int) -> tuple[Node, ...]:
+def _build_member_rows(responses: OverviewResponses, now_ms: int) -> tuple[MemberRow, ...]:
     """Build the table of nodes from the leader's view and the queried node's clock offsets."""
     local_view = responses.status["members"]
     clocks = {member["name"]: member["clock_ahead_s"] for member in local_view}
@@ -170,40 +181,40 @@ def _build_member_rows(responses: Answers, now_ms: int) -> tuple[Node, ...]:
     )
 
 
-def _build_member_row(member: Mapping[str, Any], ahead_s: float | None, now_ms: int) -> Node:
-    role = State("ok", "leader" if member["is_leader"] else member["role"])
+def _build_member_row(member: Mapping[str, Any], ahead_s: float | None, now_ms: int) -> MemberRow:
+    role = StatusBadge("ok", "leader" if member["is_leader"] else member["role"])
     if not member["is_connected"]:
         last_contact_s = member["heard_s"]
         at = (
             None
             if last_contact_s is None
-            else since(rfc3339(now_ms - int(last_contact_s * 1000)), now_ms)
+            else format_since_time(rfc3339(now_ms - int(last_contact_s * 1000)), now_ms)
         )
-        role = State("warn", f"unreachable since {at}" if at else "unreachable")
+        role = StatusBadge("warn", f"unreachable since {at}" if at else "unreachable")
     lag = member["lag"]
-    return Node(
+    return MemberRow(
         member["name"],
         role,
-        "–" if lag is None else number(lag),
+        "–" if lag is None else format_number(lag),
         "–" if ahead_s is None else f"{abs(ahead_s) * 1000:.0f} ms",
         member["version"] or "–",
     )
 
 
-def _list_recent_changes(records: Sequence[Mapping[str, Any]], now_ms: int) -> list[Change]:
+def _list_recent_changes(records: Sequence[Mapping[str, Any]], now_ms: int) -> list[RecentChange]:
     """Return the applied writes, newest first, from audit records that are oldest first."""
     return [
-        Change(
-            moment(record["time"], now_ms).removeprefix("Today "),
+        RecentChange(
+            format_time(record["time"], now_ms).removeprefix("Today "),
             record["actor"],
-            audit.what(record),
+            audit.build_action_cell(record),
         )
         for record in reversed(records)
         if record["result"] == "applied" and record["actor"] != "leader"
     ]
 
 
-def _build_weekly_charts(responses: Answers, now_ms: int) -> tuple[charts.Line, ...]:
+def _build_weekly_charts(responses: OverviewResponses, now_ms: int) -> tuple[charts.LineChart, ...]:
     """Build the charts of the last seven days."""
     series = responses.series
     offsite = [
@@ -214,30 +225,35 @@ def _build_weekly_charts(responses: Answers, now_ms: int) -> tuple[charts.Line, 
     offsite_lag = [
         entry for entry in series.get(_BACKUP_LAG, ()) if entry["labels"].get("dest") in offsite
     ]
-    size = max(charts.by_time(series.get(_DISK_SIZE, ()), min).values(), default=0.0)
-    return charts.drawn(
+    size = max(charts.merge_series_by_time(series.get(_DISK_SIZE, ()), min).values(), default=0.0)
+    return charts.drop_empty_charts(
         [
-            charts.line(
-                "Changes not yet offsite", charts.by_time(offsite_lag, min), now_ms, charts.seconds
+            charts.build_line_chart(
+                "Changes not yet offsite",
+                charts.merge_series_by_time(offsite_lag, min),
+                now_ms,
+                charts.format_seconds,
             ),
-            charts.line(
+            charts.build_line_chart(
                 "Writes per minute",
-                charts.rates(charts.by_time(series.get(_REVISION, ()), max)),
+                charts.compute_rates_per_minute(
+                    charts.merge_series_by_time(series.get(_REVISION, ()), max)
+                ),
                 now_ms,
-                charts.whole,
+                charts.format_count,
             ),
-            charts.line(
+            charts.build_line_chart(
                 "Write latency (p99)",
-                charts.by_time(series.get(_COMMIT_P99, ()), max),
+                charts.merge_series_by_time(series.get(_COMMIT_P99, ()), max),
                 now_ms,
-                charts.milliseconds,
+                charts.format_milliseconds,
             ),
-            charts.line(
+            charts.build_line_chart(
                 "Free disk on the fullest node",
-                charts.by_time(series.get(_DISK_FREE, ()), min),
+                charts.merge_series_by_time(series.get(_DISK_FREE, ()), min),
                 now_ms,
-                charts.room,
-                secondary_label=f"of {charts.room(size)}" if size else "",
+                charts.format_size,
+                secondary_label=f"of {charts.format_size(size)}" if size else "",
                 top=size,
             ),
         ]

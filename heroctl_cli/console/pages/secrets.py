@@ -8,11 +8,17 @@ from typing import Any
 
 from heroctl_core.client.http_client import path_of
 
-from ..cluster import Cluster
-from ..formatting import link
-from ..listing import Cell, Column, Found, Listing, find
-from ..page import Page, Request
-from ..versions import Version, Writers, revert, versions, writers
+from ..cluster import ClusterApi
+from ..formatting import build_detail_url
+from ..listing import Cell, Column, DocumentPage, ListPage, fetch_list_page
+from ..page import ConsolePage, PageRequest
+from ..versions import (
+    PermittedWriters,
+    VersionEntry,
+    build_version_entries,
+    fetch_permitted_writers,
+    revert_to_version,
+)
 
 _COLUMNS = (
     Column("Secret", ""),
@@ -24,43 +30,46 @@ _COLUMNS = (
 
 
 @dataclass(frozen=True, slots=True)
-class Secret:
+class SecretPage:
     """The model of a secret's detail page."""
 
     name: str
-    versions: tuple[Version, ...]
+    versions: tuple[VersionEntry, ...]
     metadata: Mapping[str, str]
-    writers: Writers | None
+    writers: PermittedWriters | None
 
 
-def read(cluster: Cluster, request: Request) -> Page:
+def load_secrets_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested page of secrets."""
-    result = find(cluster, request, "secrets")
-    model = listed(result, cluster.status["rows"]["secrets"], request.query.get("q", ""))
-    return Page("Secrets", "list.html", model, watch="secrets/")
+    result = fetch_list_page(cluster, request, "secrets")
+    model = build_secret_list(result, cluster.status["rows"]["secrets"], request.query.get("q", ""))
+    return ConsolePage("Secrets", "list.html", model, watch="secrets/")
 
 
-def read_one(cluster: Cluster, request: Request) -> Page:
+def load_secret_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the detail page of the secret named in the request."""
     history = cluster.get(path_of("secret-history", request.name))["items"]
     metadata = history[0].get("metadata") or {}
-    allowed_writers = writers(cluster, "secret", request.name)
-    model = Secret(request.name, versions(history), metadata, allowed_writers)
-    return Page(request.name, "secret.html", model, watch=f"secrets/{request.name}")
+    allowed_writers = fetch_permitted_writers(cluster, "secret", request.name)
+    model = SecretPage(request.name, build_version_entries(history), metadata, allowed_writers)
+    return ConsolePage(request.name, "secret.html", model, watch=f"secrets/{request.name}")
 
 
-def act(cluster: Cluster, request: Request) -> None:
+def revert_secret(cluster: ClusterApi, request: PageRequest) -> None:
     """Revert the secret to the version selected in the form."""
-    revert(cluster, request, "secret")
+    revert_to_version(cluster, request, "secret")
 
 
-def listed(result: Found, total: int, search: str) -> Listing:
+def build_secret_list(result: DocumentPage, total: int, search: str) -> ListPage:
     """Build the list of secrets, out of `total` secrets in the cluster."""
-    return Listing(
+    return ListPage(
         "Secrets",
         f"{result.describe_total(total, 'secret', 'secrets')} Values are never shown.",
         _COLUMNS,
-        tuple((*cells(secret), *result.changed(secret)) for secret in result.items),
+        tuple(
+            (*build_secret_cells(secret), *result.build_modified_cells(secret))
+            for secret in result.items
+        ),
         result.describe_empty(
             "secret", "No secrets yet. Create one with heroctl secret put -f FILE."
         ),
@@ -70,11 +79,11 @@ def listed(result: Found, total: int, search: str) -> Listing:
     )
 
 
-def cells(secret: Mapping[str, Any]) -> tuple[Cell, ...]:
+def build_secret_cells(secret: Mapping[str, Any]) -> tuple[Cell, ...]:
     """Return the table cells for a secret."""
     metadata = secret.get("metadata") or {}
     return (
-        Cell(secret["name"], href=link("secrets", secret["name"])),
+        Cell(secret["name"], href=build_detail_url("secrets", secret["name"])),
         Cell(str(secret["meta"]["version"])),
         Cell(", ".join(f"{key}={value}" for key, value in metadata.items())),
     )

@@ -11,10 +11,16 @@ from typing import Final
 from ...client import local_socket
 from ...config.model import Limits
 from ...errors import HeroctlError
-from ..node_interface import Node
-from .connection import Connections
-from .dispatcher import Dispatcher
-from .listeners import Listener, Strangers, handle_loop_exception, listen_tcp, tls_of_the_moment
+from ..node_interface import ApiNode
+from .connection import ApiConnectionManager
+from .dispatcher import RequestDispatcher
+from .listeners import (
+    Listener,
+    UnauthenticatedApiConnections,
+    create_reloading_tls_context,
+    handle_loop_exception,
+    listen_tcp,
+)
 
 _SHUTDOWN_TIMEOUT_S: Final = 5.0
 _HANDSHAKE_TIMEOUT_S: Final = 10.0
@@ -30,7 +36,7 @@ class ApiServer:
 
     def __init__(
         self,
-        node: Node,
+        node: ApiNode,
         *,
         listen: str | None = None,
         socket_path: Path | None = None,
@@ -44,8 +50,8 @@ class ApiServer:
         self._limit = limit = limit or Limits()
         self._loop = asyncio.new_event_loop()
         self._loop.set_exception_handler(handle_loop_exception)
-        self._unauthenticated = Strangers()
-        self._dispatcher = Dispatcher(
+        self._unauthenticated = UnauthenticatedApiConnections()
+        self._dispatcher = RequestDispatcher(
             node,
             self._loop,
             limit,
@@ -53,7 +59,7 @@ class ApiServer:
             metrics_require_token=metrics_require_token,
         )
         self._thread = threading.Thread(target=self._loop.run_forever, name="api", daemon=True)
-        self._connections: Connections | None = None
+        self._connections: ApiConnectionManager | None = None
         self._listeners: list[asyncio.Server] = []
 
     def start(self) -> None:
@@ -67,12 +73,12 @@ class ApiServer:
         self._thread.start()
         asyncio.run_coroutine_threadsafe(self._start_listeners(sockets), self._loop).result()
 
-    def use(self, limit: Limits) -> None:
+    def set_limits(self, limit: Limits) -> None:
         """Apply new limits to all subsequent requests."""
         self._loop.call_soon_threadsafe(self._apply_limits, limit)
 
     def _apply_limits(self, limit: Limits) -> None:
-        self._dispatcher.use(limit)
+        self._dispatcher.set_limits(limit)
         if self._connections is not None:
             self._connections.limit = limit
 
@@ -111,11 +117,11 @@ class ApiServer:
         return sockets
 
     async def _start_listeners(self, sockets: list[socket.socket]) -> None:
-        connections = Connections(self._dispatcher.answer, self._limit)
+        connections = ApiConnectionManager(self._dispatcher.handle_request, self._limit)
         self._connections = connections
         for listener in sockets:
             is_local = listener.family == socket.AF_UNIX
-            tls = None if is_local else tls_of_the_moment(lambda: self._node.api_tls)
+            tls = None if is_local else create_reloading_tls_context(lambda: self._node.api_tls)
             handshake_timeout_s = None if tls is None else _HANDSHAKE_TIMEOUT_S
             self._listeners.append(
                 await self._loop.create_server(
@@ -130,4 +136,4 @@ class ApiServer:
         for listener in self._listeners:
             listener.close()
         if self._connections is not None:
-            await self._connections.end(_SHUTDOWN_TIMEOUT_S)
+            await self._connections.close_all(_SHUTDOWN_TIMEOUT_S)

@@ -19,17 +19,17 @@ from ...catalogue.access_control.authorization import Actor
 from ...client import local_socket
 from ...config.model import Limits
 from ...errors import CommandRejected, Overloaded
-from ..node_interface import Node
-from .request import Request
+from ..node_interface import ApiNode
+from .request import IncomingRequest
 
 _BUCKETS_MAX: Final = 10_000  # An evicted caller starts with a full bucket.
-NOBODY: Final = Actor("nobody")  # The actor for routes that require no token.
+NO_ACTOR: Final = Actor("nobody")  # The actor for routes that require no token.
 _AUTHENTICATION_HINT: Final = (
     "set HEROCTL_TOKEN or HEROCTL_TOKEN_FILE; to create the first token, run heroctl acl bootstrap"
 )
 
 
-def local(uid: int, login: str = "") -> Actor:
+def authenticate_local_user(uid: int, login: str = "") -> Actor:
     """Return the operator for a Unix socket peer that is root or the server's own user.
 
     The actor is named after the login user that the client reports, because under sudo every
@@ -46,7 +46,7 @@ def local(uid: int, login: str = "") -> Actor:
     return Actor(name, operator=True, source=source)
 
 
-def bearer(acl: Acl, header: str | None, *, source: str) -> Actor:
+def authenticate_bearer_token(acl: Acl, header: str | None, *, source: str) -> Actor:
     """Return the actor for an Authorization header, based on this node's current state.
 
     A request without the header gets the anonymous actor if an anonymous policy exists.
@@ -58,21 +58,21 @@ def bearer(acl: Acl, header: str | None, *, source: str) -> Actor:
     if header is None and (anonymous := acl.anonymous(source=source)) is not None:
         return anonymous
     if scheme.lower() != "bearer":
-        raise unknown("no token was given")
+        raise make_unauthenticated_error("no token was given")
     try:
         return acl.recognise(token.strip(), source=source)
     except CommandRejected as error:
-        raise unknown(error.message) from error
+        raise make_unauthenticated_error(error.message) from error
 
 
-def unknown(message: str) -> CommandRejected:
+def make_unauthenticated_error(message: str) -> CommandRejected:
     """Return the HTTP 401 error for a caller that could not be authenticated."""
     error = CommandRejected("denied", message, hint=_AUTHENTICATION_HINT)
     error.http_status = 401  # Authentication failed, not authorization (RFC 9110, 15.5.2).
     return error
 
 
-class Rates:
+class RequestRateLimiter:
     """A token-bucket rate limiter that allows each caller `per_s` requests per second.
 
     After a pause, a caller can send a burst of up to `per_s` requests.
@@ -83,7 +83,7 @@ class Rates:
         # Maps each caller to its remaining requests and the time of that count.
         self._buckets: dict[str, tuple[float, float]] = {}
 
-    def allows(self, caller: str, now_s: float) -> bool:
+    def try_acquire(self, caller: str, now_s: float) -> bool:
         """Count one request for `caller` if it is within its limit, and return whether it is."""
         remaining, updated_at_s = self._buckets.pop(caller, (float(self._per_s), now_s))
         remaining = min(float(self._per_s), remaining + (now_s - updated_at_s) * self._per_s)
@@ -101,27 +101,27 @@ _CACHED_ACTORS_MAX: Final = 1000
 _CACHE_TTL_S: Final = 1.0
 
 
-class Callers:
+class RequestAuthenticator:
     """Authenticates requests and enforces per-caller rate limits.
 
     Authenticated callers are limited by token and unauthenticated clients by address. The operator
     on the Unix socket is not limited. Use it only on the server's event loop; no method blocks.
     """
 
-    def __init__(self, node: Node, limit: Limits) -> None:
+    def __init__(self, node: ApiNode, limit: Limits) -> None:
         self._node = node
-        self.use(limit)
+        self.set_limits(limit)
         self._acl_version = 0  # The ACL version for which `_actor_cache` is valid.
         # The keys are digests, so that no token stays in memory.
         self._actor_cache: dict[bytes, tuple[Actor, float]] = {}
 
-    def use(self, limit: Limits) -> None:
+    def set_limits(self, limit: Limits) -> None:
         """Apply new rate limits and reset all counters."""
         self._limit = limit
-        self._token_limiter = Rates(limit.api_requests_per_s)
-        self._address_limiter = Rates(limit.api_strangers_per_s)
+        self._token_limiter = RequestRateLimiter(limit.api_requests_per_s)
+        self._address_limiter = RequestRateLimiter(limit.api_strangers_per_s)
 
-    def check(self, request: Request, *, is_public: bool) -> Actor:
+    def admit_request(self, request: IncomingRequest, *, is_public: bool) -> Actor:
         """Authenticate a request, count it against its rate limit and return the actor.
 
         A public route gets `NO_ACTOR`.
@@ -132,32 +132,34 @@ class Callers:
         if is_public or "authorization" not in request.headers:
             if not request.connection.is_local:
                 self._limit_unauthenticated_request(request)
-            return NOBODY if is_public else self.who(request)
+            return NO_ACTOR if is_public else self.authenticate(request)
         try:
-            actor = self.who(request)
+            actor = self.authenticate(request)
         except CommandRejected:
             self._limit_unauthenticated_request(request)
             raise
-        if not actor.operator and not self._token_limiter.allows(actor.name, time.monotonic()):
+        if not actor.operator and not self._token_limiter.try_acquire(actor.name, time.monotonic()):
             max_per_s = self._limit.api_requests_per_s
             raise Overloaded(f"token {actor.name} exceeded {max_per_s} requests per second")
         return actor
 
-    def who(self, request: Request) -> Actor:
+    def authenticate(self, request: IncomingRequest) -> Actor:
         """Identify the caller by peer credentials on the Unix socket, or by token over TCP."""
         connection, header = request.connection, request.headers.get("authorization")
         if connection.is_local:
             uid = local_socket.peer_uid(connection.socket)
-            return local(uid, request.headers.get(local_socket.LOGIN_HEADER.lower(), ""))
+            return authenticate_local_user(
+                uid, request.headers.get(local_socket.LOGIN_HEADER.lower(), "")
+            )
         now_s, acl_version = time.monotonic(), self._node.acl.version
         if acl_version != self._acl_version or len(self._actor_cache) > _CACHED_ACTORS_MAX:
             self._acl_version, self._actor_cache = acl_version, {}
         source = connection.remote
         key = sha256(f"{source} {header}".encode(errors="surrogateescape")).digest()
-        actor, expires_at_s = self._actor_cache.get(key, (NOBODY, 0.0))
+        actor, expires_at_s = self._actor_cache.get(key, (NO_ACTOR, 0.0))
         if now_s >= expires_at_s:
             acl = self._node.acl
-            actor = bearer(acl, header, source=source)
+            actor = authenticate_bearer_token(acl, header, source=source)
             ttl_s = _CACHE_TTL_S
             if actor.expires_ms is not None:
                 # The clock is truncated, so the real time may be almost a millisecond later.
@@ -165,8 +167,8 @@ class Callers:
             self._actor_cache[key] = actor, now_s + ttl_s
         return actor
 
-    def _limit_unauthenticated_request(self, request: Request) -> None:
+    def _limit_unauthenticated_request(self, request: IncomingRequest) -> None:
         address = request.connection.remote
-        if not self._address_limiter.allows(address, time.monotonic()):
+        if not self._address_limiter.try_acquire(address, time.monotonic()):
             max_per_s = self._limit.api_strangers_per_s
             raise Overloaded(f"{address} exceeded {max_per_s} requests per second without a token")

@@ -19,7 +19,7 @@ from ... import limits
 from ...config.model import Limits
 from ...errors import Overloaded, UsageError
 from .. import wire
-from .request import Reader, Request
+from .request import IncomingRequest, RequestParser
 
 _IDLE_TIMEOUT_S: Final = 60.0  # The complete head of the next request must arrive within this time.
 _DEADLINE_CHECK_INTERVAL_S: Final = 1.0
@@ -37,18 +37,18 @@ _HALF_CLOSE_TIMEOUT_S: Final = 10.0
 _DISCARD_TIMEOUT_S: Final = 10.0
 
 
-class Connection(asyncio.BufferedProtocol):
+class ApiConnection(asyncio.BufferedProtocol):
     """The asyncio protocol for one client connection, which handles requests in order.
 
     A request with a body is dispatched once its head has arrived, and any other request once it is
     complete. The connection manager calls `on_timeout` at `deadline_s`.
     """
 
-    def __init__(self, manager: Connections) -> None:
+    def __init__(self, manager: ApiConnectionManager) -> None:
         self._manager = manager
-        self._parser = Reader(self)
-        self._requests: deque[Request] = deque()
-        self._active_request: Request | None = (
+        self._parser = RequestParser(self)
+        self._requests: deque[IncomingRequest] = deque()
+        self._active_request: IncomingRequest | None = (
             None  # The first queued request, once it is dispatched.
         )
         self._is_reading = True
@@ -57,8 +57,8 @@ class Connection(asyncio.BufferedProtocol):
         self.is_closed = False
         self._half_closed_at_s = math.inf
         self.caller = ""  # The name of the most recent caller; empty until one authenticates.
-        self.on_end: Callable[[], object] = lambda: None
-        self.deadline_s = manager.idle_until_s()
+        self.on_close: Callable[[], object] = lambda: None
+        self.deadline_s = manager.compute_idle_deadline_s()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the new connection. With TLS, asyncio calls this after the handshake."""
@@ -67,13 +67,13 @@ class Connection(asyncio.BufferedProtocol):
         self.is_local = self.socket.family == socket.AF_UNIX
         peer = transport.get_extra_info("peername")
         self.remote = str(peer[0]) if isinstance(peer, tuple) else ""
-        self._manager.joined(self)
+        self._manager.add_connection(self)
 
     def connection_lost(self, _: Exception | None) -> None:
         """Unregister the connection and fail its requests after either side has closed it."""
         self.is_closed = True
-        self._manager.left(self)
-        self.on_end()
+        self._manager.remove_connection(self)
+        self.on_close()
         self._writable.set()
         for request in self._requests:
             request.fail(ConnectionError("the client disconnected"))
@@ -87,8 +87,8 @@ class Connection(asyncio.BufferedProtocol):
     def buffer_updated(self, count: int) -> None:
         """Parse the `count` bytes that have been received into the read buffer."""
         self._parser.feed(self._manager.buffer[:count])
-        if self._parser.coming is not None or len(self._requests) > 1:
-            self.regulate()
+        if self._parser.current_request is not None or len(self._requests) > 1:
+            self.apply_backpressure()
 
     def eof_received(self) -> bool:
         """Handle a half-close by the client and return whether to keep the connection open.
@@ -97,7 +97,7 @@ class Connection(asyncio.BufferedProtocol):
         This does not work over TLS, where asyncio closes both directions together.
         """
         awaits_responses = bool(self._requests) and all(
-            request.is_whole and not request.is_begun for request in self._requests
+            request.is_complete and not request.is_streaming for request in self._requests
         )
         if not awaits_responses or self._transport.get_extra_info("sslcontext") is not None:
             return False
@@ -116,10 +116,10 @@ class Connection(asyncio.BufferedProtocol):
 
     # -- Request lifecycle
 
-    def recognise(self, caller: str) -> None:
+    def set_caller(self, caller: str) -> None:
         """Record that the authenticated `caller` has sent a request on this connection."""
         if caller != self.caller:
-            self._manager.recognise(self, caller)
+            self._manager.assign_caller(self, caller)
 
     @property
     def is_idle(self) -> bool:
@@ -127,23 +127,23 @@ class Connection(asyncio.BufferedProtocol):
         return all(request.is_answered for request in self._requests)
 
     @property
-    def is_served(self) -> bool:
+    def is_drained(self) -> bool:
         """Whether every request has been answered and the write buffer is empty."""
         return self.is_idle and not self._transport.get_write_buffer_size()
 
-    def take(self, request: Request) -> None:
+    def enqueue_request(self, request: IncomingRequest) -> None:
         """Queue a request whose head has arrived, and dispatch it if it is the first."""
         self._requests.append(request)
         self._dispatch_next_request()
 
-    def complete(self, request: Request) -> None:
+    def on_body_complete(self, request: IncomingRequest) -> None:
         """Handle the end of a request's body."""
         if request.is_answered:
-            request.is_whole = True
-            self.settle(request)
+            request.is_complete = True
+            self.finish_request(request)
         else:
             self.deadline_s = math.inf
-            request.end()
+            request.mark_body_complete()
 
     def _dispatch_next_request(self) -> None:
         """Dispatch the first queued request, unless it is running or the client is not reading.
@@ -156,28 +156,28 @@ class Connection(asyncio.BufferedProtocol):
         if self._requests and self._requests[0] is not self._active_request:
             self._active_request = self._requests[0]
             self.deadline_s = math.inf
-            self._manager.answer(self._active_request)
+            self._manager.handle_request(self._active_request)
 
-    def settle(self, request: Request) -> None:
+    def finish_request(self, request: IncomingRequest) -> None:
         """Move on to the next request once the first is both answered and fully received."""
-        if not request.is_whole and self._parser.fault is None:
+        if not request.is_complete and self._parser.error is None:
             self.deadline_s = self._manager.now_s() + _DISCARD_TIMEOUT_S
-            self.regulate()
+            self.apply_backpressure()
             return  # Closing now could lose the response for a client that is still sending.
         self._requests.popleft()
-        if not request.keep_alive or self._manager.is_ending:
+        if not request.keep_alive or self._manager.is_closing:
             self.close()
         elif self._requests:
-            self._manager.soon(self._dispatch_next_request)
+            self._manager.call_soon(self._dispatch_next_request)
         else:
-            self.deadline_s = self._manager.idle_until_s()
-        self.regulate()
+            self.deadline_s = self._manager.compute_idle_deadline_s()
+        self.apply_backpressure()
 
-    def await_body(self) -> None:
+    def start_body_timeout(self) -> None:
         """Start the deadline by which the JSON body of the request must arrive."""
         self.deadline_s = self._manager.now_s() + _BODY_TIMEOUT_S
 
-    def late(self) -> None:
+    def on_timeout(self) -> None:
         """Handle an expired deadline by failing the pending request or aborting the connection."""
         if self._requests and not self._requests[0].is_answered:
             error = UsageError(f"the request body did not arrive within {_BODY_TIMEOUT_S:g} s")
@@ -209,18 +209,18 @@ class Connection(asyncio.BufferedProtocol):
     def pause_writing(self) -> None:
         """Stop reading and dispatching requests, because the write buffer is full."""
         self._writable.clear()
-        self.regulate()
+        self.apply_backpressure()
 
     def resume_writing(self) -> None:
         """Resume reading and dispatching requests, because the write buffer has drained."""
         self._writable.set()
-        self.regulate()
+        self.apply_backpressure()
         self._dispatch_next_request()
 
-    def regulate(self) -> None:
+    def apply_backpressure(self) -> None:
         """Pause reading while the client is slow or has too much data queued; otherwise resume."""
         should_read = (
-            self._writable.is_set() and len(self._requests) < 2 and not self._parser.is_ahead
+            self._writable.is_set() and len(self._requests) < 2 and not self._parser.is_buffer_full
         )
         if should_read != self._is_reading and not self._transport.is_closing():
             self._is_reading = should_read
@@ -240,36 +240,36 @@ class Connection(asyncio.BufferedProtocol):
         self._transport.abort()
 
 
-class Connections:
+class ApiConnectionManager:
     """The protocol factory and registry for all connections of one server.
 
     It must be created and used on the running event loop. `handle_request` is called for each
     request when it is ready to be answered.
     """
 
-    def __init__(self, handle_request: Callable[[Request], None], limit: Limits) -> None:
-        self.answer = handle_request
+    def __init__(self, handle_request: Callable[[IncomingRequest], None], limit: Limits) -> None:
+        self.handle_request = handle_request
         self.limit = limit
         self.buffer = memoryview(bytearray(_READ_BYTES))
-        self.is_ending = False
-        self.open: set[Connection] = set()
+        self.is_closing = False
+        self.open: set[ApiConnection] = set()
         # The connections of each caller, oldest first. The inner dict serves as an ordered set.
-        self._by_caller: defaultdict[str, dict[Connection, None]] = defaultdict(dict)
+        self._by_caller: defaultdict[str, dict[ApiConnection, None]] = defaultdict(dict)
         self._loop = asyncio.get_running_loop()
         self.now_s = self._loop.time
-        self.soon = self._loop.call_soon
+        self.call_soon = self._loop.call_soon
         self._deadline_timer = self._loop.call_later(
             _DEADLINE_CHECK_INTERVAL_S, self._enforce_deadlines
         )
 
-    def __call__(self) -> Connection:
-        return Connection(self)
+    def __call__(self) -> ApiConnection:
+        return ApiConnection(self)
 
-    def idle_until_s(self) -> float:
+    def compute_idle_deadline_s(self) -> float:
         """Return the time at which a connection that is idle from now on is closed."""
         return self.now_s() + _IDLE_TIMEOUT_S
 
-    def joined(self, connection: Connection) -> None:
+    def add_connection(self, connection: ApiConnection) -> None:
         """Register a new connection, or reject it with status 429 if the limit is reached."""
         max_connections = self.limit.api_connections
         if len(self.open) >= max_connections:
@@ -277,22 +277,22 @@ class Connections:
         self.open.add(connection)
         if len(self.open) > max_connections:
             error = Overloaded(f"the limit of {max_connections} open connections has been reached")
-            body = wire.encode(wire.problem(error))
+            body = wire.encode(wire.build_problem_document(error))
             connection.write(_REJECTION_HEAD % (wire.PROBLEM_TYPE.encode(), len(body)) + body)
             connection.close()
 
-    def recognise(self, connection: Connection, caller: str) -> None:
+    def assign_caller(self, connection: ApiConnection, caller: str) -> None:
         """Attribute a connection to the authenticated `caller`, replacing any previous caller."""
         self._detach_from_caller(connection)
         connection.caller = caller
         self._by_caller[caller][connection] = None
 
-    def left(self, connection: Connection) -> None:
+    def remove_connection(self, connection: ApiConnection) -> None:
         """Unregister a closed connection."""
         self.open.discard(connection)
         self._detach_from_caller(connection)
 
-    def _detach_from_caller(self, connection: Connection) -> None:
+    def _detach_from_caller(self, connection: ApiConnection) -> None:
         caller_connections = self._by_caller[connection.caller]
         caller_connections.pop(connection, None)
         if not caller_connections:
@@ -310,25 +310,25 @@ class Connections:
             )
             candidates = list(islice(waiting, _EVICTION_CANDIDATES_MAX))
             candidates.sort(
-                key=lambda connection: (not connection.is_served, connection.deadline_s)
+                key=lambda connection: (not connection.is_drained, connection.deadline_s)
             )
             for connection in candidates[: len(self.open) + 1 - self.limit.api_connections]:
                 connection.abort()
-                self.left(connection)
+                self.remove_connection(connection)
             if candidates:
                 return
 
-    async def end(self, timeout_s: float) -> None:
+    async def close_all(self, timeout_s: float) -> None:
         """Close all connections, giving requests in progress up to `timeout_s` to finish."""
         await asyncio.sleep(0)  # Let requests that have just arrived count as in progress.
         self._deadline_timer.cancel()
-        self.is_ending = True
+        self.is_closing = True
         for connection in tuple(self.open):
             if connection.is_idle:
                 connection.close()
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while not all(connection.is_served for connection in self.open):
+                while not all(connection.is_drained for connection in self.open):
                     await asyncio.sleep(_SHUTDOWN_POLL_INTERVAL_S)
                 async with asyncio.timeout(_CLOSE_TIMEOUT_S):
                     while self.open:
@@ -345,7 +345,7 @@ class Connections:
         now_s = self.now_s()
         for connection in tuple(self.open):
             if now_s >= connection.deadline_s:
-                connection.late()
+                connection.on_timeout()
         self._deadline_timer = self._loop.call_later(
             _DEADLINE_CHECK_INTERVAL_S, self._enforce_deadlines
         )

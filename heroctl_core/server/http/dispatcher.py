@@ -21,19 +21,19 @@ from ...errors import HeroctlError, NotApplied, UsageError
 from ...state.commands import Command
 from ...state.outcome import Outcome
 from .. import wire
-from ..node_interface import Node
-from ..route import Route, Router, Stream
+from ..node_interface import ApiNode
+from ..route import Route, Router, StreamRoute
 from ..routes import ROUTES, require_token_for_metrics
-from .auth import Callers
-from .exchange import Exchange, Position
-from .listeners import Strangers
-from .pool import Inbox, Pool
-from .request import Request
-from .transfers import Transfers
-from .watching import Watching
+from .auth import RequestAuthenticator
+from .exchange import HttpExchange, NodeStateHeaders
+from .listeners import UnauthenticatedApiConnections
+from .pool import BoundedThreadPool, EventLoopInbox
+from .request import IncomingRequest
+from .transfers import ArchiveTransfers
+from .watching import WatchHandler
 
 
-class Discreet(logging.Filter):
+class TracebackRedactionFilter(logging.Filter):
     """A log filter that replaces a traceback with one line of exception types and locations.
 
     Exception messages and traceback lines may quote a request, which can contain a token or a
@@ -60,22 +60,24 @@ def _format_exception_chain(error: BaseException) -> str:
 
 
 log = logging.getLogger("heroctl.api.http")
-log.addFilter(Discreet())
+log.addFilter(TracebackRedactionFilter())
 _INLINE_BODY_BYTES_MAX: Final = 16 * limits.KIB  # Decoding this much JSON takes half a millisecond.
 
-Next = wire.Reply | Command | None  # None means that a callback or task continues the request.
-Conversation = Callable[[Exchange, wire.Call], Awaitable[wire.Reply | None]]
+StepResult = (
+    wire.ApiReply | Command | None
+)  # None means that a callback or task continues the request.
+StreamHandler = Callable[[HttpExchange, wire.ApiCall], Awaitable[wire.ApiReply | None]]
 
 
-class Dispatcher:
+class RequestDispatcher:
     """Handles all requests of one server on its event loop."""
 
     def __init__(
         self,
-        node: Node,
+        node: ApiNode,
         loop: asyncio.AbstractEventLoop,
         limit: Limits,
-        unauthenticated: Strangers,
+        unauthenticated: UnauthenticatedApiConnections,
         *,
         metrics_require_token: bool,
     ) -> None:
@@ -83,35 +85,35 @@ class Dispatcher:
         self._router = Router(routes)
         self._node = node
         self._loop = loop
-        self._inbox = Inbox(loop)
+        self._inbox = EventLoopInbox(loop)
         self._max_body_bytes = limit.api_body_bytes
-        self._authenticator = Callers(node, limit)
+        self._authenticator = RequestAuthenticator(node, limit)
         self._unauthenticated = unauthenticated
-        self._node_headers = Position(node)
-        self._pool = Pool("api", limit.api_threads)
-        self._scrape_pool = Pool("metrics", 1)
-        self._transfers = Transfers(node, self._authenticator)
-        self._watch_handler = Watching(node, self._pool, self._authenticator, self._inbox)
-        self.end_watches = self._watch_handler.end
-        self._tasks: set[asyncio.Task[Next]] = set()  # The loop holds only weak references.
-        self._stream_handlers: dict[Stream, Conversation] = {
-            Stream.WATCH: self._watch_handler,
-            Stream.SNAPSHOT: self._transfers.snapshot,
-            Stream.EXPORT: self._transfers.export,
-            Stream.DRILL: self._transfers.drill,
-            Stream.RESTORE: self._transfers.restore,
-            Stream.RESTORE_ONLINE: self._transfers.restore_online,
+        self._node_headers = NodeStateHeaders(node)
+        self._pool = BoundedThreadPool("api", limit.api_threads)
+        self._scrape_pool = BoundedThreadPool("metrics", 1)
+        self._transfers = ArchiveTransfers(node, self._authenticator)
+        self._watch_handler = WatchHandler(node, self._pool, self._authenticator, self._inbox)
+        self.end_watches = self._watch_handler.end_watches
+        self._tasks: set[asyncio.Task[StepResult]] = set()  # The loop holds only weak references.
+        self._stream_handlers: dict[StreamRoute, StreamHandler] = {
+            StreamRoute.WATCH: self._watch_handler,
+            StreamRoute.SNAPSHOT: self._transfers.send_snapshot,
+            StreamRoute.EXPORT: self._transfers.send_export,
+            StreamRoute.DRILL: self._transfers.run_restore_test,
+            StreamRoute.RESTORE: self._transfers.force_bootstrap,
+            StreamRoute.RESTORE_ONLINE: self._transfers.restore_online,
         }
 
-    def answer(self, request: Request) -> None:
+    def handle_request(self, request: IncomingRequest) -> None:
         """Start processing a request. A HeroctlError is sent as a problem document."""
-        exchange = Exchange(request, self._node_headers)
+        exchange = HttpExchange(request, self._node_headers)
         self._run_step(exchange, partial(self._route_request, exchange))
 
-    def use(self, limit: Limits) -> None:
+    def set_limits(self, limit: Limits) -> None:
         """Apply new limits to all subsequent requests."""
         self._max_body_bytes = limit.api_body_bytes
-        self._authenticator.use(limit)
+        self._authenticator.set_limits(limit)
         self._pool.resize(limit.api_threads)
 
     def close(self) -> None:
@@ -120,12 +122,12 @@ class Dispatcher:
         self._scrape_pool.close()
         self._transfers.close()
 
-    def _run_step(self, exchange: Exchange, step: Callable[[], Next]) -> None:
+    def _run_step(self, exchange: HttpExchange, step: Callable[[], StepResult]) -> None:
         """Run one processing step, then send its reply, propose its command or report its error."""
         try:
             result = step()
-            if isinstance(result, wire.Reply):
-                exchange.answer(result)
+            if isinstance(result, wire.ApiReply):
+                exchange.send_reply(result)
             elif result is not None:
                 self._propose_command(exchange, result)
         except HeroctlError as error:
@@ -143,14 +145,14 @@ class Dispatcher:
             )
             self._report_error(exchange, internal_error)
 
-    def _retry_after_catch_up(self, exchange: Exchange, denial: HeroctlError) -> None:
+    def _retry_after_catch_up(self, exchange: HttpExchange, denial: HeroctlError) -> None:
         """Retry a denied request after this node has caught up with the cluster.
 
         Clients treat a denial as final, but the token or policy may not have been replicated to
         this node yet.
         """
 
-        def retry_request(caught_up: Future[int]) -> Next:
+        def retry_request(caught_up: Future[int]) -> StepResult:
             try:
                 caught_up.result()
             except NotApplied as error:
@@ -160,54 +162,58 @@ class Dispatcher:
 
         exchange.may_be_behind = False
         self._node.acl.catch_up().add_done_callback(
-            lambda future: self._inbox.post(
+            lambda future: self._inbox.post_callback(
                 lambda: self._run_step(exchange, partial(retry_request, future))
             )
         )
 
-    def _report_error(self, exchange: Exchange, error: HeroctlError) -> None:
-        if exchange.request.is_begun:  # A partial response must not look complete.
+    def _report_error(self, exchange: HttpExchange, error: HeroctlError) -> None:
+        if exchange.request.is_streaming:  # A partial response must not look complete.
             exchange.request.connection.abort()
             return
         # A second response would be taken for that of the next request.
         if exchange.request.is_answered:
             exchange.request.connection.close()
             return
-        allowed = self._router.allowed(exchange.request.path) if error.http_status == 405 else ""
-        exchange.refuse(error, **({"Allow": allowed} if allowed else {}))
+        allowed = (
+            self._router.format_allowed_methods(exchange.request.path)
+            if error.http_status == 405
+            else ""
+        )
+        exchange.send_error(error, **({"Allow": allowed} if allowed else {}))
 
-    def _route_request(self, exchange: Exchange, *, is_retry: bool = False) -> Next:
+    def _route_request(self, exchange: HttpExchange, *, is_retry: bool = False) -> StepResult:
         """Route, authenticate and validate a request as far as possible without its body.
 
         If `is_retry` is set, the request has already been counted against the rate limit.
         """
         request = exchange.request
-        if request.fault is not None:
-            raise request.fault
-        route, names = self._router.find(request.method, request.path)
+        if request.error is not None:
+            raise request.error
+        route, names = self._router.find_route(request.method, request.path)
         exchange.route = route.template
         if request.query:
-            exchange.read_query()
+            exchange.parse_query()
             route.check_query(exchange.query)
-        exchange.may_be_behind = not (is_retry or route.is_open or request.connection.is_local)
+        exchange.may_be_behind = not (is_retry or route.is_public or request.connection.is_local)
         authenticate = (
-            self._authenticator.who
+            self._authenticator.authenticate
             if is_retry
-            else partial(self._authenticator.check, is_public=route.is_open)
+            else partial(self._authenticator.admit_request, is_public=route.is_public)
         )
         exchange.actor = authenticate(request)
-        if not route.is_open:
-            self._unauthenticated.recognise(request.connection.socket)
-            request.connection.recognise(exchange.actor.name)
-        if isinstance(route.function, Stream):
-            stream_handler = self._stream_handlers[route.function]
-            self._continue_in_task(exchange, stream_handler(exchange, exchange.call(names)))
+        if not route.is_public:
+            self._unauthenticated.mark_authenticated(request.connection.socket)
+            request.connection.set_caller(exchange.actor.name)
+        if isinstance(route.handler, StreamRoute):
+            stream_handler = self._stream_handlers[route.handler]
+            self._continue_in_task(exchange, stream_handler(exchange, exchange.build_call(names)))
             return None
         if not route.takes_body:
             return self._call_handler(exchange, route, names, None)
-        exchange.check_body(self._max_body_bytes)
-        request.invite_body()
-        request.when_whole(
+        exchange.check_body_headers(self._max_body_bytes)
+        request.send_100_continue()
+        request.call_when_complete(
             self._max_body_bytes,
             lambda: self._run_step(
                 exchange, partial(self._handle_complete_body, exchange, route, names)
@@ -216,23 +222,23 @@ class Dispatcher:
         return None
 
     def _handle_complete_body(
-        self, exchange: Exchange, route: Route, names: dict[str, str]
-    ) -> Next:
-        data = exchange.take_body()
+        self, exchange: HttpExchange, route: Route, names: dict[str, str]
+    ) -> StepResult:
+        data = exchange.read_body()
         # The token may have been revoked while the body was arriving.
-        exchange.actor = self._authenticator.who(exchange.request)
+        exchange.actor = self._authenticator.authenticate(exchange.request)
         return self._call_handler(exchange, route, names, data)
 
     def _call_handler(
-        self, exchange: Exchange, route: Route, names: dict[str, str], data: bytes | None
-    ) -> Next:
-        handler = route.function
-        assert not isinstance(handler, Stream)
+        self, exchange: HttpExchange, route: Route, names: dict[str, str], data: bytes | None
+    ) -> StepResult:
+        handler = route.handler
+        assert not isinstance(handler, StreamRoute)
 
-        def run_handler() -> wire.Reply | Command:
+        def run_handler() -> wire.ApiReply | Command:
             body = None if data is None else wire.decode_body(data)
             route.check_body(body, names.get("name"))
-            call = exchange.call(names, body)
+            call = exchange.build_call(names, body)
             if call.expect is not None and not route.is_conditional:
                 raise UsageError("If-Match and If-None-Match are not supported by this route")
             # A write completes even if the client disconnects.
@@ -245,13 +251,13 @@ class Dispatcher:
             self._continue_in_task(exchange, self._scrape_pool.run(run_handler))
             return None
         # Health checks must be answered even when every thread is busy.
-        if route.is_open or (route.is_quick and len(data or b"") <= _INLINE_BODY_BYTES_MAX):
+        if route.is_public or (route.is_nonblocking and len(data or b"") <= _INLINE_BODY_BYTES_MAX):
             return run_handler()
         self._continue_in_task(exchange, self._pool.run(run_handler))
         return None
 
-    def _continue_in_task(self, exchange: Exchange, work: Awaitable[Next]) -> None:
-        async def await_result() -> Next:
+    def _continue_in_task(self, exchange: HttpExchange, work: Awaitable[StepResult]) -> None:
+        async def await_result() -> StepResult:
             return await work
 
         task = self._loop.create_task(await_result())
@@ -259,11 +265,11 @@ class Dispatcher:
         task.add_done_callback(self._tasks.discard)
         task.add_done_callback(lambda _: self._run_step(exchange, task.result))
 
-    def _propose_command(self, exchange: Exchange, command: Command) -> None:
+    def _propose_command(self, exchange: HttpExchange, command: Command) -> None:
         """Propose a write and send the response when it completes, without blocking a thread."""
 
         def post_outcome(future: Future[Outcome]) -> None:
-            self._inbox.post(
+            self._inbox.post_callback(
                 lambda: self._run_step(
                     exchange, partial(_build_write_reply, future, exchange.actor)
                 )
@@ -274,7 +280,7 @@ class Dispatcher:
         )
 
 
-def _build_write_reply(future: Future[Outcome], actor: Actor) -> wire.Reply:
+def _build_write_reply(future: Future[Outcome], actor: Actor) -> wire.ApiReply:
     # A reused Idempotency-Key returns the outcome of an earlier command, which may be of any kind.
     result = written(redact_outcome(future.result(), actor))
-    return wire.Reply(result.to_json(), revision=result.revision)
+    return wire.ApiReply(result.to_json(), revision=result.revision)

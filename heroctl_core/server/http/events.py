@@ -14,18 +14,18 @@ from ...errors import HeroctlError
 from ...values.rows import Change
 from .. import documents, wire
 
-EVENTS_AT_ONCE: Final = 100
+BATCH_EVENTS_MAX: Final = 100
 _CACHED_EVENT_BYTES_MAX: Final = 64 * limits.KIB  # Larger events are not cached for other watchers.
-STILL_HERE: Final = b":\n"  # An empty comment, which clients ignore.
+KEEPALIVE: Final = b":\n"  # An empty comment, which clients ignore.
 
 
-class ChangeEvents:
+class ChangeEventEncoder:
     """Encodes changes as events and caches them for other watchers. It is not thread-safe."""
 
     def __init__(self) -> None:
         self._cache: dict[tuple[object, ...], bytes] = {}
 
-    def of(self, changes: Iterable[Change], mark: str) -> bytes:
+    def encode_changes(self, changes: Iterable[Change], mark: str) -> bytes:
         """Return the encoded events for `changes`, with `mark` appended to each cursor."""
         return b"".join([self._encode_cached(change, mark) for change in changes])
 
@@ -33,20 +33,20 @@ class ChangeEvents:
         key = (change.cursor, change.revision, change.kind, change.name, mark)
         event = self._cache.get(key)
         if event is None:
-            event = of_change(change, marked(change.cursor, mark))
-            if len(self._cache) >= EVENTS_AT_ONCE:
+            event = encode_change_event(change, append_cursor_mark(change.cursor, mark))
+            if len(self._cache) >= BATCH_EVENTS_MAX:
                 self._cache.clear()
             if len(event) <= _CACHED_EVENT_BYTES_MAX:
                 self._cache[key] = event
         return event
 
 
-def marked(cursor: str, mark: str) -> str:
+def append_cursor_mark(cursor: str, mark: str) -> str:
     """Append `mark` to a cursor. Only watchers that maintain a local cache have a mark."""
     return f"{cursor}.{mark}" if mark else cursor
 
 
-def of_change(change: Change, cursor: str) -> bytes:
+def encode_change_event(change: Change, cursor: str) -> bytes:
     """Encode a change as a `put` or `delete` event whose value is the resource's document."""
     payload: dict[str, Any] = {
         "cursor": cursor,
@@ -54,7 +54,7 @@ def of_change(change: Change, cursor: str) -> bytes:
         "action": change.action,
         "kind": change.kind,
         "name": change.name,
-        "value": documents.document(change.value),
+        "value": documents.serialize_resource(change.value),
     }
     data = wire.encode_if_valid(payload)
     if data is None:
@@ -62,18 +62,18 @@ def of_change(change: Change, cursor: str) -> bytes:
     return _frame_event(change.action, data, cursor)
 
 
-def rows(revision: int) -> bytes:
+def encode_rows_event(revision: int) -> bytes:
     """Encode the `rows` event, which announces all rows at `revision` and then a bookmark."""
     return _encode_event("rows", {"cursor": "", "revision": revision}, "")
 
 
-def bookmark(cursor: str, mark: str, age_s: float | None) -> bytes:
+def encode_bookmark_event(cursor: str, mark: str, age_s: float | None) -> bytes:
     """Encode a `bookmark` event, which confirms that all changes up to `cursor` were sent.
 
     `age_s` is the number of seconds by which this node may be behind.
     """
     _, _, revision = cursor.partition(".")
-    marked_cursor = marked(cursor, mark)
+    marked_cursor = append_cursor_mark(cursor, mark)
     age_s = None if age_s is None else round(age_s, 3)
     return _encode_event(
         "bookmark",
@@ -82,9 +82,9 @@ def bookmark(cursor: str, mark: str, age_s: float | None) -> bytes:
     )
 
 
-def end(error: HeroctlError) -> bytes:
+def encode_end_event(error: HeroctlError) -> bytes:
     """Encode the final `end` event, which carries the error that terminated the watch."""
-    return _encode_event("end", wire.problem(error), None)
+    return _encode_event("end", wire.build_problem_document(error), None)
 
 
 def _encode_event(name: str, body: dict[str, Any], cursor: str | None) -> bytes:

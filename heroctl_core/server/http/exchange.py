@@ -14,22 +14,22 @@ from urllib.parse import parse_qsl
 
 from ...errors import HeroctlError, UsageError
 from .. import wire
-from ..node_interface import Node
+from ..node_interface import ApiNode
 from ..status import Status
-from .auth import NOBODY
-from .request import Request, too_large
+from .auth import NO_ACTOR
+from .request import IncomingRequest, make_body_too_large_error
 
 _REFRESH_INTERVAL_S: Final = 0.25
 
 
-class Position:
+class NodeStateHeaders:
     """Builds the response headers that describe the node's state.
 
     The node's status is refreshed four times per second instead of for each response. The revision
     is always current.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: ApiNode) -> None:
         self._node = node
         self._refresh_at_s = 0.0
         self._headers: dict[str, str] = {}
@@ -41,7 +41,7 @@ class Position:
         self._refresh()
         return self._age_s
 
-    def headers(self, *, stale: bool) -> dict[str, str]:
+    def build_headers(self, *, stale: bool) -> dict[str, str]:
         """Return a new dict of headers. If `stale` is set, include the age of the node's state."""
         self._refresh(force=stale)
         if stale and self._age_s is not None:
@@ -80,7 +80,7 @@ _REQUEST_COUNTER: Final = itertools.count(1)
 _log = logging.getLogger("heroctl.api")
 
 
-class Exchange:
+class HttpExchange:
     """The state of one request while it is being processed.
 
     Attributes:
@@ -94,10 +94,10 @@ class Exchange:
         *("actor", "id", "may_be_behind", "query", "request", "route", "status"),
     )
 
-    def __init__(self, request: Request, node_headers: Position) -> None:
+    def __init__(self, request: IncomingRequest, node_headers: NodeStateHeaders) -> None:
         self.request = request
         self.route = ""
-        self.actor = NOBODY
+        self.actor = NO_ACTOR
         self.may_be_behind = False
         self._body: bytes | None = None
         self.status = 200
@@ -111,7 +111,7 @@ class Exchange:
         self._node_headers = node_headers
         self._started_s = time.perf_counter()
 
-    def read_query(self) -> None:
+    def parse_query(self) -> None:
         """Parse the query string, and raise UsageError if a parameter is repeated."""
         self.query = query = {}
         try:
@@ -123,7 +123,7 @@ class Exchange:
                 raise UsageError(f"query parameter {name[:40]!r} is repeated; specify it only once")
             query[name] = value
 
-    def check_body(self, max_bytes: int) -> None:
+    def check_body_headers(self, max_bytes: int) -> None:
         """Reject the request if its headers announce a body that is not JSON or is too large."""
         headers = self.request.headers
         content_type = headers.get("content-type", "missing").partition(";")[0].strip().lower()
@@ -135,44 +135,44 @@ class Exchange:
             raise error
         # The parser allows any number of leading zeros, but int() limits the number of digits.
         if (size := int(headers.get("content-length", "").strip().lstrip("0") or 0)) > max_bytes:
-            raise too_large(size, max_bytes)
+            raise make_body_too_large_error(size, max_bytes)
 
-    def take_body(self) -> bytes:
+    def read_body(self) -> bytes:
         """Return the complete request body. Repeated calls return the same bytes."""
         if self._body is None:
-            self._body = self.request.take()
+            self._body = self.request.consume_body()
         return self._body
 
-    def call(self, names: Mapping[str, str], body: Any = None) -> wire.Call:
+    def build_call(self, names: Mapping[str, str], body: Any = None) -> wire.ApiCall:
         """Build the `Call` that is passed to the route's handler."""
         get_header = self.request.headers.get
         # For reads, If-None-Match refers to the response instead.
         is_read = self.request.method in ("GET", "HEAD")
-        return wire.Call(
+        return wire.ApiCall(
             names=names,
             query=self.query,
             body=body,
             request_id=self.request_id,
             expect=None
             if is_read
-            else wire.expectation(get_header("if-match"), get_header("if-none-match")),
+            else wire.parse_expected_revision(get_header("if-match"), get_header("if-none-match")),
             may_be_behind=self.may_be_behind,
         )
 
     @property
     def request_id(self) -> bytes | None:
         """The id that makes a write idempotent, or None to let the catalogue generate one."""
-        return wire.request_id(self.request.headers.get("idempotency-key"))
+        return wire.parse_idempotency_key(self.request.headers.get("idempotency-key"))
 
     @property
     def age_s(self) -> float | None:
         """The number of seconds by which this node may be behind, or None if unknown."""
         return self._node_headers.age_s
 
-    def answer(self, reply: wire.Reply, error: HeroctlError | None = None) -> None:
+    def send_reply(self, reply: wire.ApiReply, error: HeroctlError | None = None) -> None:
         """Send a handler's reply as the HTTP response and log the request."""
         body = reply.body if isinstance(reply.body, bytes) else wire.encode(reply.body)
-        headers, self.status = self.headers(stale=reply.stale), reply.status
+        headers, self.status = self.build_response_headers(stale=reply.stale), reply.status
         headers["Content-Type"] = reply.content_type
         headers.update(reply.headers)
         if reply.revision is not None:
@@ -180,33 +180,33 @@ class Exchange:
             request = self.request
             if request.method in ("GET", "HEAD") and request.headers.get("if-none-match") == tag:
                 body, self.status = b"", 304  # The client already has this revision.
-        self.request.answer(self.status, headers, body)
-        self.log(error)
+        self.request.send_response(self.status, headers, body)
+        self.log_request(error)
 
-    def refuse(self, error: HeroctlError, **headers: str) -> None:
+    def send_error(self, error: HeroctlError, **headers: str) -> None:
         """Send an error response as a problem document."""
         if error.http_status == 401:
             headers["WWW-Authenticate"] = "Bearer"
         if error.http_status == 429:
             headers["Retry-After"] = "1"  # Every rate limit allows at least one request per second.
-        reply = wire.Reply(
-            wire.problem(error),
+        reply = wire.ApiReply(
+            wire.build_problem_document(error),
             status=error.http_status,
             content_type=wire.PROBLEM_TYPE,
             headers=headers,
         )
-        self.answer(reply, error)
+        self.send_reply(reply, error)
 
-    def headers(self, *, stale: bool = False) -> dict[str, str]:
+    def build_response_headers(self, *, stale: bool = False) -> dict[str, str]:
         """Return the headers that every response includes."""
-        headers = self._node_headers.headers(stale=stale)
+        headers = self._node_headers.build_headers(stale=stale)
         headers["X-Request-Id"] = self.id
         return headers
 
-    def log(self, error: HeroctlError | None = None) -> None:
+    def log_request(self, error: HeroctlError | None = None) -> None:
         """Log one line for the request, omitting names, query and body, which may be secret."""
         needs_operator = error is not None and error.http_status in (500, 507)
-        is_probe = error is None and self.actor is NOBODY  # Probes arrive every few seconds.
+        is_probe = error is None and self.actor is NO_ACTOR  # Probes arrive every few seconds.
         level = logging.WARNING if needs_operator else logging.DEBUG if is_probe else logging.INFO
         if not _log.isEnabledFor(level):
             return

@@ -19,10 +19,10 @@ from ...catalogue.watching.watch import Watch
 from ...errors import NotApplied, SlowConsumer
 from ...interpreter import PausesWhileBusy
 from ...values.rows import Change
-from ..node_interface import Node
+from ..node_interface import ApiNode
 from . import events
-from .pool import Pool
-from .request import Request
+from .pool import BoundedThreadPool
+from .request import IncomingRequest
 
 _CHUNK_BYTES: Final = 64 * limits.KIB
 _ROWS_PER_STEP: Final = 20  # Encoding this many rows takes half a millisecond.
@@ -30,10 +30,10 @@ _KEEPALIVE_INTERVAL_S: Final = 2.0
 _READ_TIMEOUT_S: Final = 30.0
 
 
-class ReadingOut:
+class InitialSyncSender:
     """Runs the initial syncs of one server. Use it only on the server's event loop."""
 
-    def __init__(self, node: Node, pool: Pool) -> None:
+    def __init__(self, node: ApiNode, pool: BoundedThreadPool) -> None:
         self._node = node
         self._pool = pool
         self._slots = asyncio.Semaphore(limits.ROWS_READERS)
@@ -42,7 +42,9 @@ class ReadingOut:
         self._pause = PausesWhileBusy(lambda: node.revision)
         self._waiter_count = 0
 
-    async def __call__(self, request: Request, watch: Watch, prefix: str, actor: Actor) -> str:
+    async def __call__(
+        self, request: IncomingRequest, watch: Watch, prefix: str, actor: Actor
+    ) -> str:
         """Send all rows under `prefix` and return the cursor from which to continue watching.
 
         Any error that terminates `watch` in the meantime is raised here.
@@ -59,14 +61,14 @@ class ReadingOut:
             with suppress(NotApplied):
                 await asyncio.wrap_future(self._node.acl.catch_up())
             open_rows = partial(self._node.watches.rows, prefix, actor=actor)
-            cursor, rows = await self._pool.finish(open_rows)
-            chunk = events.rows(int(cursor.partition(".")[2]))
+            cursor, rows = await self._pool.run_without_limit(open_rows)
+            chunk = events.encode_rows_event(int(cursor.partition(".")[2]))
             await self._send_rows(request, watch, chunk, rows)
             return cursor
         finally:
             self._slots.release()
 
-    async def _acquire_slot(self, request: Request, watch: Watch) -> None:
+    async def _acquire_slot(self, request: IncomingRequest, watch: Watch) -> None:
         self._waiter_count += 1
         try:
             while True:
@@ -75,31 +77,33 @@ class ReadingOut:
                         await self._slots.acquire()
                         return
                 watch.take()
-                await request.write(events.STILL_HERE, _READ_TIMEOUT_S)
+                await request.write_chunk(events.KEEPALIVE, _READ_TIMEOUT_S)
         finally:
             self._waiter_count -= 1
 
     async def _send_rows(
-        self, request: Request, watch: Watch, chunk: bytes, rows: Iterator[Change]
+        self, request: IncomingRequest, watch: Watch, chunk: bytes, rows: Iterator[Change]
     ) -> None:
         clock, waited_s = asyncio.get_running_loop().time, 0.0
         while chunk:
             watch.take()  # This raises if permissions have changed, before any rows are sent.
             started_s = clock()
-            await request.write(chunk, _READ_TIMEOUT_S)
+            await request.write_chunk(chunk, _READ_TIMEOUT_S)
             waited_s += clock() - started_s
             if waited_s > _READ_TIMEOUT_S and self._waiter_count:
                 raise SlowConsumer(
                     "the client reads rows too slowly while other clients are waiting"
                 )
             async with self._encoding_lock:
-                chunk = await self._pool.finish(partial(self._encode_next_chunk, rows))
+                chunk = await self._pool.run_without_limit(partial(self._encode_next_chunk, rows))
 
     def _encode_next_chunk(self, rows: Iterator[Change]) -> bytes:
         """Encode the next batch of rows as events, or return no bytes if there are none left."""
         chunk = bytearray()
         while len(chunk) < _CHUNK_BYTES:
-            batch = [events.of_change(change, "") for change in islice(rows, _ROWS_PER_STEP)]
+            batch = [
+                events.encode_change_event(change, "") for change in islice(rows, _ROWS_PER_STEP)
+            ]
             if not batch:
                 break
             chunk += b"".join(batch)

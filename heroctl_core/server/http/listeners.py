@@ -20,7 +20,7 @@ from ...errors import Busy, ConfigError
 _CONNECTIONS_MAX: Final = 1000
 
 
-class Strangers:
+class UnauthenticatedApiConnections:
     """The connections that have not authenticated yet.
 
     When there are too many, the oldest is closed, because a legitimate client needs only
@@ -31,7 +31,7 @@ class Strangers:
     def __init__(self) -> None:
         self._connections: dict[int, socket.socket] = {}  # Keyed by file descriptor, oldest first.
 
-    def meet(self, connection: socket.socket) -> None:
+    def track_connection(self, connection: socket.socket) -> None:
         """Track a new connection, and close the oldest one if there are too many."""
         descriptor = connection.fileno()
         self._connections.pop(
@@ -54,7 +54,7 @@ class Strangers:
             return False
         return True
 
-    def recognise(self, connection: socket.socket) -> None:
+    def mark_authenticated(self, connection: socket.socket) -> None:
         """Stop tracking a connection that has authenticated, so that it is not evicted."""
         if self._connections:
             self._connections.pop(connection.fileno(), None)
@@ -103,17 +103,17 @@ class TcpListener(Listener):
     """
 
     label = "the API listener"
-    strangers: Strangers
+    unauthenticated: UnauthenticatedApiConnections
 
     def accept(self) -> tuple[socket.socket, Any]:
         """Accept a connection, or close it if the process is close to its open-file limit."""
         connection, address = super().accept()
         if is_reserved(connection.fileno()):
             connection.close()
-            self.strangers.evict_oldest()  # Make room for the client's next attempt.
+            self.unauthenticated.evict_oldest()  # Make room for the client's next attempt.
             accept_failures.record(self.label, "too many open files")
             raise BlockingIOError
-        self.strangers.meet(connection)
+        self.unauthenticated.track_connection(connection)
         return connection, address
 
 
@@ -121,7 +121,7 @@ _UNREAD_TIMEOUT_MS: Final = 30_000
 _READ_BYTES: Final = 32 * limits.KIB
 
 
-def listen_tcp(address: str, unauthenticated: Strangers) -> socket.socket:
+def listen_tcp(address: str, unauthenticated: UnauthenticatedApiConnections) -> socket.socket:
     """Return a socket that listens on `address`.
 
     Raises:
@@ -131,7 +131,7 @@ def listen_tcp(address: str, unauthenticated: Strangers) -> socket.socket:
     host, port = split_address(address)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     listener = TcpListener(family, socket.SOCK_STREAM)
-    listener.strangers = unauthenticated
+    listener.unauthenticated = unauthenticated
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         # Accepted connections inherit this option, so the kernel closes those whose client stops
@@ -150,7 +150,9 @@ def listen_tcp(address: str, unauthenticated: Strangers) -> socket.socket:
     return listener
 
 
-def tls_of_the_moment(get_context: Callable[[], ssl.SSLContext | None]) -> ssl.SSLContext | None:
+def create_reloading_tls_context(
+    get_context: Callable[[], ssl.SSLContext | None],
+) -> ssl.SSLContext | None:
     """Return a TLS context that uses the current certificate for each new connection.
 
     This allows the certificate to be replaced without a restart. Return None if `get_context`

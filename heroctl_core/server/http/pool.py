@@ -15,7 +15,7 @@ T = TypeVar("T")
 _WAITING_PER_THREAD: Final = 16
 
 
-class Pool:
+class BoundedThreadPool:
     """A bounded thread pool for blocking functions.
 
     All methods except `close` must be called on the server's event loop.
@@ -42,11 +42,11 @@ class Pool:
             raise Overloaded(f"the request queue is full: {self._max_pending} requests are waiting")
         self._pending += 1
         try:
-            return await self.finish(function)
+            return await self.run_without_limit(function)
         finally:
             self._pending -= 1
 
-    async def finish(self, function: Callable[[], T]) -> T:
+    async def run_without_limit(self, function: Callable[[], T]) -> T:
         """Run `function` in a worker thread, ignoring the queue limit."""
         return await asyncio.get_running_loop().run_in_executor(self._executor, function)
 
@@ -55,7 +55,7 @@ class Pool:
         self._executor.shutdown(cancel_futures=True)
 
 
-class Inbox:
+class EventLoopInbox:
     """A queue of callbacks that other threads send to the event loop.
 
     Callbacks that arrive together wake the loop only once, because each wake-up would cost the Raft
@@ -67,7 +67,7 @@ class Inbox:
         self._callbacks: deque[Callable[[], object]] = deque()
         self._is_scheduled = False
 
-    def post(self, callback: Callable[[], object]) -> None:
+    def post_callback(self, callback: Callable[[], object]) -> None:
         """Schedule `callback` to run on the event loop. This method is thread-safe."""
         self._callbacks.append(callback)
         # Otherwise a run is already scheduled and will include this callback.

@@ -14,9 +14,9 @@ from ... import limits
 from ...errors import CommandRejected, HeroctlError, UsageError
 
 if TYPE_CHECKING:
-    from .connection import Connection
+    from .connection import ApiConnection
 
-HELD_BYTES_MAX: Final = limits.MIB  # Reading pauses when more of a body than this is buffered.
+BUFFERED_BYTES_MAX: Final = limits.MIB  # Reading pauses when more of a body than this is buffered.
 _PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 _LINE_BYTES_MAX: Final = 8190
 _HEAD_BYTES_MAX: Final = 64 * limits.KIB
@@ -24,7 +24,7 @@ _HEAD_BYTES_MAX: Final = 64 * limits.KIB
 _log = logging.getLogger("heroctl.api.http")
 
 
-class Request:
+class IncomingRequest:
     """An HTTP request and the means to respond to it. Use it only on the event loop.
 
     Attributes:
@@ -39,13 +39,13 @@ class Request:
         "_max_bytes",
         "_on_body_ready",
         "connection",
-        "fault",
+        "error",
         "has_body",
         "headers",
         "is_answered",
-        "is_begun",
-        "is_old",
-        "is_whole",
+        "is_complete",
+        "is_http_1_0",
+        "is_streaming",
         "keep_alive",
         "method",
         "path",
@@ -53,18 +53,18 @@ class Request:
     )  # fmt: skip
 
     def __init__(
-        self, connection: Connection, method: str, target: str, headers: dict[str, str]
+        self, connection: ApiConnection, method: str, target: str, headers: dict[str, str]
     ) -> None:
         self.connection = connection
         self.method = method
         self.path, _, self.query = target.partition("?")
         self.headers = headers
-        self.is_old = False  # HTTP/1.0 has no chunked encoding.
+        self.is_http_1_0 = False  # HTTP/1.0 has no chunked encoding.
         self.has_body = False
         self.keep_alive = False
-        self.is_whole = False  # Whether the whole request has been received.
-        self.is_begun = self.is_answered = False
-        self.fault: Exception | None = None
+        self.is_complete = False  # Whether the whole request has been received.
+        self.is_streaming = self.is_answered = False
+        self.error: Exception | None = None
         self._chunks: list[bytes] = []
         self._buffered_bytes = 0
         self._max_bytes: int | None = None
@@ -73,29 +73,29 @@ class Request:
 
     # -- Request body
 
-    def feed(self, chunk: bytes) -> None:
+    def feed_body(self, chunk: bytes) -> None:
         """Buffer a chunk of the body, or discard it if the request is answered or has failed."""
-        if self.is_answered or self.fault is not None:
+        if self.is_answered or self.error is not None:
             return
         self._chunks.append(chunk)
         self._buffered_bytes += len(chunk)
         if self._max_bytes is None:
             self._notify_consumer()
         elif self._buffered_bytes > self._max_bytes:
-            self.fail(too_large(self._buffered_bytes, self._max_bytes))
+            self.fail(make_body_too_large_error(self._buffered_bytes, self._max_bytes))
 
-    def end(self) -> None:
+    def mark_body_complete(self) -> None:
         """Mark the body as complete and notify the consumer."""
-        self.is_whole = True
+        self.is_complete = True
         self._notify_consumer()
 
     def fail(self, error: Exception) -> None:
         """Record that the body will never be complete because of `error`."""
-        if not self.is_whole and self.fault is None:
-            self.fault, self.keep_alive = error, False
+        if not self.is_complete and self.error is None:
+            self.error, self.keep_alive = error, False
             self._notify_consumer()
 
-    def when_whole(self, max_bytes: int, callback: Callable[[], object]) -> None:
+    def call_when_complete(self, max_bytes: int, callback: Callable[[], object]) -> None:
         """Call `callback` once, now or later, when the body is complete or has failed.
 
         `consume_body` then returns the body or raises the error, for example if the body is larger
@@ -103,44 +103,44 @@ class Request:
         """
         self._max_bytes = max_bytes
         if self._buffered_bytes > max_bytes:
-            self.fail(too_large(self._buffered_bytes, max_bytes))
-        if self.is_whole or self.fault is not None:
+            self.fail(make_body_too_large_error(self._buffered_bytes, max_bytes))
+        if self.is_complete or self.error is not None:
             callback()
         else:
             self._on_body_ready = callback
-            self.connection.await_body()
+            self.connection.start_body_timeout()
 
-    def take(self) -> bytes:
+    def consume_body(self) -> bytes:
         """Return and clear the buffered part of the body, or raise the request's error."""
-        if self.fault is not None:
-            raise self.fault
+        if self.error is not None:
+            raise self.error
         data = b"".join(self._chunks)
         self._chunks.clear()
         self._buffered_bytes = 0
         return data
 
-    async def chunks(self) -> AsyncIterator[bytes]:
+    async def iter_body(self) -> AsyncIterator[bytes]:
         """Yield the body in chunks as they arrive."""
         data_ready = asyncio.Event()
         self._on_body_ready = data_ready.set
         while True:
             data_ready.clear()
-            if data := self.take():
-                self.connection.regulate()
+            if data := self.consume_body():
+                self.connection.apply_backpressure()
                 yield data
-            elif self.is_whole:
+            elif self.is_complete:
                 return
             else:
                 await data_ready.wait()
 
     @property
-    def is_ahead(self) -> bool:
+    def is_buffer_full(self) -> bool:
         """Whether so much of a streamed body is buffered that reading should pause."""
-        return self._max_bytes is None and self._buffered_bytes > HELD_BYTES_MAX
+        return self._max_bytes is None and self._buffered_bytes > BUFFERED_BYTES_MAX
 
-    def invite_body(self) -> None:
+    def send_100_continue(self) -> None:
         """Send `100 Continue` if the client is waiting for it (RFC 9110, 10.1.1)."""
-        if self.headers.get("expect", "").lower() == "100-continue" and not self.is_old:
+        if self.headers.get("expect", "").lower() == "100-continue" and not self.is_http_1_0:
             del self.headers["expect"]
             self.connection.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
@@ -150,25 +150,25 @@ class Request:
 
     # -- Response
 
-    def answer(self, status: int, headers: Mapping[str, str], body: bytes) -> None:
+    def send_response(self, status: int, headers: Mapping[str, str], body: bytes) -> None:
         """Send a complete response."""
         length = "" if status == 304 else f"Content-Length: {len(body)}\r\n"
         head = self._build_response_head(status, headers, length)
         self.connection.write(head if self.method == "HEAD" or status == 304 else head + body)
         self._mark_answered()
 
-    async def begin(self, headers: Mapping[str, str]) -> None:
+    async def start_stream(self, headers: Mapping[str, str]) -> None:
         """Send the head of a streamed response."""
-        self.is_begun = True
+        self.is_streaming = True
         length = ""
         if "Content-Length" not in headers:
-            self._is_chunked = not self.is_old
+            self._is_chunked = not self.is_http_1_0
             length = "Transfer-Encoding: chunked\r\n" if self._is_chunked else ""
             self.keep_alive = self.keep_alive and self._is_chunked
         self.connection.write(self._build_response_head(200, headers, length))
         await self.connection.drain()
 
-    async def write(self, chunk: bytes, timeout_s: float | None = None) -> None:
+    async def write_chunk(self, chunk: bytes, timeout_s: float | None = None) -> None:
         """Send a chunk of a streamed response and wait until the client has caught up.
 
         Raises:
@@ -178,20 +178,20 @@ class Request:
         self.connection.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if self._is_chunked else chunk)
         await self.connection.drain(timeout_s)
 
-    def finish(self) -> None:
+    def finish_stream(self) -> None:
         """Complete a streamed response."""
         if self._is_chunked:
             self.connection.write(b"0\r\n\r\n")
         self._mark_answered()
 
     def _build_response_head(self, status: int, headers: Mapping[str, str], length: str) -> bytes:
-        if "expect" in self.headers and not self.is_whole:
+        if "expect" in self.headers and not self.is_complete:
             # The next bytes could be either this request's body or another request.
             self.keep_alive = False
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
         if not self.keep_alive:
             lines += "Connection: close\r\n"
-        elif self.is_old:
+        elif self.is_http_1_0:
             lines += "Connection: keep-alive\r\n"
         return f"HTTP/1.1 {status} {_PHRASES[status]}\r\n{lines}{length}\r\n".encode()
 
@@ -200,15 +200,15 @@ class Request:
         self._on_body_ready = None
         self._chunks.clear()
         self._buffered_bytes = 0
-        self.connection.settle(self)
+        self.connection.finish_request(self)
 
 
-def too_large(size: int, max_bytes: int) -> CommandRejected:
+def make_body_too_large_error(size: int, max_bytes: int) -> CommandRejected:
     """Return the error for a request body that exceeds the size limit."""
     return CommandRejected("too_large", f"the body has {size} bytes, the limit is {max_bytes}")
 
 
-class Reader:
+class RequestParser:
     """Parses the bytes of a connection into requests and passes them to the connection.
 
     Attributes:
@@ -216,25 +216,25 @@ class Reader:
         error: The protocol error that stopped parsing, if any.
     """
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: ApiConnection) -> None:
         self._connection = connection
         self._parser = httptools.HttpRequestParser(self)
-        self.coming: Request | None = None
-        self.fault: HeroctlError | None = None
+        self.current_request: IncomingRequest | None = None
+        self.error: HeroctlError | None = None
         self._target = b""
         self._headers: dict[str, str] = {}
         self._head_to_reparse = b""  # A request head that has to be parsed again.
         self._head_bytes = 0
 
     @property
-    def is_ahead(self) -> bool:
+    def is_buffer_full(self) -> bool:
         """Whether so much of the current body is buffered that reading should pause."""
-        return self.coming is not None and self.coming.is_ahead
+        return self.current_request is not None and self.current_request.is_buffer_full
 
     def feed(self, data: memoryview) -> None:
         """Parse the next bytes received on the connection."""
         self._head_bytes += len(data)
-        while self.fault is None:
+        while self.error is None:
             try:
                 self._parser.feed_data(data)
             except httptools.HttpParserUpgrade as upgrade:
@@ -258,7 +258,7 @@ class Reader:
 
     def on_header(self, name: bytes, value: bytes) -> None:
         """Store one request header."""
-        if self.coming is not None:
+        if self.current_request is not None:
             return  # This is a trailer, which must not be attributed to the next request.
         self._check_line_length(value)
         key = name.decode().lower()
@@ -281,36 +281,38 @@ class Reader:
         if not target.startswith(b"/"):
             url = httptools.parse_url(target)
             target = (url.path or b"/") + (b"?" + url.query if url.query else b"")
-        request = Request(self._connection, parser.get_method().decode(), target.decode(), headers)
+        request = IncomingRequest(
+            self._connection, parser.get_method().decode(), target.decode(), headers
+        )
         request.keep_alive = parser.should_keep_alive()
-        request.is_old = parser.get_http_version() == "1.0"
-        self.coming = request
+        request.is_http_1_0 = parser.get_http_version() == "1.0"
+        self.current_request = request
         request.has_body = has_body
         if has_body:
-            self._connection.take(request)
+            self._connection.enqueue_request(request)
 
     def on_body(self, chunk: bytes) -> None:
         """Pass a chunk of the body to the current request."""
-        assert self.coming is not None
+        assert self.current_request is not None
         self._head_bytes = 0  # Trailers have the same size limit as a head.
-        self.coming.feed(chunk)
+        self.current_request.feed_body(chunk)
 
     def on_message_complete(self) -> None:
         """Report to the connection that the current request has been fully received."""
         if self._head_to_reparse:
             return
-        request, self.coming = self.coming, None
+        request, self.current_request = self.current_request, None
         assert request is not None
         self._head_bytes = 0
         if request.has_body:
-            self._connection.complete(request)
+            self._connection.on_body_complete(request)
         else:
-            request.is_whole = True
-            self._connection.take(request)
+            request.is_complete = True
+            self._connection.enqueue_request(request)
 
     def _check_line_length(self, line: bytes) -> None:
         if len(line) > _LINE_BYTES_MAX:
-            self.fault = UsageError(
+            self.error = UsageError(
                 f"the request line or a header is longer than {_LINE_BYTES_MAX} bytes"
             )
             raise ValueError  # Any exception stops the parser.
@@ -318,15 +320,15 @@ class Reader:
     def _reject_invalid_http(self, reason: str) -> None:
         """Stop parsing and queue an error response. The received bytes are not logged."""
         _log.info("received a request that is not valid HTTP/1.1: %s", reason)
-        error = self.fault = self.fault or UsageError("the request is not valid HTTP/1.1")
-        if self.coming is None:
-            request = Request(self._connection, "", "", {})
-            request.fault, request.is_whole = error, True
-            self._connection.take(request)
-        elif self.coming.is_answered:
+        error = self.error = self.error or UsageError("the request is not valid HTTP/1.1")
+        if self.current_request is None:
+            request = IncomingRequest(self._connection, "", "", {})
+            request.error, request.is_complete = error, True
+            self._connection.enqueue_request(request)
+        elif self.current_request.is_answered:
             self._connection.close()
         else:
-            self.coming.fail(error)
+            self.current_request.fail(error)
 
 
 def _serialize_request_head(

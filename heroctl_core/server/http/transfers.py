@@ -21,33 +21,35 @@ from ...crypto.keys import KEY_BYTES, parse_key
 from ...errors import Overloaded
 from ...recovery.target import FILE_KEY_HEADER, KEY_HEADER
 from .. import routes, wire
-from ..documents import invalid
-from ..node_interface import Node
+from ..documents import make_invalid_error
+from ..node_interface import ApiNode
 from ..restores import export_state
-from .auth import NOBODY, Callers, unknown
-from .exchange import Exchange
-from .pool import Pool
+from .auth import NO_ACTOR, RequestAuthenticator, make_unauthenticated_error
+from .exchange import HttpExchange
+from .pool import BoundedThreadPool
 
 _TRANSFER_THREADS: Final = 2
 # An archive for a slow client stays on the disk that also holds the Raft log.
 _SPOOLED_MAX: Final = 8
-_RestoreHandler = Callable[[Node, Actor, wire.Call, Path], wire.Reply]
+_RestoreHandler = Callable[[ApiNode, Actor, wire.ApiCall, Path], wire.ApiReply]
 
 
-class Transfers:
+class ArchiveTransfers:
     """The handlers for routes that download or upload an archive."""
 
-    def __init__(self, node: Node, authenticator: Callers) -> None:
+    def __init__(self, node: ApiNode, authenticator: RequestAuthenticator) -> None:
         self._node = node
         self._authenticator = authenticator
-        self._pool = Pool("transfer", _TRANSFER_THREADS)
+        self._pool = BoundedThreadPool("transfer", _TRANSFER_THREADS)
         self._spooled_count = 0
 
     def close(self) -> None:
         """Shut down the transfer threads and wait for them to exit."""
         self._pool.close()
 
-    async def snapshot(self, exchange: Exchange, call: wire.Call) -> wire.Reply | None:
+    async def send_snapshot(
+        self, exchange: HttpExchange, call: wire.ApiCall
+    ) -> wire.ApiReply | None:
         """Write and verify a snapshot in the spool, then stream it with its digest."""
         self._check_spool_limit(exchange)
         async with self._create_spool_directory() as directory:
@@ -57,7 +59,7 @@ class Transfers:
             await self._send_archive(exchange, path, saved.sha256, summary, stale=saved.stale)
             return None
 
-    async def export(self, exchange: Exchange, call: wire.Call) -> wire.Reply | None:
+    async def send_export(self, exchange: HttpExchange, call: wire.ApiCall) -> wire.ApiReply | None:
         """Build a stored state in the spool, then stream it with its digest."""
         exchange.actor.check("restore", "snapshot", "*")
         self._check_spool_limit(exchange)
@@ -67,17 +69,23 @@ class Transfers:
             await self._send_archive(exchange, path, sha256, summary)
             return None
 
-    def _check_spool_limit(self, exchange: Exchange) -> None:
+    def _check_spool_limit(self, exchange: HttpExchange) -> None:
         if self._spooled_count >= _SPOOLED_MAX and not exchange.actor.operator:
             raise Overloaded(f"{_SPOOLED_MAX} archive transfers are already in progress")
 
     async def _send_archive(
-        self, exchange: Exchange, path: Path, sha256: str, summary: object, *, stale: bool = False
+        self,
+        exchange: HttpExchange,
+        path: Path,
+        sha256: str,
+        summary: object,
+        *,
+        stale: bool = False,
     ) -> None:
         request = exchange.request
-        await request.begin(
+        await request.start_stream(
             {
-                **exchange.headers(stale=stale),
+                **exchange.build_response_headers(stale=stale),
                 "Content-Type": wire.SNAPSHOT_TYPE,
                 "Content-Length": str(path.stat().st_size),
                 "Repr-Digest": repr_digest(bytes.fromhex(sha256)),
@@ -85,59 +93,67 @@ class Transfers:
             }
         )
         with path.open("rb") as file:
-            while chunk := await self._pool.finish(lambda: file.read(limits.MIB)):
-                await request.write(chunk)
-        request.finish()
-        exchange.log()
+            while chunk := await self._pool.run_without_limit(lambda: file.read(limits.MIB)):
+                await request.write_chunk(chunk)
+        request.finish_stream()
+        exchange.log_request()
 
-    async def restore(self, exchange: Exchange, call: wire.Call) -> wire.Reply | None:
+    async def force_bootstrap(
+        self, exchange: HttpExchange, call: wire.ApiCall
+    ) -> wire.ApiReply | None:
         """Force a bootstrap from the archive in the request body."""
         exchange.actor.check_operator("a running node changes its generation")
         return await self._receive_and_restore(
-            exchange, call, _bind_file_key(exchange, routes.restore)
+            exchange, call, _bind_file_key(exchange, routes.force_bootstrap)
         )
 
-    async def restore_online(self, exchange: Exchange, call: wire.Call) -> wire.Reply | None:
+    async def restore_online(
+        self, exchange: HttpExchange, call: wire.ApiCall
+    ) -> wire.ApiReply | None:
         """Replace the running cluster's state with the archive in the request body."""
         exchange.actor.check("restore", "snapshot", "*")
         return await self._receive_and_restore(
             exchange, call, _bind_file_key(exchange, routes.restore_online)
         )
 
-    async def drill(self, exchange: Exchange, call: wire.Call) -> wire.Reply | None:
+    async def run_restore_test(
+        self, exchange: HttpExchange, call: wire.ApiCall
+    ) -> wire.ApiReply | None:
         """Run a restore test of the archive in the request body and return the result.
 
         The request's token and key are specific to restore tests and do not belong to this cluster.
         """
         host, headers = self._node.drill_host, exchange.request.headers
         if (token := headers.get("authorization")) is None:
-            raise unknown("no token was given")
+            raise make_unauthenticated_error("no token was given")
         await self._pool.run(lambda: host.admit(token))
         key_text = headers.get(KEY_HEADER.lower(), "")
         key = parse_key(key_text.encode(errors="surrogateescape"), KEY_HEADER)
 
-        def run_restore_test(_: Node, __: Actor, ___: wire.Call, archive: Path) -> wire.Reply:
-            return wire.Reply(asdict(host.test(archive, key)))
+        def run_restore_test(
+            _: ApiNode, __: Actor, ___: wire.ApiCall, archive: Path
+        ) -> wire.ApiReply:
+            return wire.ApiReply(asdict(host.test(archive, key)))
 
         return await self._receive_and_restore(exchange, call, run_restore_test)
 
     async def _receive_and_restore(
-        self, exchange: Exchange, call: wire.Call, restore: _RestoreHandler
-    ) -> wire.Reply | None:
+        self, exchange: HttpExchange, call: wire.ApiCall, restore: _RestoreHandler
+    ) -> wire.ApiReply | None:
         # The request cannot be retried from here on, because the archive is sent only once.
         exchange.may_be_behind = False
-        exchange.request.invite_body()
+        exchange.request.send_100_continue()
         async with self._create_spool_directory() as directory:
             path = directory / "upload"
             # The file is unbuffered, so that a write cannot fail later, on close.
             with FileIO(path, "xb") as file:
-                async for chunk in exchange.request.chunks():
-                    await self._pool.finish(partial(_write_chunk, file, chunk))
+                async for chunk in exchange.request.iter_body():
+                    await self._pool.run_without_limit(partial(_write_chunk, file, chunk))
             # An upload can take hours, so the token may have been revoked.
-            if exchange.actor is not NOBODY:
-                exchange.actor = self._authenticator.who(exchange.request)
+            if exchange.actor is not NO_ACTOR:
+                exchange.actor = self._authenticator.authenticate(exchange.request)
 
-            def run_restore() -> wire.Reply:
+            def run_restore() -> wire.ApiReply:
                 from ...snapshot.archive import called  # Imported late because it loads zstandard.
 
                 with called(call.query.get("archive_name") or "the archive", path):
@@ -155,10 +171,12 @@ class Transfers:
             yield Path(directory.name)
         finally:
             self._spooled_count -= 1
-            await self._pool.finish(directory.cleanup)
+            await self._pool.run_without_limit(directory.cleanup)
 
 
-def _bind_file_key(exchange: Exchange, restore: Callable[..., wire.Reply]) -> _RestoreHandler:
+def _bind_file_key(
+    exchange: HttpExchange, restore: Callable[..., wire.ApiReply]
+) -> _RestoreHandler:
     """Bind the archive's file key to `restore` if the request includes one."""
     text = exchange.request.headers.get(FILE_KEY_HEADER.lower())
     if text is None:
@@ -168,7 +186,7 @@ def _bind_file_key(exchange: Exchange, restore: Callable[..., wire.Reply]) -> _R
     except ValueError:
         key = b""
     if len(key) != KEY_BYTES:
-        raise invalid(f"{FILE_KEY_HEADER} must be a key of {KEY_BYTES} bytes in base64")
+        raise make_invalid_error(f"{FILE_KEY_HEADER} must be a key of {KEY_BYTES} bytes in base64")
     return partial(restore, file_key=key)
 
 

@@ -15,14 +15,14 @@ from ...catalogue.watching.watch import Watch
 from ...errors import HeroctlError, NodeFault, RightsChanged
 from ...values.rows import Change
 from .. import wire
-from ..node_interface import Node
+from ..node_interface import ApiNode
 from . import events
-from .auth import Callers
-from .exchange import Exchange
-from .initial_sync import ReadingOut
-from .pool import Inbox, Pool
+from .auth import RequestAuthenticator
+from .exchange import HttpExchange
+from .initial_sync import InitialSyncSender
+from .pool import BoundedThreadPool, EventLoopInbox
 
-_BATCH_EVENTS_MAX: Final = events.EVENTS_AT_ONCE
+_BATCH_EVENTS_MAX: Final = events.BATCH_EVENTS_MAX
 _BATCH_BYTES_MAX: Final = 256 * limits.KIB  # The JSON encoding can be six times as large.
 _BOOKMARK_INTERVAL_S: Final = 2.0  # A watcher learns within this time that this node is behind.
 _READ_TIMEOUT_S: Final = 30.0
@@ -30,26 +30,32 @@ _READ_TIMEOUT_S: Final = 30.0
 _STREAM_HEADERS: Final = {"Content-Type": wire.EVENTS_TYPE, "X-Accel-Buffering": "no"}
 
 
-class Watching:
+class WatchHandler:
     """Serves the watch streams of one server.
 
     All methods except `end_watches` must be called on the server's event loop.
     """
 
-    def __init__(self, node: Node, pool: Pool, authenticator: Callers, inbox: Inbox) -> None:
+    def __init__(
+        self,
+        node: ApiNode,
+        pool: BoundedThreadPool,
+        authenticator: RequestAuthenticator,
+        inbox: EventLoopInbox,
+    ) -> None:
         self._node = node
         self._authenticator = authenticator
         self._inbox = inbox
         self._pool = pool
-        self._send_initial_rows = ReadingOut(node, pool)
+        self._send_initial_rows = InitialSyncSender(node, pool)
         self._watches: set[Watch] = set()
         self._has_ended = False
         self._backlog_lock = (
             asyncio.Lock()
         )  # Watchers that have a backlog take turns through this lock.
-        self._encoder = events.ChangeEvents()
+        self._encoder = events.ChangeEventEncoder()
 
-    def end(self) -> None:
+    def end_watches(self) -> None:
         """End every watch with an error saying that the node is stopping.
 
         Watches never end on their own. This method is thread-safe.
@@ -59,7 +65,7 @@ class Watching:
         for watch in tuple(self._watches):
             watch.end(_make_stopping_error())
 
-    async def __call__(self, exchange: Exchange, call: wire.Call) -> None:
+    async def __call__(self, exchange: HttpExchange, call: wire.ApiCall) -> None:
         """Stream changes from a cursor or from now on, preceded by all rows if requested."""
         request, watches = exchange.request, self._node.watches
         prefix = call.query.get("prefix", "")
@@ -70,12 +76,12 @@ class Watching:
         async def open_watch(opener: Callable[..., Watch], since: str | None) -> Watch:
             # The queue limit does not apply. A thousand watchers may reconnect at once when a node
             # restarts, and the connection limit already bounds their number.
-            watch = await self._pool.finish(
+            watch = await self._pool.run_without_limit(
                 lambda: opener(
                     prefix,
                     since=since,
                     actor=exchange.actor,
-                    notify=lambda: self._inbox.post(changes_ready.set),
+                    notify=lambda: self._inbox.post_callback(changes_ready.set),
                 )
             )
             watch.change_of = watches.collections.shared_change
@@ -84,11 +90,11 @@ class Watching:
                 watch.end(_make_stopping_error())
             return watch
 
-        watch = await open_watch(watches.resume if call.flag("rows") else watches.open, since)
+        watch = await open_watch(watches.resume if call.parse_flag("rows") else watches.open, since)
         mark = watch.mark
         try:
             self._check_permissions_unchanged(exchange)
-            await request.begin({**exchange.headers(), **_STREAM_HEADERS})
+            await request.start_stream({**exchange.build_response_headers(), **_STREAM_HEADERS})
             try:
                 if watch.needs_rows:
                     since = await self._send_initial_rows(request, watch, prefix, exchange.actor)
@@ -97,30 +103,30 @@ class Watching:
                     self._check_permissions_unchanged(exchange)
                 await self._stream_changes(exchange, watch, mark, changes_ready)
             except HeroctlError as error:
-                await request.write(events.end(error), _READ_TIMEOUT_S)
-                request.finish()
+                await request.write_chunk(events.encode_end_event(error), _READ_TIMEOUT_S)
+                request.finish_stream()
         except (ConnectionError, TimeoutError):  # The client disconnected or stopped reading.
             request.connection.abort()
         finally:
             await self._close_watch(watch)
-        exchange.log()
+        exchange.log_request()
 
     async def _close_watch(self, watch: Watch) -> None:
         self._watches.discard(watch)
-        await self._pool.finish(watch.close)
+        await self._pool.run_without_limit(watch.close)
 
-    def _check_permissions_unchanged(self, exchange: Exchange) -> None:
+    def _check_permissions_unchanged(self, exchange: HttpExchange) -> None:
         """Raise RightsChanged if the caller's permissions changed while the watch was opening.
 
         Once it is open, the watch detects such changes itself.
         """
         # The caller of a closed connection cannot be identified.
         exchange.request.connection.check_open()
-        if self._authenticator.who(exchange.request) != exchange.actor:
+        if self._authenticator.authenticate(exchange.request) != exchange.actor:
             raise RightsChanged("policies or tokens changed while the watch was being opened")
 
     async def _stream_changes(
-        self, exchange: Exchange, watch: Watch, mark: str, changes_ready: asyncio.Event
+        self, exchange: HttpExchange, watch: Watch, mark: str, changes_ready: asyncio.Event
     ) -> None:
         """Send the watch's changes and periodic bookmarks until the watch ends.
 
@@ -129,30 +135,32 @@ class Watching:
             TimeoutError: The client has stopped reading.
         """
         request, timer = exchange.request, _BookmarkTimer(changes_ready.set)
-        request.connection.on_end = timer.cut_short
+        request.connection.on_close = timer.expire_now
 
         def build_bookmark() -> bytes:
             # With a backlog the age is unknown; the next bookmark, which follows soon, reports it.
             is_behind = watch.wait(0)
             if not is_behind:
-                timer.begin()
-            return events.bookmark(watch.cursor, mark, None if is_behind else exchange.age_s)
+                timer.restart()
+            return events.encode_bookmark_event(
+                watch.cursor, mark, None if is_behind else exchange.age_s
+            )
 
         try:
             chunk = build_bookmark()
             while True:
-                await request.write(chunk, _READ_TIMEOUT_S)
+                await request.write_chunk(chunk, _READ_TIMEOUT_S)
                 changes = await _wait_for_changes(watch, changes_ready, timer)
-                chunk = self._encoder.of(changes, mark)
+                chunk = self._encoder.encode_changes(changes, mark)
                 # More changes are pending, but other requests need a turn too.
                 if len(changes) == _BATCH_EVENTS_MAX:
                     async with self._backlog_lock:
                         await asyncio.sleep(0)
-                if timer.is_over:
+                if timer.is_due:
                     await request.connection.drain()  # This raises if the client has disconnected.
                     chunk += build_bookmark()
         finally:
-            timer.end()
+            timer.cancel()
 
 
 def _make_stopping_error() -> NodeFault:
@@ -172,29 +180,29 @@ class _BookmarkTimer:
         self._due_at_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
-    def begin(self) -> None:
+    def restart(self) -> None:
         """Start a new bookmark interval."""
         self._due_at_s = self._loop.time() + _BOOKMARK_INTERVAL_S
         if self._timer is None:
             self._fire_or_reschedule()
 
-    def cut_short(self) -> None:
+    def expire_now(self) -> None:
         """Expire the timer now, so that the next write detects that the client has disconnected."""
         self._due_at_s = 0.0
         self._on_due()
 
-    def end(self) -> None:
+    def cancel(self) -> None:
         """Cancel the timer."""
         if self._timer is not None:
             self._timer.cancel()
 
     @property
-    def is_over(self) -> bool:
+    def is_due(self) -> bool:
         """Whether a bookmark is due."""
         return self._loop.time() >= self._due_at_s
 
     def _fire_or_reschedule(self) -> None:
-        if self.is_over:
+        if self.is_due:
             self._timer = None
             self._on_due()
         else:
@@ -212,7 +220,7 @@ async def _wait_for_changes(
         changes_ready.clear()
         if changes := watch.take(_BATCH_EVENTS_MAX, _BATCH_BYTES_MAX):
             return changes
-        if timer.is_over:
+        if timer.is_due:
             return []
         if not watch.wait(0):
             await changes_ready.wait()

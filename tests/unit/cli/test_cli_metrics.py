@@ -66,7 +66,7 @@ def test_metrics_are_shown_in_steps_and_as_a_graph(
 
 def series_as_before(*given: Any, **more: Any) -> dict[str, Any]:
     """What a node of an older release answers: without the lowest and highest values."""
-    document = documents.series(*given, **more)
+    document = documents.serialize_series(*given, **more)
     for name in ("min", "max"):
         document["meta"].pop(name, None)
     return document
@@ -79,7 +79,9 @@ def test_a_graph_of_a_node_of_an_older_release(
     now_ms = served.node.replicator.time_ms()
     served.node.metrics.append("cpu", [(now_ms + n, value) for n, value in enumerate((5, 1, 9, 7))])
     graph = cli("metrics", "graph", "cpu")
-    monkeypatch.setattr(resources, "documents", Mock(wraps=documents, series=series_as_before))
+    monkeypatch.setattr(
+        resources, "documents", Mock(wraps=documents, serialize_series=series_as_before)
+    )
     assert cli("metrics", "graph", "cpu") == graph
     assert re.search(r" 1 +9 +7$", graph.out.strip())
 
@@ -89,7 +91,9 @@ def test_a_graph_while_series_come(
 ) -> None:
     """Where a node of an older release is read three times, one that was not there each time is
     left out, and moves no other one's figures."""
-    monkeypatch.setattr(resources, "documents", Mock(wraps=documents, series=series_as_before))
+    monkeypatch.setattr(
+        resources, "documents", Mock(wraps=documents, serialize_series=series_as_before)
+    )
     now_ms, get, nodes = served.node.replicator.time_ms(), served.node.metrics.get, iter("cba")
 
     def get_and_be_late(*given: Any, **more: Any) -> Any:

@@ -146,8 +146,8 @@ def test_refusal_after_a_gateway_timeout_is_unknown(server: MakeServer, status: 
 
 
 def test_results_are_accepted_from_a_gateway_that_drops_headers(server: MakeServer) -> None:
-    routes = [route for route in ROUTES if route.answer.get("required")]
-    results = [dict.fromkeys(route.answer["required"]) for route in routes]
+    routes = [route for route in ROUTES if route.response.get("required")]
+    results = [dict.fromkeys(route.response["required"]) for route in routes]
     responses = (response(200, json.dumps(each).encode(), "application/json") for each in results)
     gateway = server(*responses, response(200, b"heroctl_revision 1\n", "text/plain"))
     with Client(gateway.address) as client:

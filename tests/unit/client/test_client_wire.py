@@ -27,7 +27,7 @@ SENT_ONCE = {("PUT", "/v1/acl/tokens/{name:.+}"), ("POST", "/v1/task-run/{name:.
 def test_only_what_is_done_once_is_repeated(route: Route) -> None:
     """A client's rule for each request is what the server's table of routes says."""
     call = call_of(route.method, route.path.partition("{")[0] + "x" * ("{" in route.path))
-    is_safe = route.method == "GET" or route.is_once or (route.method, route.path) in HARMLESS
+    is_safe = route.method == "GET" or route.is_idempotent or (route.method, route.path) in HARMLESS
     assert call.may_repeat == (is_safe and (route.method, route.path) not in SENT_ONCE)
 
 

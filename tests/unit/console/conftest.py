@@ -25,7 +25,7 @@ def served(tmp_path: Path) -> Iterator[ServedNode]:
 @pytest.fixture
 def outside(served: ServedNode) -> Iterator[ConsoleBrowser]:
     """A browser that has the link, and has not opened it."""
-    with web.served(lambda: Client(f"unix:{served.socket}")) as link:
+    with web.serve_console(lambda: Client(f"unix:{served.socket}")) as link:
         yield ConsoleBrowser(link)
 
 

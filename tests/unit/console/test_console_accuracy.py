@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 from heroctl_cli.console import facts, next_steps, web
-from heroctl_cli.console.health_summary import verdict
-from heroctl_cli.console.page import Request
+from heroctl_cli.console.health_summary import summarize_health
+from heroctl_cli.console.page import PageRequest
 from heroctl_cli.console.pages import access, locks
 from heroctl_cli.console.pages import backups as backups_page
-from heroctl_cli.console.restoring import Plans
+from heroctl_cli.console.restoring import RestorePreviewCache
 from heroctl_cli.main import run
 from heroctl_core.alerts.rules import RULES, Fault
 from heroctl_core.catalogue.backup_records import CopyState
@@ -34,7 +34,7 @@ READ_SHOP = {"resource": "*", "name": "shop-*", "actions": ["read", "list"]}
 def open_console(served: ServedNode, *rules: dict[str, Any]) -> Iterator[ConsoleBrowser]:
     """Open the console with a token that has only these rules."""
     token = served.token(*rules)
-    with web.served(lambda: Client(served.address, token=token)) as link:
+    with web.serve_console(lambda: Client(served.address, token=token)) as link:
         browser = ConsoleBrowser(link)
         browser.enter()
         yield browser
@@ -147,13 +147,15 @@ def test_access_page_names_patterns_and_anonymous_callers(
 def test_retention_is_not_promised_while_backups_are_off() -> None:
     found: dict[str, Any] = {"snapshots": [], "next_run": None}
     schedule = {"keeps": {"retention_days": 30}}
-    page = backups_page.backups(make_status(True), found, schedule, (), Request("/"), Plans())
+    page = backups_page.build_backups_page(
+        make_status(True), found, schedule, (), PageRequest("/"), RestorePreviewCache()
+    )
     assert page.facts[2].note == "Nothing is deleted while automatic backups are off."
 
 
 def test_expired_tokens_are_marked() -> None:
     token = {"name": "ci", "policies": ["p"], "roles": [], "expires": "2026-01-01T00:00:00Z"}
-    assert access.holders([], [token], NOW_MS)["p"] == ("ci (expired)",)
+    assert access.map_policy_holders([], [token], NOW_MS)["p"] == ("ci (expired)",)
 
 
 def test_status_warnings_prevent_all_is_well(served: ServedNode, browser: ConsoleBrowser) -> None:
@@ -188,9 +190,9 @@ def test_task_that_cannot_run_has_no_next_run(
 ) -> None:
     task: dict[str, Any] = {"name": "t", "cron": "0 3 * * *", "zone": "Mars/Olympus", "runs": []}
     task |= {"process": process, "paused_by": None, "next_at": "2026-09-22T03:00:00Z"}
-    _, _, schedule, _, next_run = locks.task_cells(task, make_status(True, **changes))
+    _, _, schedule, _, next_run = locks.build_task_cells(task, make_status(True, **changes))
     assert schedule.text == "every day at 03:00 (Mars/Olympus)"
-    assert next_run.state is not None and next_run.state.word == reason
+    assert next_run.state is not None and next_run.state.label == reason
 
 
 @pytest.mark.parametrize(
@@ -219,14 +221,14 @@ def test_task_that_cannot_run_has_no_next_run(
     ],
 )
 def test_verdict_of_a_degraded_cluster(status: dict[str, Any], headline: str, ending: str) -> None:
-    result = verdict(status, NOW_MS)
-    assert result.state.word == headline
+    result = summarize_health(status, NOW_MS)
+    assert result.state.label == headline
     assert "".join(part.text for part in result.sentence).endswith(ending)
 
 
 def test_first_step_counts_members_that_are_down() -> None:
     for status in (make_status(True, True, False), make_status(True, True, True, False, False)):
-        step = next_steps.steps(status, {"next_run": None})[0]
+        step = next_steps.build_setup_steps(status, {"next_run": None})[0]
         assert step.is_done and step.text.endswith("They stop if one more node fails.")
 
 
@@ -236,7 +238,7 @@ def test_backup_without_a_confirmed_copy_is_not_the_newest() -> None:
         {"created_at": "2026-09-11T03:00:00Z", "copies": {"local@n1": "ok"}},
     ]
     backups = {"next_run": None, "snapshots": snapshots}
-    assert facts.newest_backup(make_status(True), backups, NOW_MS).now == "10 days old"
+    assert facts.summarize_newest_backup(make_status(True), backups, NOW_MS).value == "10 days old"
 
 
 def test_copy_of_a_node_that_never_had_a_quorum_is_not_called_fresh(

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.console.restoring import Plans, plan_of
+from heroctl_cli.console.restoring import RestorePreviewCache, build_restore_preview
 from heroctl_core.catalogue.backup_records import CopyState, RunState
 from heroctl_core.errors import RecoveryError
 from tests.harness.backup_history import backed_up, drilled
@@ -69,9 +69,9 @@ def test_a_backup_and_a_test_begin_at_a_click(served: ServedNode, browser: Conso
 
 def test_the_plan_in_words() -> None:
     """What comes back, and what is lost by name; metrics come every minute and are no loss."""
-    plan = plan_of(PLAN, NOW_MS)
-    assert plan.comes_back == "3\N{NARROW NO-BREAK SPACE}409 jobs, 1 secret"
-    assert plan.is_lost == ("1 job lost: web; 2 jobs rolled back",)
+    plan = build_restore_preview(PLAN, NOW_MS)
+    assert plan.restored == "3\N{NARROW NO-BREAK SPACE}409 jobs, 1 secret"
+    assert plan.losses == ("1 job lost: web; 2 jobs rolled back",)
 
 
 class Cluster:
@@ -80,7 +80,7 @@ class Cluster:
     def __init__(self, error: RecoveryError | None = None) -> None:
         self.asked, self._error = 0, error
 
-    def plan(self, _: str) -> Any:
+    def preview_restore(self, _: str) -> Any:
         self.asked += 1
         if self._error is not None:
             raise self._error
@@ -90,9 +90,9 @@ class Cluster:
 @pytest.mark.parametrize("error", [None, RecoveryError("the archive is of another cluster")])
 def test_a_plan_is_worked_out_once_in_a_while(error: RecoveryError | None) -> None:
     """The page asks again every few seconds, and the node reads the whole archive."""
-    plans, cluster = Plans(), Cluster(error)
+    plans, cluster = RestorePreviewCache(), Cluster(error)
     for later_ms in (0, 5_000, 599_999):
-        plans.ask(cluster, "a", NOW_MS + later_ms)  # type: ignore[arg-type]
+        plans.request_preview(cluster, "a", NOW_MS + later_ms)  # type: ignore[arg-type]
     assert cluster.asked == 1
     plan = plans.get("a", NOW_MS)
     assert plan is not None and plan.refused == ("" if error is None else error.message)

@@ -7,7 +7,7 @@ from typing import cast
 
 import pytest
 
-from heroctl_cli.console.cluster import Cluster
+from heroctl_cli.console.cluster import ClusterApi
 from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Answer, Client
 from heroctl_core.errors import Overloaded
 
@@ -32,7 +32,7 @@ class BusyNode:
 def test_only_rows_have_an_older_copy() -> None:
     """What a node says of itself is not asked for again in a way that it would not understand."""
     node = BusyNode()
-    cluster = Cluster(cast(Client, node))
+    cluster = ClusterApi(cast(Client, node))
     with pytest.raises(Overloaded):
         cluster.get("/v1/backup/status", node_local=True)
     with pytest.raises(Overloaded):
@@ -43,5 +43,5 @@ def test_only_rows_have_an_older_copy() -> None:
 def test_a_plan_may_take_as_long_as_the_restore() -> None:
     """A large backup is not called refused because its bytes take a minute to come."""
     node = BusyNode()
-    Cluster(cast(Client, node)).plan("a")
+    ClusterApi(cast(Client, node)).preview_restore("a")
     assert node.asked == [TRANSFER_TIMEOUT_S]

@@ -43,8 +43,8 @@ def status(*connected: bool, has_quorum: bool = True) -> dict[str, Any]:
 )
 def test_how_many_nodes_may_fail(given: Any, now: str, note: str, tone: str) -> None:
     """What people ask when one of them blinks."""
-    fact = facts.nodes(given)
-    assert (fact.now, fact.note, fact.tone) == (now, note, tone)
+    fact = facts.summarize_nodes(given)
+    assert (fact.value, fact.note, fact.tone) == (now, note, tone)
 
 
 def snapshot(created_at: str = "2026-12-23T03:00:02Z", **states: str) -> dict[str, Any]:
@@ -78,19 +78,27 @@ def test_where_the_newest_backup_is(
 ) -> None:
     """In words and as a picture: round for the nodes, and what is offsite behind a line."""
     found = {"snapshots": [snapshot(**states)], "lacks": lacks, "destinations": PLACES}
-    fact = facts.copies(found)
-    assert (fact.now, fact.note) == (now, note)
+    fact = facts.summarize_copies(found)
+    assert (fact.value, fact.note) == (now, note)
     assert fact.tone == {"3-2-1 rule met": "ok", "1 of 3": "bad", "2 of 3": "warn"}[now]
     node, near, far = fact.copies
-    assert [each.lacks for each in fact.copies] == [False, *(s != "ok" for s in states.values())]
-    assert node.is_node and far.is_away and not near.is_away and far.x - near.x > near.x - node.x
+    assert [each.is_missing for each in fact.copies] == [
+        False,
+        *(s != "ok" for s in states.values()),
+    ]
+    assert (
+        node.is_node
+        and far.is_first_offsite
+        and not near.is_first_offsite
+        and far.x - near.x > near.x - node.x
+    )
 
 
 def test_a_backup_that_is_still_being_copied_is_no_alarm() -> None:
     """Each one is for some seconds."""
     newest = snapshot(near="pending", far="pending")
     found = {"snapshots": [newest], "lacks": ["1 of 3 copies"], "destinations": PLACES}
-    assert facts.copies(found).tone == "warn"
+    assert facts.summarize_copies(found).tone == "warn"
 
 
 @pytest.mark.parametrize(
@@ -107,10 +115,10 @@ def test_a_backup_that_is_still_being_copied_is_no_alarm() -> None:
 def test_the_words_for_a_copy(state: str, word: str, tone: str) -> None:
     """The same on every page; one that this key may only write is told apart."""
     found = {"snapshots": [snapshot(near=state)], "destinations": {"near": {"offsite": False}}}
-    [row] = copies.matrix(found, 1, 4).rows
-    assert (row.copies[1].word, row.copies[1].tone) == (word, tone)
+    [row] = copies.build_backup_table(found, 1, 4).rows
+    assert (row.copies[1].label, row.copies[1].tone) == (word, tone)
     found["snapshots"][0]["unread"] = ["near"]
-    assert copies.matrix(found, 1, 4).rows[0].copies[1].word == "ok, not read back"
+    assert copies.build_backup_table(found, 1, 4).rows[0].copies[1].label == "ok, not read back"
 
 
 def test_a_year_of_restore_tests() -> None:
@@ -125,24 +133,28 @@ def test_a_year_of_restore_tests() -> None:
             ("2025-12-30", "passed", 99.0),
         )
     ]
-    year = recovery.year_of(tests, NOW_MS)
+    year = recovery.build_recovery_chart(tests, NOW_MS)
     assert [month.name for month in year.months][::11] == ["Jan", "Dec"]
     assert [month.seconds for month in year.months[-3:]] == [19, None, 38]
-    assert year.months[-2].state is not None and year.months[-2].state.word == "failed"
+    assert year.months[-2].state is not None and year.months[-2].state.label == "failed"
     assert year.line == "M950 41.6M1150 11.2" and year.dots == "M950 41.6h0M1150 11.2h0"
-    assert recovery.last_recovery_s(tests) == 38
+    assert recovery.find_last_recovery_time_s(tests) == 38
 
 
 def test_seven_days_as_a_line() -> None:
     """Up to now, whatever is older left out; a rate does not fall below nothing after a restore."""
     hour = 3_600_000
     values = {NOW_MS - ago * hour: float(value) for ago, value in ((200, 9), (84, 0), (0, 600))}
-    found = charts.line("Writes", values, NOW_MS, charts.whole, top=600.0)
+    found = charts.build_line_chart("Writes", values, NOW_MS, charts.format_count, top=600.0)
     assert found is not None
-    assert (found.now, found.beside, found.points) == ("600", "max 600", "350,48.0 700,0.0")
-    assert charts.line("Writes", {NOW_MS: 1.0}, NOW_MS, charts.whole) is None
+    assert (found.value, found.secondary_label, found.points) == (
+        "600",
+        "max 600",
+        "350,48.0 700,0.0",
+    )
+    assert charts.build_line_chart("Writes", {NOW_MS: 1.0}, NOW_MS, charts.format_count) is None
     rising = {0: 0.0, 60_000: 6.0, 120_000: 2.0}
-    assert charts.rates(rising) == {60_000: 6.0, 120_000: 0.0}
+    assert charts.compute_rates_per_minute(rising) == {60_000: 6.0, 120_000: 0.0}
 
 
 def test_an_alert_reads_as_a_sentence() -> None:
@@ -157,10 +169,13 @@ def test_an_alert_reads_as_a_sentence() -> None:
     away = {**alert, "subject": "node-3", "what": "node-3 has not answered", "cause": ""}
     older = {key: alert[key] for key in ("severity", "name", "subject")}
     older |= {"text": "no backup", "action": "make one"}
-    first, second, third = next_steps.alerts({"alerts": [alert, away, older]}, NOW_MS)
+    first, second, third = next_steps.build_alert_items({"alerts": [alert, away, older]}, NOW_MS)
     assert first.title == "The backup of today 03:00 did not get to near"
     assert first.text == "Access denied. Mend it."
-    assert (first.began, first.on_it) == ("Since 21 Dec 04:20.", "Acknowledged by ana since 06:12")
+    assert (first.since, first.acknowledgement) == (
+        "Since 21 Dec 04:20.",
+        "Acknowledged by ana since 06:12",
+    )
     assert second.title == "node-3 has not answered"
     assert (third.title, third.text, third.commands) == ("No backup", "Make one.", ())
 
@@ -174,5 +189,5 @@ def test_only_a_node_of_systemd_is_reloaded_by_it(
     told: dict[str, bool], text: str, commands: tuple[str, ...]
 ) -> None:
     """Those of `heroctl dev` and of containers read a changed server.yaml when they start."""
-    first = next_steps.steps({**status(True, True, True), **told}, {"next_run": None})
+    first = next_steps.build_setup_steps({**status(True, True, True), **told}, {"next_run": None})
     assert (text in first[2].text, first[2].commands) == (True, commands)

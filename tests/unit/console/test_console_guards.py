@@ -11,7 +11,7 @@ from urllib.parse import quote, urlsplit
 
 import pytest
 
-from heroctl_cli.console.guards import Session
+from heroctl_cli.console.guards import ConsoleSession
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.memory_node import ServedNode
 
@@ -67,9 +67,9 @@ def test_the_link_opens_once(outside: ConsoleBrowser) -> None:
 def test_the_secret_of_an_earlier_run_is_refused(browser: ConsoleBrowser) -> None:
     """A cookie from before is as good as none, also at the same port."""
     port = urlsplit(browser.link).port or 0
-    earlier = Session(port)
-    cookie = (earlier.opened_by(earlier.link_key, None) or "").partition(";")[0]
-    assert earlier.knows(cookie, None)
+    earlier = ConsoleSession(port)
+    cookie = (earlier.redeem_link_key(earlier.link_key, None) or "").partition(";")[0]
+    assert earlier.is_authenticated(cookie, None)
     assert browser.get("/jobs", Cookie=cookie).status == 403
 
 

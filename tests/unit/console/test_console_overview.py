@@ -128,7 +128,7 @@ def test_who_may_see_less_sees_less(served: ServedNode) -> None:
     backed_up(served.node)
     drilled(served.node)
     token = served.token({"resource": "job", "name": "*", "actions": ["read"]})
-    with web.served(lambda: Client(served.address, token=token)) as link:
+    with web.serve_console(lambda: Client(served.address, token=token)) as link:
         browser = ConsoleBrowser(link)
         browser.enter()
         shown = browser.get("/overview")

@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from heroctl_cli.console.peer import user_of
+from heroctl_cli.console.peer import find_peer_uid
 
 
 @pytest.mark.parametrize(
@@ -20,6 +20,6 @@ def test_the_user_who_connected(family: socket.AddressFamily, address: str) -> N
         client.connect((address, server.getsockname()[1]))
         accepted, theirs = server.accept()
         with accepted:
-            assert user_of(theirs, accepted.getsockname()) == os.geteuid()
+            assert find_peer_uid(theirs, accepted.getsockname()) == os.geteuid()
             client.close()
-            assert user_of(theirs, accepted.getsockname()) is None
+            assert find_peer_uid(theirs, accepted.getsockname()) is None

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.console.health_summary import verdict
+from heroctl_cli.console.health_summary import summarize_health
 
 NOW = datetime(2026, 12, 23, 7, 12, tzinfo=UTC)
 NOW_MS = int(NOW.timestamp() * 1000)
@@ -75,8 +75,8 @@ def test_the_first_that_holds_is_said(
 ) -> None:
     """A cluster that cannot be written says nothing of backups; one that nobody ever restored is
     not safe, whatever else is well."""
-    found = verdict(status(**given), NOW_MS)
-    assert (found.state.tone, found.state.word) == (tone, words)
+    found = summarize_health(status(**given), NOW_MS)
+    assert (found.state.tone, found.state.label) == (tone, words)
     assert "".join(part.text for part in found.sentence) == sentence
 
 
@@ -115,7 +115,7 @@ def test_the_first_that_holds_is_said(
 )
 def test_what_a_fire_would_take(point: dict[str, Any], sentence: str) -> None:
     """By the number of heroctl status; what one looks for is bold."""
-    found = verdict(status(recovery_point={**FAR, **point}), NOW_MS).sentence
+    found = summarize_health(status(recovery_point={**FAR, **point}), NOW_MS).sentence
     assert "".join(part.text for part in found) == sentence
     assert len([part for part in found if part.is_bold]) == 1
 
@@ -125,4 +125,4 @@ def test_a_node_that_does_not_know_says_so() -> None:
     older = status()
     for key in ("alerts", "recovery_point", "restore_tested_at"):
         del older[key]
-    assert verdict(older, NOW_MS).state.word == "Not known yet"
+    assert summarize_health(older, NOW_MS).state.label == "Not known yet"

@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_cli.console.formatting import ago, moment, number, unbroken
+from heroctl_cli.console.formatting import (
+    format_number,
+    format_time,
+    format_time_ago,
+    split_for_wrapping,
+)
 from heroctl_cli.console.pages import access, jobs
-from heroctl_cli.console.versions import Change, change
+from heroctl_cli.console.versions import FieldDiff, diff_field
 
 NOW_MS = 1_798_069_500_000  # 2026-12-23T23:45:00Z
 
@@ -22,16 +27,16 @@ NOW_MS = 1_798_069_500_000  # 2026-12-23T23:45:00Z
 )
 def test_only_the_part_that_differs_is_shown(before: object, after: object, same: str) -> None:
     """It begins behind a separator, and what is the same before it is cut."""
-    found = change("spec.image", before, after)
-    assert (found.path, found.same) == ("image", same)
+    found = diff_field("spec.image", before, after)
+    assert (found.path, found.common_prefix) == ("image", same)
     assert str(before).endswith(found.before or "-")
     assert str(after).endswith(found.after or "-")
 
 
 def test_what_is_new_or_gone_is_whole() -> None:
     """There is nothing to compare with."""
-    assert change("labels.a", None, "x:y") == Change("labels.a", "", None, "x:y")
-    assert change("spec.a", "x:y", None) == Change("a", "", "x:y", None)
+    assert diff_field("labels.a", None, "x:y") == FieldDiff("labels.a", "", None, "x:y")
+    assert diff_field("spec.a", "x:y", None) == FieldDiff("a", "", "x:y", None)
 
 
 @pytest.mark.parametrize(
@@ -46,7 +51,7 @@ def test_what_is_new_or_gone_is_whole() -> None:
 )
 def test_an_image_without_its_registry(image: object, parts: tuple[str, str]) -> None:
     """What tells versions apart stands last."""
-    assert jobs.image_parts(image) == parts
+    assert jobs.split_image(image) == parts
 
 
 def test_times_and_numbers() -> None:
@@ -57,9 +62,9 @@ def test_times_and_numbers() -> None:
         "2026-12-09T14:20:00Z": "9 Dec 14:20",
         "2025-12-31T14:20:00Z": "31 Dec 2025 14:20",
     }
-    assert {text: moment(text, NOW_MS) for text in words} == words
-    assert ago("2026-12-23T19:45:00Z", NOW_MS) == "4 hours ago"
-    assert number(3412) == "3\N{NARROW NO-BREAK SPACE}412"
+    assert {text: format_time(text, NOW_MS) for text in words} == words
+    assert format_time_ago("2026-12-23T19:45:00Z", NOW_MS) == "4 hours ago"
+    assert format_number(3412) == "3\N{NARROW NO-BREAK SPACE}412"
 
 
 @pytest.mark.parametrize(
@@ -75,17 +80,17 @@ def test_times_and_numbers() -> None:
 )
 def test_a_command_stays_as_it_is(command: str, pieces: list[str]) -> None:
     """Who copies it gets every space: a name may have two."""
-    assert unbroken(command) == pieces
+    assert split_for_wrapping(command) == pieces
     assert " ".join(pieces) == command
 
 
 def test_rules_in_words() -> None:
     """As one would say them."""
     rule = {"actions": ["read", "write"], "effect": "allow", "resource": "job", "name": "pay-*"}
-    assert access.sentence(rule) == "may read and write job pay-*"
+    assert access.describe_rule(rule) == "may read and write job pay-*"
     everything = {**rule, "actions": ["*"], "effect": "deny"}
-    assert access.sentence(everything) == "must not do anything with job pay-*"
+    assert access.describe_rule(everything) == "must not do anything with job pay-*"
     any_kind = {**everything, "resource": "*"}
-    assert access.sentence(any_kind) == "must not do anything with anything named pay-*"
-    assert access.sentence({**any_kind, "name": "*"}) == "must not do anything"
-    assert access.sentence({**rule, "effect": "deny"}) == "must not read or write job pay-*"
+    assert access.describe_rule(any_kind) == "must not do anything with anything named pay-*"
+    assert access.describe_rule({**any_kind, "name": "*"}) == "must not do anything"
+    assert access.describe_rule({**rule, "effect": "deny"}) == "must not read or write job pay-*"

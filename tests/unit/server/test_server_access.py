@@ -131,10 +131,10 @@ def test_the_socket_is_for_its_owner_only(served: ServedNode) -> None:
     """Mode 600, and the caller is named in what he writes."""
     assert stat.S_IMODE(served.socket.stat().st_mode) == 0o600
     with pytest.raises(CommandRejected, match="neither root nor") as caught:
-        auth.local(12345)
+        auth.authenticate_local_user(12345)
     assert caught.value.exit_code == 5
     for told, name in (("", "local:0"), ("local:1000", "local:1000"), ("ci", "local:0")):
-        actor = auth.local(0, told)
+        actor = auth.authenticate_local_user(0, told)
         assert (actor.name, actor.operator, actor.source) == (name, True, "local:0")
 
 

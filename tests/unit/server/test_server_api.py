@@ -16,7 +16,7 @@ from heroctl_core.errors import (
     ReadOnly,
 )
 from heroctl_core.server import resources
-from heroctl_core.server.documents import time_ms
+from heroctl_core.server.documents import parse_time_ms
 from tests.harness.memory_node import ServedNode
 
 WEB = {"kind": "job", "labels": {"team": "shop"}, "spec": {"image": "web:2", "replicas": 3}}
@@ -261,7 +261,7 @@ def test_times_are_those_of_the_catalogue(served: ServedNode) -> None:
     node.acl.put_policy("p", [])
     node.acl.put_token("t", ["p"], expires_ms=4_000_000_000_123)
     job, meta = node.jobs.get("web"), client.get("/v1/jobs/web").body["meta"]
-    told = [time_ms(name, meta[name]) for name in ("created_at", "modified_at", "status_at")]
+    told = [parse_time_ms(name, meta[name]) for name in ("created_at", "modified_at", "status_at")]
     assert told == [job.created_ms, job.modified_ms, job.status_ms]
     assert len(meta["created_at"]) == len("2026-04-26T03:00:00.125Z")  # also at a whole second
     assert client.get("/v1/acl/tokens/t").body["expires"] == "2096-10-02T07:06:40.123Z"

@@ -95,7 +95,7 @@ def test_jobs_and_settings_with_values_that_are_not_json(served: ServedNode) -> 
         json.dumps(items, allow_nan=False)
         assert {item["name"] for item in items if "problem" in item["meta"]} == set(BAD_VALUES)
         for change in node.watches.rows(f"{kind}s/")[1]:
-            event = json.loads(events.of_change(change, "").partition(b"data: ")[2])
+            event = json.loads(events.encode_change_event(change, "").partition(b"data: ")[2])
             assert event["value"] in items
         for name in BAD_VALUES:
             assert client.get(f"/v1/{kind}s/{name}").body in items

@@ -106,8 +106,8 @@ def test_who_may_nothing_has_nothing_copied(
         copied.extend(rows)
         return checks_trial(view, copied, time_ms)
 
-    checks_trial = operations.trial
-    monkeypatch.setattr(operations, "trial", trial)
+    checks_trial = operations.create_dry_run_catalogue
+    monkeypatch.setattr(operations, "create_dry_run_catalogue", trial)
     told = check(served, *PUTS[1:], token=token)
     assert [reason for _, reason, _ in told] == ["denied"] * 7 and copied == []
 

@@ -18,7 +18,7 @@ from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.errors import CommandRejected, RightsChanged
 from heroctl_core.raft.interface import Waiter
 from heroctl_core.server.http import watching
-from heroctl_core.server.metrics import exposition
+from heroctl_core.server.metrics import render_exposition
 from heroctl_core.state.commands import PutTask
 from heroctl_core.state.extensions import Extension
 from heroctl_core.state.outcome import Rejected
@@ -290,6 +290,6 @@ def test_extensions_are_named_only_to_tokens_that_may_see_them(tmp_path: Path) -
             for text in (
                 caught.value.message,
                 str(status.to_json(actor)),
-                exposition(status, {}, actor),
+                render_exposition(status, {}, actor),
             ):
                 assert ("payroll" in text) == (actor is reader)

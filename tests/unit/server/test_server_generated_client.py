@@ -22,7 +22,7 @@ from heroctl_core.state.extensions import CallStamp, Changes, Extension
 from heroctl_core.state.table_view import TableView
 from tests.harness.memory_node import ServedNode, serve
 
-DOCUMENT: Final[dict[str, Any]] = json.loads(json.dumps(openapi.document(ROUTES)))
+DOCUMENT: Final[dict[str, Any]] = json.loads(json.dumps(openapi.build_openapi_document(ROUTES)))
 OPERATIONS: Final = {
     operation["operationId"]: (method, path, operation)
     for path, methods in DOCUMENT["paths"].items()

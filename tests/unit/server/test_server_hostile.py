@@ -12,7 +12,7 @@ from hashlib import sha256
 import pytest
 
 from heroctl_core.errors import CommandRejected
-from heroctl_core.server.http.dispatcher import Discreet
+from heroctl_core.server.http.dispatcher import TracebackRedactionFilter
 from tests.harness.memory_node import ServedNode
 
 HEAD = b"PUT /v1/secrets/db HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
@@ -62,7 +62,7 @@ def test_a_connection_that_ends_is_not_logged() -> None:
             record = logging.LogRecord(
                 "x", logging.ERROR, "", 0, "Unhandled", (), (type(caught), caught, None)
             )
-        told.append((Discreet().filter(record), record.getMessage()))
+        told.append((TracebackRedactionFilter().filter(record), record.getMessage()))
     assert [kept for kept, _ in told] == [False, True]
     assert told[1][1].startswith("Unhandled: ValueError at test_server_hostile.py:")
     assert "hunter2" not in told[1][1]

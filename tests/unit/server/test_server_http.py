@@ -223,7 +223,7 @@ def test_a_defect_behind_an_answer_sends_no_second_one(
     def broken(*_: object) -> None:
         raise ValueError("a defect")
 
-    monkeypatch.setattr("heroctl_core.server.http.exchange.Exchange.log", broken)
+    monkeypatch.setattr("heroctl_core.server.http.exchange.HttpExchange.log_request", broken)
     with connected(served) as connection:
         connection.sendall(b"GET /livez HTTP/1.1\r\n\r\n")
         assert answer(connection)[0] == 200

@@ -14,7 +14,7 @@ from test_server_api import WEB, raw
 from heroctl_core.config.model import Limits
 from heroctl_core.errors import Overloaded
 from heroctl_core.server.http import connection, listeners
-from heroctl_core.server.http.auth import Rates
+from heroctl_core.server.http.auth import RequestRateLimiter
 from tests.harness.memory_node import ServedNode, serve
 from tests.harness.polling import wait
 
@@ -40,19 +40,25 @@ def connect(served: ServedNode) -> socket.socket:
 
 def test_a_bucket_fills_again() -> None:
     """As many at once as in a second, then one by one; callers do not share."""
-    rates = Rates(10)
-    assert [rates.allows("a", 0.0) for _ in range(11)] == [True] * 10 + [False]
-    assert rates.allows("b", 0.0)
-    assert [rates.allows("a", 0.15), rates.allows("a", 0.15)] == [True, False]
-    assert [rates.allows("a", 99.0) for _ in range(11)] == [True] * 10 + [False]
+    rates = RequestRateLimiter(10)
+    assert [rates.try_acquire("a", 0.0) for _ in range(11)] == [True] * 10 + [False]
+    assert rates.try_acquire("b", 0.0)
+    assert [rates.try_acquire("a", 0.15), rates.try_acquire("a", 0.15)] == [True, False]
+    assert [rates.try_acquire("a", 99.0) for _ in range(11)] == [True] * 10 + [False]
 
 
 def test_callers_beyond_the_bound_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     """The one who was silent for longest: memory has an end."""
     monkeypatch.setattr("heroctl_core.server.http.auth._BUCKETS_MAX", 2)
-    rates = Rates(1)
-    assert [rates.allows(caller, 0.0) for caller in "aabcb"] == [True, False, True, True, False]
-    assert rates.allows("a", 0.0)
+    rates = RequestRateLimiter(1)
+    assert [rates.try_acquire(caller, 0.0) for caller in "aabcb"] == [
+        True,
+        False,
+        True,
+        True,
+        False,
+    ]
+    assert rates.try_acquire("a", 0.0)
 
 
 def test_a_token_that_asks_too_often_waits(narrow: ServedNode) -> None:
@@ -69,7 +75,7 @@ def test_other_limits_count_at_once(served: ServedNode) -> None:
     """As after a reload of server.yaml."""
     client = served.client(served.token())
     assert all(client.get("/v1/jobs").revision for _ in range(50))
-    served.server.use(Limits(api_requests_per_s=1))
+    served.server.set_limits(Limits(api_requests_per_s=1))
     with pytest.raises(Overloaded, match="exceeded 1 requests per second"):
         for _ in range(50):
             client.get("/v1/jobs")
@@ -112,7 +118,7 @@ def test_who_has_most_idle_connections_makes_room(served: ServedNode) -> None:
     nothing, nor does who watches or sends a body."""
     greedy = served.token()
     modest = served.node.acl.put_token("modest", ["test"]).text
-    served.server.use(Limits(api_connections=16))
+    served.server.set_limits(Limits(api_connections=16))
     kept = [
         ask(served, modest, "GET /v1/jobs"),
         ask(served, greedy, "GET /v1/watch"),
@@ -130,7 +136,7 @@ def test_who_has_most_idle_connections_makes_room(served: ServedNode) -> None:
 def test_bodies_that_do_not_come_hold_no_connection_against_others(served: ServedNode) -> None:
     """Who has nothing idle loses one of those."""
     token = served.token()
-    served.server.use(Limits(api_connections=16))
+    served.server.set_limits(Limits(api_connections=16))
     oldest, *_ = [ask(served, token, "PUT /v1/jobs/a", BODY_FOLLOWS) for _ in range(16)]
     assert raw(served, "GET", "/livez")[0] == 200
     assert oldest.recv(1) == b""
@@ -139,7 +145,7 @@ def test_bodies_that_do_not_come_hold_no_connection_against_others(served: Serve
 def test_watchers_make_no_room(served: ServedNode) -> None:
     """They would only come back; how many one token has is bounded."""
     token = served.token()
-    served.server.use(Limits(api_connections=16))
+    served.server.set_limits(Limits(api_connections=16))
     watching = [ask(served, token, "GET /v1/watch") for _ in range(16)]
     assert raw(served, "GET", "/livez")[0] == 429
     watching[0].close()

@@ -16,7 +16,7 @@ from test_server_api import raw
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.errors import CommandRejected, HeroctlError
 from heroctl_core.raft.interface import COMMIT_BOUNDS_S, CommitTimes, Mode
-from heroctl_core.server.metrics import FAMILIES, process_facts
+from heroctl_core.server.metrics import FAMILIES, collect_process_metrics
 from tests.harness.memory_node import ServedNode
 
 
@@ -182,12 +182,12 @@ def test_writes_are_counted_by_how_long_they_took(
 
 def test_the_process_tells_what_it_uses() -> None:
     """As ps and ls would say it."""
-    facts = process_facts()
+    facts = collect_process_metrics()
     assert 0 <= time.time() - facts["process_start_time_seconds"] < 24 * 3600
     assert 0 < facts["process_cpu_seconds_total"] <= time.process_time() + 1
     assert 10e6 < facts["process_resident_memory_bytes"] < 10e9
     with open("/dev/null"):
-        assert process_facts()["process_open_fds"] == facts["process_open_fds"] + 1
+        assert collect_process_metrics()["process_open_fds"] == facts["process_open_fds"] + 1
 
 
 def test_every_metric_has_its_line_in_the_docs() -> None:

@@ -185,7 +185,7 @@ def test_too_many_requests_are_turned_away_and_others_still_answered(served: Ser
         assert {future.result() for future in jobs} == {"outcome_unknown"}
 
 
-@pytest.mark.parametrize("route", [r for r in ROUTES if r.is_quick], ids=lambda r: r.template)
+@pytest.mark.parametrize("route", [r for r in ROUTES if r.is_nonblocking], ids=lambda r: r.template)
 def test_what_is_quick_holds_nobody_up(served: ServedNode, route: Route) -> None:
     """It runs on the loop, so while it waits for the cluster everybody else must be answered."""
     documents = {path.split("/")[2]: body for path, body in DOCUMENTS}

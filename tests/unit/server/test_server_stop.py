@@ -80,7 +80,7 @@ def test_an_answer_under_way_is_sent_to_its_end(stopping: Stopping) -> None:
         stopping.thread.start()
         length = int(answer.headers["Content-Length"])
         connections = stopping.server._connections
-        while connections is None or not connections.is_ending:
+        while connections is None or not connections.is_closing:
             os.sched_yield()
         assert len(answer.read()) == length > 3_000_000
     stopping.thread.join(LONG_S)
