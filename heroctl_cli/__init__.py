@@ -1,1 +1,1 @@
-"""The command line: one file for each noun under commands/, loaded when it is typed."""
+"""The `heroctl` command-line interface. Each command in commands/ is imported on demand."""

@@ -1,4 +1,4 @@
-"""`python -m heroctl_cli` is `heroctl`."""
+"""Entry point for `python -m heroctl_cli`, which is equivalent to `heroctl`."""
 
 from .main import main
 

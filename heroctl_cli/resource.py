@@ -1,9 +1,9 @@
-"""The commands that every kind of resource has: list, get, put, edit, delete, watch.
+"""The commands that resource kinds share: list, get, put, edit, delete and watch.
 
-Not every kind has every verb. `metrics` has no `watch` and no `edit`: programs write samples all
-the time, and nobody corrects one by hand. Only jobs and secrets have `history` and `revert`: they
-change often, by many hands. For the others the folder that is applied is the history, and to take a
-right back must not be one word away from giving it again.
+Not every kind has every command. `metrics` has no `watch` or `edit`, because programs write samples
+continuously and they are not corrected manually. Only jobs, secrets and settings have `history` and
+`revert`, because many people change them often. For the other kinds, the applied directory serves
+as the history, and a revoked permission should not be trivial to grant again.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ from .documents.plan import step_for
 from .documents.single import Put, add_options, keep_metadata, single
 from .terminal import output
 
-# Heading → what it shows of a resource: the path of a field, or what a function gives.
+# Maps a column heading to a dotted field path, or to a function that computes the cell.
 Columns = Mapping[str, str | Callable[[dict[str, Any]], object]]
-PATIENCE_S: Final = 60.0  # the watch ends when no node answers for so long
-_PAUSE_S: Final = 0.5
-_TIMES: Final = {"AN_HOUR_AGO": -3600, "IN_A_YEAR": 365 * 86_400}
-_DOCUMENTS: Final = {
+PATIENCE_S: Final = 60.0  # A watch fails if no node responds for this long.
+_RECONNECT_DELAY_S: Final = 0.5
+_EXAMPLE_TIME_OFFSETS_S: Final = {"AN_HOUR_AGO": -3600, "IN_A_YEAR": 365 * 86_400}
+_EXAMPLE_DOCUMENTS: Final = {
     "node": """\
 name: node-1
 address: 10.20.0.11
@@ -92,69 +92,88 @@ values: [1.0, 2.5]""",
 
 
 def group(kind: str, summary: str, columns: Columns) -> click.Group:
-    """A group with list, get, put, edit, delete and watch for the resources of `kind`. Tables have
-    the name, these columns and the revision."""
+    """Build the command group for resources of `kind`.
+
+    The group has list, get, put, edit, delete and watch, plus history and revert if the kind is
+    versioned. Its tables show the name, `columns` and the revision.
+    """
     columns = {**columns, "REVISION": "meta.revision"}
-    make = (_get, _put, _edit, _delete, watch)
-    commands = [_list(kind, columns), *(each(kind) for each in make)]
+    builders = (
+        _build_get_command,
+        _build_put_command,
+        _build_edit_command,
+        _build_delete_command,
+        watch,
+    )
+    commands = [_build_list_command(kind, columns), *(build(kind) for build in builders)]
     if kind in reading.VERSIONED:
-        commands += [_history(kind, columns), _revert(kind)]
+        commands += [_build_history_command(kind, columns), _build_revert_command(kind)]
     return click.Group(name=kind, help=summary, commands=commands)
 
 
-def _list(kind: str, columns: Columns) -> click.Command:
-    @click.command("list", help=f"All {reading.PLURALS[kind]}, sorted.")
-    @click.option("--prefix", default="", help="Only names that begin with this.")
+def _build_list_command(kind: str, columns: Columns) -> click.Command:
+    @click.command("list", help=f"List {reading.PLURALS[kind]}, sorted by name.")
+    @click.option("--prefix", default="", help="List only names with this prefix.")
     @connection.online
-    def run(addr: str | None, prefix: str, selector: str = "", **given: str) -> None:
-        narrowed = {key: value for key, value in given.items() if value}
+    def run_list(addr: str | None, prefix: str, selector: str = "", **options: str) -> None:
+        filters = {key: value for key, value in options.items() if value}
         with connection.connect(addr) as client:
-            found = pages(client, kind, prefix=prefix, query={**_query(selector), **narrowed})
-            empty = none(kind, narrowed=bool(prefix or selector or narrowed))
-            _tell_pages(found, {"NAME": "name", **columns}, empty)
+            item_pages = pages(
+                client, kind, prefix=prefix, query={**_build_selector_query(selector), **filters}
+            )
+            empty_message = none(kind, is_filtered=bool(prefix or selector or filters))
+            _print_resource_pages(item_pages, {"NAME": "name", **columns}, empty_message)
 
     if kind in reading.LABELLED:
-        help_text = "Only what has such labels: 'team=shop,tier!=db,env in (a, b),!old'."
-        run.params.append(
+        help_text = "Filter by labels, for example 'team=shop,tier!=db,env in (a, b),!old'."
+        run_list.params.append(
             click.Option(["--selector"], default="", metavar="KEY=VALUE,...", help=help_text)
         )
     if kind == "job":
-        run.params += [
-            click.Option(["--changed-since"], metavar="TIME", help="Only what was written since."),
+        run_list.params += [
+            click.Option(
+                ["--changed-since"], metavar="TIME", help="List only jobs changed since TIME."
+            ),
             click.Option(
                 ["--lacks-copies"],
                 flag_value="1",
-                help="Only whose status has fewer `running` than `replicas` of the spec.",
+                help="List only jobs with fewer `running` in their status than `replicas` in their "
+                "spec.",
             ),
         ]
-    return run
+    return run_list
 
 
-def _tell_pages(pages: Iterable[list[dict[str, Any]]], columns: Columns, empty: str = "") -> None:
-    def value(item: Any, column: str | Callable[[dict[str, Any]], object]) -> object:
+def _print_resource_pages(
+    pages: Iterable[list[dict[str, Any]]], columns: Columns, empty_message: str = ""
+) -> None:
+    def get_cell_value(item: Any, column: str | Callable[[dict[str, Any]], object]) -> object:
         return column(item) if callable(column) else reduce(dict.get, column.split("."), item)
 
-    def row(item: Any) -> list[object]:
+    def build_row(item: Any) -> list[object]:
         output.warn_of_problem(item)
-        return [value(item, column) for column in columns.values()]
+        return [get_cell_value(item, column) for column in columns.values()]
 
-    output.emit_pages(pages, list(columns), row, none=empty)
-
-
-def none(kind: str, *, narrowed: bool) -> str:
-    """What a list without rows says."""
-    if narrowed:
-        return f"no {reading.PLURALS[kind]} fit"
-    group = click.get_current_context().command_path.removesuffix(" list")
-    return f"no {reading.PLURALS[kind]} yet: {group} put -f FILE makes some"
+    output.emit_pages(pages, list(columns), build_row, empty_message=empty_message)
 
 
-def _query(selector: str) -> dict[str, str]:
-    """A selector as the API's query has it; UsageError for what is none. Equal labels each for
-    themselves: nodes of older releases know no other way."""
+def none(kind: str, *, is_filtered: bool) -> str:
+    """Return the message to print when a list of `kind` is empty."""
+    if is_filtered:
+        return f"no matching {reading.PLURALS[kind]}"
+    group_path = click.get_current_context().command_path.removesuffix(" list")
+    return f"no {reading.PLURALS[kind]} yet; to create some, run: {group_path} put -f FILE"
+
+
+def _build_selector_query(selector: str) -> dict[str, str]:
+    """Convert a label selector to API query parameters. Raise UsageError if it is invalid.
+
+    A selector with only equality terms is sent as one parameter per label, because older nodes
+    support no other form.
+    """
     if not selector:
         return {}
-    # each command would wait for it
+    # Imported here so that other commands start faster.
     from heroctl_core.catalogue.resources.selectors import terms_of
 
     terms = terms_of(selector)
@@ -163,223 +182,248 @@ def _query(selector: str) -> dict[str, str]:
     return {"selector": selector}
 
 
-def _get(kind: str) -> click.Command:
-    @click.command("get", help=f"One {kind}, as a document that `put` takes again.")
+def _build_get_command(kind: str) -> click.Command:
+    @click.command("get", help=f"Print one {kind} as a document that `put` accepts.")
     @name_argument(kind)
     @connection.online
-    def run(
+    def run_get(
         addr: str | None, name: str, version: int | None = None, *, only_value: bool = False
     ) -> None:
         with connection.connect(addr) as client:
-            place = reading.place(kind, name)
-            found = connection.read(client, place, {"version": version}).body
-        output.warn_of_problem(found)
+            path = reading.place(kind, name)
+            document = connection.read(client, path, {"version": version}).body
+        output.warn_of_problem(document)
         if only_value:
-            value = found.get("value", "").encode() or b64decode(found.get("value_base64", ""))
-            if sys.stdout.isatty():  # which would obey what somebody else wrote
+            value = document.get("value", "").encode() or b64decode(
+                document.get("value_base64", "")
+            )
+            if sys.stdout.isatty():  # Escape control characters, which a terminal would interpret.
                 output.line(value.decode(errors="backslashreplace"))
             else:
                 click.echo(value, nl=False)
         else:
-            output.emit(found)
+            output.emit(document)
 
     if kind == "secret":
-        help_text = "Only the value, byte for byte: for a pipe or a file."
-        run.params.append(click.Option(["--value", "only_value"], is_flag=True, help=help_text))
+        help_text = "Print only the raw value, for use in a pipe or file."
+        run_get.params.append(click.Option(["--value", "only_value"], is_flag=True, help=help_text))
     if kind in reading.VERSIONED:
-        run.params.append(version_option("As it was in that version."))
-    return run
+        run_get.params.append(version_option("Print version N instead of the current version."))
+    return run_get
 
 
-def _put(kind: str) -> click.Command:
-    words = f"Write {reading.PLURALS[kind]} from a file; - is stdin."
+def _build_put_command(kind: str) -> click.Command:
+    help_text = f"Create or update {reading.PLURALS[kind]} from a file. Use - for stdin."
 
-    @click.command("put", cls=Put, help=words, epilog=epilog(kind))
+    @click.command("put", cls=Put, help=help_text, epilog=epilog(kind))
     @reading.source_option(metavar="FILE|-")
-    @click.option("--expect", type=click.IntRange(min=0), help="The revision seen; 0: new.")
+    @click.option(
+        "--expect",
+        type=click.IntRange(min=0),
+        help="Write only if this is the current revision; 0 means that it must not exist yet.",
+    )
     @connection.online
-    def run(
-        addr: str | None, sources: tuple[str, ...], expect: int | None, **given: str | None
+    def run_put(
+        addr: str | None, sources: tuple[str, ...], expect: int | None, **options: str | None
     ) -> None:
-        alone = single(kind, sources, given)
-        found = [alone] if alone else reading.read(sources, kind=kind).documents
-        if expect is not None and len(found) != 1:
-            raise UsageError(f"--expect goes with one document, these are {len(found)}")
+        inline_document = single(kind, sources, options)
+        documents = (
+            [inline_document] if inline_document else reading.read(sources, kind=kind).documents
+        )
+        if expect is not None and len(documents) != 1:
+            raise UsageError(f"--expect requires exactly one document, but got {len(documents)}")
         with connection.connect(addr) as client:
-            if alone and kind == "secret":
-                keep_metadata(client, alone)
-            put_all(client, found, _tell, expect=expect)
+            if inline_document and kind == "secret":
+                keep_metadata(client, inline_document)
+            put_all(client, documents, _print_written_resources, expect=expect)
 
     if kind in ("secret", "setting"):
-        add_options(run, kind)
-    return run
+        add_options(run_put, kind)
+    return run_put
 
 
-def _tell(written: list[dict[str, Any]]) -> None:
-    def text() -> None:
+def _print_written_resources(written: list[dict[str, Any]]) -> None:
+    def print_text() -> None:
         for item in written:
             output.line(f"{item['kind']} {item['name']}: revision {item['revision']}")
             if "token" in item:
                 output.line(f"token: {item['token']}")
-                output.say("the token is shown this once only: keep it now")
+                output.say("save the token now: it will not be shown again")
 
-    output.emit(written, text=text)
+    output.emit(written, text=print_text)
 
 
-def _delete(kind: str) -> click.Command:
+def _build_delete_command(kind: str) -> click.Command:
     @click.command("delete", help=f"Delete one {kind}.")
     @name_argument(kind)
-    @click.option("--expect", type=click.IntRange(min=1), help="The revision seen.")
-    @click.option("--yes", is_flag=True, help="Do not ask.")
+    @click.option(
+        "--expect", type=click.IntRange(min=1), help="Delete only if this is the current revision."
+    )
+    @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
     @connection.online
-    def run(addr: str | None, name: str, expect: int | None, *, yes: bool) -> None:
+    def run_delete(addr: str | None, name: str, expect: int | None, *, yes: bool) -> None:
         if kind == "token":
-            _warn_of_last_token(addr, name)
+            _warn_if_last_token(addr, name)
         output.confirm(f"delete {kind} {name}?", yes=yes)
         with connection.connect(addr) as client:
-            answer = client.write("DELETE", reading.place(kind, name), expect=expect)
-        result = {"kind": kind, "name": name, **answer.body}
+            response = client.write("DELETE", reading.place(kind, name), expect=expect)
+        result = {"kind": kind, "name": name, **response.body}
         output.emit(result, text=lambda: output.line(f"{kind} {name}: deleted"))
 
-    return run
+    return run_delete
 
 
-def _warn_of_last_token(addr: str | None, name: str) -> None:
-    """Warns when there is no other token, as far as the caller may know."""
+def _warn_if_last_token(addr: str | None, name: str) -> None:
+    """Warn if `name` is the only token that the caller can see."""
     with connection.connect(addr) as client, suppress(CommandRejected):
         page = client.get(reading.collection("token"), {"limit": 2}).body
         if [token["name"] for token in page["items"]] == [name]:
             output.warn(
-                f"{name} is the only token: without it nobody comes in over TCP until somebody on "
-                "a node's machine makes another: heroctl acl bootstrap"
+                f"{name} is the only token: without it no client can connect over TCP until you "
+                "create another on a node's machine: heroctl acl bootstrap"
             )
 
 
-def _edit(kind: str) -> click.Command:
+def _build_edit_command(kind: str) -> click.Command:
 
-    @click.command("edit", help=f"Change one {kind} in your editor: $VISUAL, $EDITOR or vi.")
+    @click.command("edit", help=f"Edit one {kind} in your editor. Uses $VISUAL, $EDITOR or vi.")
     @name_argument(kind)
     @connection.online
-    def run(addr: str | None, name: str) -> None:
-        from .documents.editor import Text  # loads what other commands do not need
+    def run_edit(addr: str | None, name: str) -> None:
+        from .documents.editor import Text  # Imported here so that other commands start faster.
 
         with connection.connect(addr) as client:
-            found = client.get(reading.place(kind, name)).body
-            revision = found["meta"]["revision"]
-            with Text(found) as text:
-                document = text.edited()
-                is_same = step_for(document, found).action == "unchanged"
+            current = client.get(reading.place(kind, name)).body
+            revision = current["meta"]["revision"]
+            with Text(current) as draft:
+                document = draft.edited()
+                is_same = step_for(document, current).action == "unchanged"
                 if not is_same:
                     revision = write_one(client, document, expect=revision)["revision"]
-        word = "unchanged" if is_same else f"revision {revision}"
+        outcome = "unchanged" if is_same else f"revision {revision}"
         output.emit(
             {"kind": kind, "name": name, "revision": revision},
-            text=lambda: output.line(f"{kind} {name}: {word}"),
+            text=lambda: output.line(f"{kind} {name}: {outcome}"),
         )
 
-    return run
+    return run_edit
 
 
 def version_option(help_text: str, *, name: str = "--version") -> click.Option:
-    """The option that names a version by its number."""
+    """Build an option that selects a version by its number."""
     return click.Option([name, "version"], type=click.IntRange(min=1), metavar="N", help=help_text)
 
 
-def _history(kind: str, columns: Columns) -> click.Command:
-    """The command that lists versions, with the columns of `list` except the name."""
+def _build_history_command(kind: str, columns: Columns) -> click.Command:
+    """Build the `history` command, which shows the columns of `list` except the name."""
 
-    @click.command("history", help=f"The last versions of a {kind}, the present one first.")
+    @click.command("history", help=f"List the recent versions of a {kind}, newest first.")
     @name_argument(kind)
     @connection.online
-    def run(addr: str | None, name: str) -> None:
+    def run_history(addr: str | None, name: str) -> None:
         with connection.connect(addr) as client:
             items = connection.read(client, path_of(f"{kind}-history", name)).body["items"]
-        known = {"VERSION": "meta.version", "WRITTEN": "meta.modified_at", "BY": "meta.by"}
-        _tell_pages([items], {**known, **columns, "CHANGED": _changed})
+        version_columns = {
+            "VERSION": "meta.version",
+            "WRITTEN": "meta.modified_at",
+            "BY": "meta.by",
+        }
+        _print_resource_pages(
+            [items], {**version_columns, **columns, "CHANGED": _get_changed_fields}
+        )
 
-    return run
+    return run_history
 
 
-def _changed(item: dict[str, Any]) -> list[str]:
-    """The fields that a version changed; an older node does not know them."""
+def _get_changed_fields(item: dict[str, Any]) -> list[str]:
+    """Return the fields that a version changed. Older nodes do not report them."""
     return list(item["meta"].get("changes", ()))
 
 
-def _revert(kind: str) -> click.Command:
-    """The command that writes a former version again."""
+def _build_revert_command(kind: str) -> click.Command:
+    """Build the `revert` command, which writes an earlier version as a new one."""
 
-    @click.command("revert", help=f"Write a former version of a {kind} again, as a new one.")
+    @click.command(
+        "revert", help=f"Revert a {kind} to an earlier version. This creates a new version."
+    )
     @name_argument(kind)
-    @click.option("--expect", type=click.IntRange(min=1), help="The revision seen.")
+    @click.option(
+        "--expect", type=click.IntRange(min=1), help="Revert only if this is the current revision."
+    )
     @connection.online
-    def run(addr: str | None, name: str, expect: int | None, version: int | None) -> None:
+    def run_revert(addr: str | None, name: str, expect: int | None, version: int | None) -> None:
         with connection.connect(addr) as client:
             path, body = path_of(f"{kind}-revert", name), {"version": version}
-            answer = client.write("POST", path, body, expect=expect).body
-        result = {"kind": kind, "name": name, **answer}
+            response = client.write("POST", path, body, expect=expect).body
+        result = {"kind": kind, "name": name, **response}
         output.emit(
-            result, text=lambda: output.line(f"{kind} {name}: revision {answer['revision']}")
+            result, text=lambda: output.line(f"{kind} {name}: revision {response['revision']}")
         )
 
-    run.params.append(version_option("That version; without it, the one before.", name="--to"))
-    return run
+    run_revert.params.append(
+        version_option("Version to revert to (default: the previous version).", name="--to")
+    )
+    return run_revert
 
 
 def watch(kind: str) -> click.Command:
-    """The command `watch` of a kind."""
+    """Build the `watch` command for resources of `kind`."""
 
-    @click.command("watch", help=f"Show changes of {reading.PLURALS[kind]} as they come.")
+    @click.command("watch", help=f"Stream changes to {reading.PLURALS[kind]} as they happen.")
     @name_argument(kind, "prefix", default="")
-    @click.option("--since", metavar="CURSOR", help="Go on from there; without it, from now.")
+    @click.option("--since", metavar="CURSOR", help="Resume from this cursor (default: start now).")
     @connection.online
-    def run(addr: str | None, prefix: str, since: str | None) -> None:
-        for event in _events(addr, f"{reading.watched(kind)}/{prefix}", since):
+    def run_watch(addr: str | None, prefix: str, since: str | None) -> None:
+        for event in _stream_events(addr, f"{reading.watched(kind)}/{prefix}", since):
             if event.name != "bookmark":
-                output.emit_one(event.body, text=_change)
+                output.emit_one(event.body, text=_format_change)
 
-    return run
+    return run_watch
 
 
-def _events(addr: str | None, prefix: str, cursor: str | None) -> Iterator[Event]:
-    """Every event, none twice, from whichever node answers. Raises what ends the watch: changes
-    that are lost (Compacted, EpochChanged), or nobody there for a while."""
-    begun, broken_s = False, None  # since when nobody tells anything
+def _stream_events(addr: str | None, prefix: str, cursor: str | None) -> Iterator[Event]:
+    """Yield each watch event exactly once, reconnecting to any available node.
+
+    Raise an error if events were lost (Compacted, EpochChanged), or if no node responds within
+    `RECONNECT_TIMEOUT_S`.
+    """
+    has_started, disconnected_at_s = False, None  # The monotonic time at which the stream broke.
     while True:
         try:
             with connection.connect(addr) as client:
                 query = {"prefix": prefix, "since": cursor}
                 for number, event in enumerate(client.events("/v1/watch", query)):
-                    begun, cursor = True, event.cursor
-                    if number:  # the first one only says where the watch begins
-                        broken_s = None
+                    has_started, cursor = True, event.cursor
+                    if number:  # The first event only reports where the watch starts.
+                        disconnected_at_s = None
                     yield event
         except RightsChanged:
-            continue  # the next one shows what may be seen now
+            continue  # Reconnect, so that the watch uses the new permissions.
         except (Unreachable, WatchEnded, NodeFault) as error:
-            if not begun or cursor is None or isinstance(error, Compacted | EpochChanged):
+            if not has_started or cursor is None or isinstance(error, Compacted | EpochChanged):
                 raise
-            if broken_s is None:
-                broken_s = time.monotonic()
-                output.warn(f"{error.message}; going on from {cursor}")
-            _wait(error, broken_s, cursor)
+            if disconnected_at_s is None:
+                disconnected_at_s = time.monotonic()
+                output.warn(f"{error.message}; resuming from {cursor}")
+            _wait_before_reconnect(error, disconnected_at_s, cursor)
 
 
-def _wait(error: HeroctlError, broken_s: float, cursor: str) -> None:
-    """A pause before the next try; the error itself when there were enough."""
-    if time.monotonic() - broken_s >= PATIENCE_S:
-        error.hint = f"go on with --since {in_command(cursor)}"
+def _wait_before_reconnect(error: HeroctlError, disconnected_at_s: float, cursor: str) -> None:
+    """Pause before reconnecting, or raise `error` if the reconnect timeout has expired."""
+    if time.monotonic() - disconnected_at_s >= PATIENCE_S:
+        error.hint = f"resume with --since {in_command(cursor)}"
         raise error
-    time.sleep(_PAUSE_S)
+    time.sleep(_RECONNECT_DELAY_S)
 
 
-def _change(change: dict[str, Any]) -> str:
+def _format_change(change: dict[str, Any]) -> str:
     return f"{change['action']} {change['kind']} {change['name']}: revision {change['revision']}"
 
 
 def epilog(kind: str) -> str:
-    """The example as the end of a command's help, its lines as they are."""
-    text = _DOCUMENTS[kind]
-    for word, away_s in _TIMES.items():
-        text = text.replace(word, rfc3339(int(time.time() + away_s) * 1000))
+    """Return an example document of `kind`, formatted as a help epilog."""
+    text = _EXAMPLE_DOCUMENTS[kind]
+    for placeholder, offset_s in _EXAMPLE_TIME_OFFSETS_S.items():
+        text = text.replace(placeholder, rfc3339(int(time.time() + offset_s) * 1000))
     indented = text.replace("\n", "\n  ")
-    return f"\b\nA document:\n  {indented}"
+    return f"\b\nExample document:\n  {indented}"

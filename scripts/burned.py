@@ -59,7 +59,7 @@ class Burned:
         self.elsewhere.mkdir(mode=0o700)
         shutil.copy(self.vault, self.elsewhere / "backup.key")
         with LocalCluster(
-            self.elsewhere, name=CLUSTER, machines="new", tls=True, blocks=self.backup
+            self.elsewhere, name=CLUSTER, node_prefix="new", tls=True, blocks=self.backup
         ) as cluster:
             self.rebuild(cluster)
             title("What is missing?")

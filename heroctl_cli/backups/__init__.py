@@ -1,1 +1,1 @@
-"""What the commands for archives, destinations, saves and restores share."""
+"""Code shared by the snapshot, backup and restore commands."""

@@ -1,4 +1,4 @@
-"""An archive as a file, also from a pipe, and how it is shown: what it says without a key."""
+"""Open an archive from a file, a pipe or a destination, and display its public metadata."""
 
 from __future__ import annotations
 
@@ -23,21 +23,23 @@ from ..terminal import output
 if TYPE_CHECKING:
     from heroctl_core.backup.storage.sources import Source
 
-FILE: Final = "FILE may be DESTINATION/OBJECT or s3://BUCKET/KEY; - is stdin."
-_NAME_MAX: Final = 500  # it also travels in the first line of a request
+FILE: Final = "FILE is a path, DESTINATION/OBJECT, s3://BUCKET/KEY, or - for stdin."
+_NAME_MAX: Final = 500  # The name is also sent in an HTTP request line.
 
 
 def refuse_data_folder(file: str) -> None:
-    """UsageError for an archive in the place of a file that a node of this machine needs; it may be
-    another node than the one that is asked."""
-    inside = Path(file).resolve().parent
-    for folder in (inside, *inside.parents):
-        if (folder / "node.json").exists() and (folder / "generations").is_dir():
-            if inside.is_relative_to(folder / "backups"):
+    """Raise UsageError if `file` is in a data directory, other than under backups/.
+
+    This protects every node on this machine, not only the one that the command connects to.
+    """
+    parent = Path(file).resolve().parent
+    for directory in (parent, *parent.parents):
+        if (directory / "node.json").exists() and (directory / "generations").is_dir():
+            if parent.is_relative_to(directory / "backups"):
                 return
             raise UsageError(
-                f"{file} would be among the node's own files",
-                hint=f"choose another folder; in this one only {folder / 'backups'} is for it",
+                f"{file} is inside the node's data directory",
+                hint=f"choose a path outside it, or in {directory / 'backups'}",
             )
 
 
@@ -47,11 +49,11 @@ def _find_source(file: str) -> Source | None:
         return None
     from heroctl_core.backup.storage import sources
 
-    here = local.resolve(None)
-    if here.config is None:
+    machine = local.resolve(None)
+    if machine.config is None:
         return sources.source_of(file, ())
-    own = sources.own_folder(here.config.node.name, here.data_dir)
-    return sources.source_of(file, [*here.config.backup.storage, own])
+    local_storage = sources.own_folder(machine.config.node.name, machine.data_dir)
+    return sources.source_of(file, [*machine.config.backup.storage, local_storage])
 
 
 def _is_destination(name: str) -> bool:
@@ -60,7 +62,7 @@ def _is_destination(name: str) -> bool:
 
 
 def name_of(file: str) -> str:
-    """What a receipt calls the archive: its path, as text that any program can take."""
+    """Return the archive's name for restore reports, as valid Unicode of limited length."""
     if file == "-":
         return "stdin"
     if _find_source(file) is not None:
@@ -70,8 +72,11 @@ def name_of(file: str) -> str:
 
 @contextmanager
 def as_file(file: str) -> Iterator[Path]:
-    """The archive as a file; what comes through a pipe or from a destination is kept for as long as
-    it is needed."""
+    """Yield the path of a local file that contains the archive.
+
+    An archive from stdin or from a destination is copied to a temporary file for the duration of
+    the block.
+    """
     if file != "-":
         if (source := _find_source(file)) is not None:
             from heroctl_core.backup.storage.factory import open_storage
@@ -86,17 +91,23 @@ def as_file(file: str) -> Iterator[Path]:
         with faults(file):
             exists = Path(file).exists()
         if not exists:
-            hint = "check the path; one of heroctl snapshot list is DESTINATION/NAME"
+            hint = (
+                "check the path; for a backup shown by heroctl snapshot list, use DESTINATION/NAME"
+            )
             if _is_destination(file):
                 name = in_command(file)
-                hint = f"it is a destination: {name}/OBJECT, or restore --latest --dest {name}"
+                hint = (
+                    f"this is a destination: use {name}/OBJECT, or restore --latest --dest {name}"
+                )
             raise UsageError(f"{file}: no such file or directory", hint=hint)
         yield Path(file)
         return
     if sys.stdin.isatty():
-        raise UsageError("stdin is a terminal", hint="give a FILE, or a pipe before it")
-    with TemporaryDirectory(prefix="heroctl-") as folder:
-        path = Path(folder) / "stdin"
+        raise UsageError(
+            "stdin is a terminal", hint="give a FILE, or pipe an archive into this command"
+        )
+    with TemporaryDirectory(prefix="heroctl-") as directory:
+        path = Path(directory) / "stdin"
         with faults(path), path.open("xb") as copy:
             shutil.copyfileobj(sys.stdin.buffer, copy)
         with called("stdin", path):
@@ -104,18 +115,21 @@ def as_file(file: str) -> Iterator[Path]:
 
 
 def shown(outline: Outline, keys: Sequence[BackupKey]) -> dict[str, Any]:
-    """The outline as JSON, with the files of those of `keys` that open it; keys are stable."""
-    head = outline.manifest.header
+    """Serialize an archive's outline, including the files of the `keys` that can open it.
+
+    The JSON field names are a stable interface.
+    """
+    header = outline.manifest.header
     return {
-        "cluster": head.cluster_name,
-        "cluster_id": head.cluster_id,
-        "generation": head.lineage[-1][0] if head.lineage else 0,
-        "epoch": head.epoch,
-        "revision": head.revision,
-        "created_at": head.created_at,
-        "node": head.node,
-        "stale": head.stale,
-        "heroctl_version": head.heroctl_version,
+        "cluster": header.cluster_name,
+        "cluster_id": header.cluster_id,
+        "generation": header.lineage[-1][0] if header.lineage else 0,
+        "epoch": header.epoch,
+        "revision": header.revision,
+        "created_at": header.created_at,
+        "node": header.node,
+        "stale": header.stale,
+        "heroctl_version": header.heroctl_version,
         "encrypted": outline.manifest.encryption is not None,
         "key_ids": list(outline.key_ids),
         "key_files": {key.key_id: key.source for key in keys if key.key_id in outline.key_ids},
@@ -125,25 +139,27 @@ def shown(outline: Outline, keys: Sequence[BackupKey]) -> dict[str, Any]:
     }
 
 
-def _key(found: dict[str, Any], key_id: str) -> str:
-    """One key that opens the archive, and where it is on this machine."""
-    return f"{key_id} ({found['key_files'].get(key_id, 'no key file here')})"
+def _format_key(metadata: dict[str, Any], key_id: str) -> str:
+    """Format a key id together with its local key file, if there is one."""
+    return f"{key_id} ({metadata['key_files'].get(key_id, 'no local key file')})"
 
 
-def tell(found: dict[str, Any]) -> None:
-    """Prints it for people."""
+def tell(metadata: dict[str, Any]) -> None:
+    """Print an archive's metadata and its table of sections."""
     lines = {
-        "cluster": f"{found['cluster']} ({found['cluster_id']})",
-        "created": f"{found['created_at']} on {found['node']}",
-        "revision": f"{found['revision']} of generation {found['generation']}",
-        "state": "without a quorum: later writes may be missing" if found["stale"] else "complete",
-        "version": f"heroctl {found['heroctl_version']}",
-        "key": ", ".join(_key(found, key_id) for key_id in found["key_ids"])
+        "cluster": f"{metadata['cluster']} ({metadata['cluster_id']})",
+        "created": f"{metadata['created_at']} on {metadata['node']}",
+        "revision": f"{metadata['revision']} of generation {metadata['generation']}",
+        "state": "saved without a quorum: later writes may be missing"
+        if metadata["stale"]
+        else "complete",
+        "version": f"heroctl {metadata['heroctl_version']}",
+        "key": ", ".join(_format_key(metadata, key_id) for key_id in metadata["key_ids"])
         or "none: not encrypted",
-        "size": size(found["size_bytes"]),
-        "sha256": found["sha256"],
+        "size": size(metadata["size_bytes"]),
+        "sha256": metadata["sha256"],
     }
     for name, value in lines.items():
         output.line(f"{name:<9} {value}")
     output.line()
-    output.table(["SECTION", "RECORDS"], list(found["sections"].items()))
+    output.table(["SECTION", "RECORDS"], list(metadata["sections"].items()))

@@ -1,4 +1,4 @@
-"""`heroctl backup timeline` and `heroctl backup verify`."""
+"""The `heroctl backup timeline` and `heroctl backup verify` commands."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from .stored_commands import dest_option
 if TYPE_CHECKING:
     from heroctl_core.recovery.repository import BackupRepository
 
-_VERIFY_TIMEOUT_S: Final = 24 * 3600.0  # the node is silent until it has read everything
-_PROBLEMS_SHOWN: Final = 20  # per destination
-_EXIT_CODES: Final = {  # the first kind that occurs decides
+_VERIFY_TIMEOUT_S: Final = 24 * 3600.0  # The node sends nothing until it has read every object.
+_MAX_PROBLEMS_SHOWN: Final = 20  # This limit applies per destination.
+_EXIT_CODES: Final = {  # The first of these kinds that occurs determines the exit code.
     "damaged": ArchiveError.exit_code,
     "gap": ArchiveError.exit_code,
     "key": WrongKey.exit_code,
@@ -35,51 +35,59 @@ _EXIT_CODES: Final = {  # the first kind that occurs decides
 @local.key_file_option
 @connection.online
 def timeline(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> int:
-    """Exit with code 10 if the report is incomplete."""
+    """Show the restorable timelines. Exit with code 10 if the report is incomplete."""
     if (repository := _open_repository(addr, key_files)) is not None:
         report = repository.describe_timelines(dest).to_json()
     else:
-        report = _ask_node(addr, "GET", "timeline", dest, TRANSFER_TIMEOUT_S)
+        report = _request_report(addr, "GET", "timeline", dest, TRANSFER_TIMEOUT_S)
     for warning in report["warnings"]:
         output.warn(warning)
     output.emit(report, text=lambda: _print_timelines(report))
     return StorageError.exit_code if report["warnings"] else 0
 
 
-@click.command("verify", help="Read and authenticate every stored object, and look for gaps.")
+@click.command("verify", help="Verify every stored backup object and check for gaps.")
 @dest_option
 @local.key_file_option
 @progress.option
 @connection.online
 def verify(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> int:
-    """Exit with code 7 for damage or a gap, 8 for a missing key, and 10 if a read failed."""
+    """Verify the stored backups.
+
+    Exit with code 7 for damage or a gap, 8 for a missing key, and 10 if a read failed.
+    """
     if (repository := _open_repository(addr, key_files)) is not None:
         from .reporter import TerminalReporter
 
         report = repository.verify(dest, TerminalReporter()).to_json()
     else:
-        report = _ask_node(addr, "POST", "verify", dest, _VERIFY_TIMEOUT_S)
+        report = _request_report(addr, "POST", "verify", dest, _VERIFY_TIMEOUT_S)
     output.emit(report, text=lambda: _print_verification(report["destinations"]))
-    kinds = {problem["kind"] for each in report["destinations"] for problem in each["problems"]}
+    kinds = {
+        problem["kind"]
+        for destination in report["destinations"]
+        for problem in destination["problems"]
+    }
     return next((code for kind, code in _EXIT_CODES.items() if kind in kinds), int(bool(kinds)))
 
 
 def _open_repository(addr: str | None, key_files: tuple[Path, ...]) -> BackupRepository | None:
     """Open the destinations of server.yaml, or return None if a node has to read them."""
-    here = states.resolve_reader(addr, key_files)
-    if here.config is None:
+    machine = states.resolve_reader(addr, key_files)
+    if machine.config is None:
         if key_files:
             raise UsageError(
-                "--key-file cannot be checked, because the node reads the backups with its keys",
-                hint="omit it, or name a server.yaml in HEROCTL_CONFIG and no cluster address",
+                "--key-file cannot be checked, because the node reads the backups with its own "
+                "keys",
+                hint="omit it, or set HEROCTL_CONFIG to a server.yaml and give no cluster address",
             )
         return None
-    from heroctl_core.recovery.repository import BackupRepository  # loads half of the library
+    from heroctl_core.recovery.repository import BackupRepository  # This import is slow.
 
-    return BackupRepository.open(here.config, keys=here.keys(), data_dir=here.data_dir)
+    return BackupRepository.open(machine.config, keys=machine.keys(), data_dir=machine.data_dir)
 
 
-def _ask_node(addr: str | None, method: str, name: str, dest: str, timeout_s: float) -> Any:
+def _request_report(addr: str | None, method: str, name: str, dest: str, timeout_s: float) -> Any:
     path, query = path_of("backup", name), {"dest": dest}
     with states.connect_or_explain(lambda: connection.connect(addr, timeout_s=timeout_s)) as client:
         try:
@@ -91,21 +99,22 @@ def _ask_node(addr: str | None, method: str, name: str, dest: str, timeout_s: fl
                 raise
             raise UsageError(
                 f"the node is too old for heroctl backup {in_command(name)}",
-                hint="run this where server.yaml and the backup key are, or upgrade the node",
+                hint="run this on a machine that has server.yaml and the backup key, or upgrade "
+                "the node",
             ) from error
 
 
 def _print_timelines(report: Mapping[str, Any]) -> None:
     if not report["timelines"]:
         output.line("no backup was found")
-    for number, each in enumerate(report["timelines"]):
+    for number, entry in enumerate(report["timelines"]):
         if number:
             output.line()
-        output.line(f"timeline {each['id']} ({each['state']})")
-        if each["ranges"]:
+        output.line(f"timeline {entry['id']} ({entry['state']})")
+        if entry["ranges"]:
             columns = ["FROM", "TO", "REVISIONS", "SNAPSHOTS", "SEGMENTS", "KEYS"]
-            output.table(columns, [_format_range(one) for one in each["ranges"]])
-        for gap in each["gaps"]:
+            output.table(columns, [_format_range(time_range) for time_range in entry["ranges"]])
+        for gap in entry["gaps"]:
             output.line(f"gap: {gap['text']}")
     if report["missing_keys"]:
         output.line(f"missing keys: {_format_keys(report['missing_keys'])}")
@@ -113,10 +122,18 @@ def _print_timelines(report: Mapping[str, Any]) -> None:
         output.line(f"conflict: {report['conflict']}")
 
 
-def _format_range(one: Mapping[str, Any]) -> list[Any]:
-    revisions = "-".join(dict.fromkeys([str(one["first_revision"]), str(one["last_revision"])]))
-    times = one["first_at"], one["last_at"] or "unknown"
-    return [*times, revisions, one["snapshots"], one["segments"], _format_keys(one["keys"]) or None]
+def _format_range(time_range: Mapping[str, Any]) -> list[Any]:
+    revisions = "-".join(
+        dict.fromkeys([str(time_range["first_revision"]), str(time_range["last_revision"])])
+    )
+    times = time_range["first_at"], time_range["last_at"] or "unknown"
+    return [
+        *times,
+        revisions,
+        time_range["snapshots"],
+        time_range["segments"],
+        _format_keys(time_range["keys"]) or None,
+    ]
 
 
 def _format_keys(groups: Iterable[Sequence[str]]) -> str:
@@ -124,18 +141,20 @@ def _format_keys(groups: Iterable[Sequence[str]]) -> str:
 
 
 def _print_verification(destinations: Sequence[Mapping[str, Any]]) -> None:
-    for each in destinations:
-        problems = each["problems"]
+    for destination in destinations:
+        problems = destination["problems"]
         result = counted(len(problems), "problem") if problems else "ok"
-        snapshots = counted(each["snapshots"], "snapshot")
-        reach = "" if each["revision"] is None else f", up to revision {each['revision']}"
-        output.line(
-            f"{each['name']}: {result}; {snapshots} and "
-            f"{counted(each['segments'], 'change segment')} are intact{reach}"
+        snapshots = counted(destination["snapshots"], "snapshot")
+        reach = (
+            "" if destination["revision"] is None else f", up to revision {destination['revision']}"
         )
-        for problem in problems[:_PROBLEMS_SHOWN]:
+        output.line(
+            f"{destination['name']}: {result}; {snapshots} and "
+            f"{counted(destination['segments'], 'change segment')} are intact{reach}"
+        )
+        for problem in problems[:_MAX_PROBLEMS_SHOWN]:
             name, text = problem["name"], problem["text"]
             subject = "" if name is None or name in text else f"{name}: "
             output.line(f"  {problem['kind']}: {subject}{text}")
-        if len(problems) > _PROBLEMS_SHOWN:
-            output.line(f"  and {len(problems) - _PROBLEMS_SHOWN} more; -o json lists all")
+        if len(problems) > _MAX_PROBLEMS_SHOWN:
+            output.line(f"  and {len(problems) - _MAX_PROBLEMS_SHOWN} more; -o json lists all")

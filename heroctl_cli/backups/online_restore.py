@@ -1,4 +1,4 @@
-"""A restore by a running node: it gets the archive, or fetches a stored one, and does the work."""
+"""Restore through a running node, which receives the archive or fetches a stored one."""
 
 from __future__ import annotations
 
@@ -17,52 +17,56 @@ if TYPE_CHECKING:
     from heroctl_core.recovery.facts import RestoreOptions
     from heroctl_core.recovery.plan_json import PlanJson
 
-Ask = Callable[[Mapping[str, object]], "PlanJson"]  # a query to the node's answer
+# Sends a restore request with the given query and returns the node's response.
+Ask = Callable[[Mapping[str, object]], "PlanJson"]
 
 
-def uploading(client: Client, archive: Path, key: dict[str, str], *, online: bool) -> Ask:
-    """Asks with the archive, and the key that opens it alone."""
+def uploading(client: Client, archive: Path, key_headers: dict[str, str], *, online: bool) -> Ask:
+    """Return a request function that uploads `archive` along with its file key, if any."""
 
-    def ask(query: Mapping[str, object]) -> PlanJson:
+    def send_upload_request(query: Mapping[str, object]) -> PlanJson:
         with faults(archive), archive.open("rb") as source:
             size = archive.stat().st_size
             with progress.shown("upload", size) as bar:
-                path, sent = path_of("snapshot" if online else "restore"), bar.counted(source)
+                path, stream = path_of("snapshot" if online else "restore"), bar.counted(source)
                 try:
-                    body: PlanJson = client.upload(path, query, sent, size, key).body
+                    body: PlanJson = client.upload(path, query, stream, size, key_headers).body
                 except WrongKey as error:
-                    raise _without_key(error, has_key=bool(key)) from error
+                    raise _add_key_hint(error, has_key=bool(key_headers)) from error
             return body
 
-    return ask
+    return send_upload_request
 
 
-def _without_key(error: WrongKey, *, has_key: bool) -> WrongKey:
-    """The error with the way out; a node of an older release does not look at the key."""
-    hint = "give the key file of the cluster that made it: --key-file FILE"
+def _add_key_hint(error: WrongKey, *, has_key: bool) -> WrongKey:
+    """Return `error` with a hint on supplying the key. Older nodes ignore the file key."""
+    hint = "give the backup key of the cluster that created the archive: --key-file FILE"
     if has_key:
         hint = (
-            "upgrade this node, or give a copy of the file its key: "
+            "upgrade this node, or rewrap a copy of the archive for the node's key: "
             "heroctl snapshot rewrap FILE --key-file NEW --key-file OLD"
         )
     return WrongKey(error.message, hint=hint)
 
 
 def fetching(client: Client, name: str) -> Ask:
-    """Asks for a stored backup, which the node fetches itself."""
+    """Return a request function that makes the node fetch the stored backup `name`."""
 
-    def ask(query: Mapping[str, object]) -> PlanJson:
+    def send_fetch_request(query: Mapping[str, object]) -> PlanJson:
         path = with_query(path_of("backup", "restore", name), query)
         body: PlanJson = client.write("POST", path, {}, retry=False).body
         return body
 
-    return ask
+    return send_fetch_request
 
 
 def restore(
-    client: Client, ask: Ask, options: RestoreOptions, *, dry_run: bool, yes: bool
+    client: Client, send_request: Ask, options: RestoreOptions, *, dry_run: bool, yes: bool
 ) -> PlanJson:
-    """The report of a restore by a running node: of its cluster, or as a forced bootstrap."""
+    """Plan, confirm and run an online restore or a forced bootstrap on a running node.
+
+    Return the restore report, or the plan if `dry_run` is set.
+    """
     query: dict[str, object] = {
         "archive_name": options.archive_name,
         "confirm_cluster": options.confirm_cluster,
@@ -74,21 +78,21 @@ def restore(
         "dry_run": None,
     }
     if restores.is_verbose():
-        output.say(f"the node at {client.target} runs: it does the work")
-    plan = ask({**query, "dry_run": True})
+        output.say(f"the running node at {client.target} will perform the restore")
+    plan = send_request({**query, "dry_run": True})
     restores.decide(plan, options, dry_run=dry_run, yes=yes)
     if dry_run:
         return plan
-    # Who said yes before they saw it takes what is written meanwhile for lost.
-    is_bound = not (yes and options.online)
-    query["plan"] = plan["restore_id"] if is_bound else None
-    # Another restore is no such write. An older node does not say it, nor take it.
+    # An operator who passed --yes without seeing the plan accepts losing writes made since then.
+    is_bound_to_plan = not (yes and options.online)
+    query["plan"] = plan["restore_id"] if is_bound_to_plan else None
+    # That does not cover a concurrent restore. Older nodes neither report nor accept this field.
     query["present_epoch"] = plan.get("present_epoch") if options.online else None
     try:
-        return ask(query)
-    except KeyboardInterrupt as stop:
-        sign = f"heroctl status then shows generation {plan['generation']:d}"
+        return send_request(query)
+    except KeyboardInterrupt as interrupt:
+        how_to_check = f"heroctl status --verbose shows generation {plan['generation']:d}"
         if options.online:
-            sign = "heroctl audit tail --rights then shows it"
-        hint = f"the node may go on with the restore: {sign}"
-        raise Interrupted("interrupted", hint=hint) from stop
+            how_to_check = "heroctl audit tail --rights shows it"
+        hint = f"the node may continue the restore; if it completes, {how_to_check}"
+        raise Interrupted("interrupted", hint=hint) from interrupt

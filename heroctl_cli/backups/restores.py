@@ -1,6 +1,7 @@
-"""How a restore is shown and confirmed: the same for a stopped folder and for a running node.
+"""Display and confirm a restore, whether it is offline or performed by a running node.
 
-What comes in is the plan or the report as JSON (recovery/restore.py), so both look alike.
+Both kinds of restore provide their plan and report as JSON (recovery/restore.py), so their output
+is the same.
 """
 
 from __future__ import annotations
@@ -25,11 +26,12 @@ if TYPE_CHECKING:
     from heroctl_core.recovery.plan_json import PlanJson, RestoreReportJson
 
 F = TypeVar("F", bound=Callable[..., Any])
-_UNITS: Final = {
-    "metrics": "metric blocks of six hours",
+# Display names for the sections that are compared by row instead of by object.
+_SECTION_LABELS: Final = {
+    "metrics": "metrics (six-hour blocks)",
     "ext-heroctl-settings": "settings",
-}  # where no objects are compared
-_INCLUDED: Final = {  # the same words for each number: scripts read this line
+}
+_INCLUDED: Final = {  # These are always plural, because scripts parse the line.
     "jobs": "jobs",
     "secrets": "secrets",
     "acl_rules": "acl rules",
@@ -38,12 +40,14 @@ _INCLUDED: Final = {  # the same words for each number: scripts read this line
 _INCLUDED_IF_ANY: Final = {"ext-heroctl-settings": "setting", "ext-heroctl-tasks": "task"}
 _VERBOSE: Final = "heroctl.restore.verbose"
 _REHEARSAL: Final = "rehearsal: this cluster never writes to a destination or sends alerts"
-_BRIEF_FACTS: Final = ("archive", "saved", "state", "made of", "age", "brings back")
+_BRIEF_FACTS: Final = ("archive", "saved", "state", "made of", "age", "restores")
 _OTHER_NODE_STEP: Final = re.compile(r"on (\S+), (then: .*)")
 
-dry_run_option = click.option("--dry-run", is_flag=True, help="Print the plan, change nothing.")
+dry_run_option = click.option(
+    "--dry-run", is_flag=True, help="Print the plan without changing anything."
+)
 revoke_tokens_option = click.option(
-    "--revoke-tokens", is_flag=True, help="End every token that comes back."
+    "--revoke-tokens", is_flag=True, help="Revoke all restored tokens."
 )
 verbose_option = click.option(
     "--verbose",
@@ -61,30 +65,34 @@ def is_verbose() -> bool:
 
 
 def report_option(function: F) -> F:
-    """Adds `--report FILE`; the file must not be there yet."""
+    """Add the `--report FILE` option. The file must not exist yet."""
 
-    def check(_: click.Context, __: click.Parameter, path: Path | None) -> Path | None:
+    def validate_report_path(
+        _: click.Context, __: click.Parameter, path: Path | None
+    ) -> Path | None:
         from heroctl_core.recovery.audit_report import FORMS
 
         if path is not None and path.suffix not in FORMS:
-            endings = ", ".join(FORMS)
-            raise UsageError(f"--report {path}: the ending says the form; allowed: {endings}")
+            extensions = ", ".join(FORMS)
+            raise UsageError(f"--report {path}: unsupported file extension; allowed: {extensions}")
         if path is not None and path.exists():
-            raise UsageError(f"--report {path}: the file exists", hint="give another name")
+            raise UsageError(
+                f"--report {path}: the file already exists", hint="choose another name"
+            )
         if path is not None and not path.parent.is_dir():
-            raise UsageError(f"--report {path}: there is no folder {path.parent}")
+            raise UsageError(f"--report {path}: directory {path.parent} does not exist")
         return path
 
     return click.option(
         "--report",
         type=click.Path(path_type=Path),
-        callback=check,
-        help="Evidence of what was done, as .txt, .json or .html.",
+        callback=validate_report_path,
+        help="Write an audit report to this file (.txt, .json or .html).",
     )(function)
 
 
 def write_report(path: Path | None, evidence: dict[str, Any]) -> None:
-    """Writes what was asked for with --report."""
+    """Write the audit report to `path`, if --report was given."""
     if path is not None:
         from heroctl_core.recovery.audit_report import rendered
 
@@ -93,7 +101,10 @@ def write_report(path: Path | None, evidence: dict[str, Any]) -> None:
 
 
 def decide(plan: PlanJson, options: RestoreOptions, *, dry_run: bool, yes: bool) -> None:
-    """Returns when the plan may be executed, or only shown."""
+    """Print the plan's warnings and, unless this is a dry run, ask for confirmation.
+
+    Raise an error if the restore is refused or is not confirmed.
+    """
     for warning in plan["warnings"]:
         output.warn(warning)
     if plan["refusals"] and dry_run:
@@ -104,77 +115,87 @@ def decide(plan: PlanJson, options: RestoreOptions, *, dry_run: bool, yes: bool)
 
 
 def confirm(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -> None:
-    """Returns when the operator means this cluster; UsageError otherwise, and nothing is done."""
-    from heroctl_core.recovery.preflight import (  # loads half of the library
+    """Require the operator to confirm the target cluster. Raise UsageError otherwise."""
+    from heroctl_core.recovery.preflight import (  # This import is slow.
         ID_CHARACTERS_MIN,
         confirms,
     )
 
     name, foreign = plan["cluster"], plan.get("foreign", False)
     cluster_id = plan["archive_cluster_id"]
-    word = cluster_id[:ID_CHARACTERS_MIN] if foreign else name
-    what = f"the id of the archive's cluster ({word})" if foreign else f"its name ({name})"
+    expected = cluster_id[:ID_CHARACTERS_MIN] if foreign else name
+    description = (
+        f"the id of the archive's cluster ({expected})" if foreign else f"its name ({name})"
+    )
 
     def show_plan() -> None:
-        # Without a question, the report follows immediately and has the same facts.
+        # If there is no prompt, the report follows immediately and has the same information.
         if is_verbose() or not yes or confirm_cluster is None:
             tell_plan(plan, err=True, brief=not is_verbose())
 
-    typed = typed_name(
-        f"this replaces all of cluster {name}: type {what} to restore",
-        word,
+    entered = typed_name(
+        f"this replaces the entire state of cluster {name}: type {description} to restore",
+        expected,
         yes=yes,
-        given=confirm_cluster,
-        tell=show_plan,
+        confirm_cluster=confirm_cluster,
+        show_details=show_plan,
     )
-    if not confirms(typed, name, cluster_id, foreign=foreign):
-        raise UsageError(f"{typed!r} is not {word}: nothing was changed")
+    if not confirms(entered, name, cluster_id, foreign=foreign):
+        raise UsageError(f"{entered!r} does not match {expected}: nothing was changed")
 
 
 def typed_name(
     question: str,
-    word: str,
+    expected: str,
     *,
     yes: bool,
-    given: str | None,
-    tell: Callable[[], None] = lambda: None,
+    confirm_cluster: str | None,
+    show_details: Callable[[], None] = lambda: None,
 ) -> str:
-    """What the operator typed as `word`: in --confirm-cluster, or on the terminal; `tell` shows
-    first what it is about. UsageError where nobody can be asked."""
-    if not (yes and given is not None) and not sys.stdin.isatty():
+    """Return the cluster name or id that the operator gave as confirmation.
+
+    It comes from --confirm-cluster or from a prompt. `show_details` is called first, to print what
+    is being confirmed. Raise UsageError if a prompt is needed and there is no terminal.
+    """
+    if not (yes and confirm_cluster is not None) and not sys.stdin.isatty():
         raise UsageError(
-            "there is no terminal to ask on: nothing was changed",
-            hint=f"say --yes --confirm-cluster {in_command(word)}",
+            "cannot ask for confirmation without a terminal: nothing was changed",
+            hint=f"pass --yes --confirm-cluster {in_command(expected)}",
         )
-    tell()
-    if yes and given is not None:
-        return given
+    show_details()
+    if yes and confirm_cluster is not None:
+        return confirm_cluster
     return output.answer(lambda: str(click.prompt(question, err=True))).strip()
 
 
 def refuse(plan: PlanJson) -> None:
-    """RecoveryError (exit 9) with the first refusal of a plan; the others go to stderr."""
+    """Raise RecoveryError for the plan's first refusal, if any, and print the others."""
     for refusal in plan["refusals"][1:]:
         output.say(f"also refused: {refusal['message']}")
     for refusal in plan["refusals"][:1]:
         raise RecoveryError(refusal["message"], hint=refusal["hint"])
 
 
-def emit(done: PlanJson, report: Path | None, *, dry_run: bool, yes: bool) -> None:
+def emit(result: PlanJson, report: Path | None, *, dry_run: bool, yes: bool) -> None:
     """Print the result, or the plan of a dry run, and write the file of `--report`."""
     if dry_run:
-        output.emit(done, text=lambda: tell_plan(done))
+        output.emit(result, text=lambda: tell_plan(result))
         output.say("dry run: nothing was changed")
         return
-    told = cast("RestoreReportJson", done)
+    restore_report = cast("RestoreReportJson", result)
     # Without --yes, the operator has confirmed exactly these losses on the same screen.
     is_on_screen = not yes and sys.stdout.isatty()
-    output.emit(told, text=lambda: tell_report(told, with_losses=not is_on_screen))
-    if not told["report"]:
-        output.warn(f"the node keeps no report: {told['no_report']}")
+    output.emit(
+        restore_report, text=lambda: tell_report(restore_report, with_losses=not is_on_screen)
+    )
+    if not restore_report["report"]:
+        output.warn(f"the node did not save a report: {restore_report['no_report']}")
     elif is_verbose():
-        output.say(f"report on {told['evidence']['where']}: {told['report']} (.txt and .html, too)")
-    write_report(report, told["evidence"])
+        output.say(
+            f"report on {restore_report['evidence']['where']}: {restore_report['report']} (also as "
+            ".txt and .html)"
+        )
+    write_report(report, restore_report["evidence"])
 
 
 def tell_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> None:
@@ -184,18 +205,20 @@ def tell_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> None
     saved = {"saved": f"{plan['archive_created_at']} on {plan['archive_node']}"}
     facts = {
         "archive": plan["archive"],
-        **(made_of_lines(plan.get("made_of")) or saved),  # an older node does not say the first
+        **(made_of_lines(plan.get("made_of")) or saved),  # Older nodes omit made_of.
         "age": age(plan["age_s"]),
         "sha256": plan["archive_sha256"],
         "cluster": f"{plan['cluster']} ({plan['cluster_id']})",
         "generation": plan["generation"],
         "restore id": plan["restore_id"],
-        "key": ", ".join(plan["keys"]) or "none is needed",
-        "brings back": included(plan["counts"]),
+        "key": ", ".join(plan["keys"]) or "not required",
+        "restores": included(plan["counts"]),
     }
-    told = _INCLUDED | _INCLUDED_IF_ANY
-    if more := {kind: n for kind, n in plan["counts"].items() if kind not in told}:
-        facts["and"] = rows_of(more)
+    summarized_kinds = _INCLUDED | _INCLUDED_IF_ANY
+    if other_counts := {
+        kind: n for kind, n in plan["counts"].items() if kind not in summarized_kinds
+    }:
+        facts["other data"] = rows_of(other_counts)
     if brief:
         rows = [(name, value) for name, value in facts.items() if name in _BRIEF_FACTS]
     else:
@@ -204,90 +227,96 @@ def tell_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> None
         output.line(f"{name:<12} {value}", err=err)
     if plan.get("rehearsal"):  # An older node does not send this key.
         output.line(_REHEARSAL, err=err)
-    for line in _changes(plan, brief=brief):
+    for line in _describe_changes(plan, brief=brief):
         output.line(line, err=err)
 
 
 def tell_report(report: RestoreReportJson, *, with_losses: bool = True) -> None:
     """Print the result, what was lost, and the next commands."""
-    verb, what = ("undone", "state") if report["undo"] else ("restored", "archive")
-    done = f"{verb} already at {report['restored_at']}" if report["finished"] else verb
-    output.line(f"{done}: cluster {report['cluster']}, generation {report['generation']}")
+    verb, source = ("undone", "state") if report["undo"] else ("restored", "archive")
+    outcome = f"already {verb} at {report['restored_at']}" if report["finished"] else verb
+    output.line(f"{outcome}: cluster {report['cluster']}, generation {report['generation']}")
     output.line(f"included: {included(report['counts'])}")
     if with_losses:
         if report.get("rehearsal"):
             output.line(_REHEARSAL)
-        output.line(f"the {what} is {age(report['age_s'])} old: {report['archive_created_at']}")
-        for line in _changes(report, brief=not is_verbose()):
+        output.line(f"the {source} is {age(report['age_s'])} old: {report['archive_created_at']}")
+        for line in _describe_changes(report, brief=not is_verbose()):
             output.line(line)
-    _tell_safety_copy(report)
+    _print_safety_copy(report)
     output.line("next:")
     for step in _merge_steps(report["next_steps"]):
         output.line(f"  {step}")
 
 
-def _tell_safety_copy(report: RestoreReportJson) -> None:
+def _print_safety_copy(report: RestoreReportJson) -> None:
     from heroctl_core.recovery.execution import WAS_EMPTY
 
-    copy, why_not = report["safety_copy"], report["no_safety_copy"]
+    copy, omission_reason = report["safety_copy"], report["no_safety_copy"]
     if copy:
-        output.line(f"safety copy of the state before: {copy}")
+        output.line(f"safety copy of the previous state: {copy}")
     if copy and is_verbose():
         command = f"heroctl snapshot restore-object {in_command(copy)} job/NAME"
-        output.line(f"to bring one thing of it back, on {report['evidence']['where']}: {command}")
-    if why_not and (why_not != WAS_EMPTY or is_verbose()):
-        what = "not in it" if copy else "no safety copy of the state before"
-        output.line(f"{what}: {why_not}")
+        output.line(
+            f"to restore one object from it, run on {report['evidence']['where']}: {command}"
+        )
+    if omission_reason and (omission_reason != WAS_EMPTY or is_verbose()):
+        label = "not in the safety copy" if copy else "no safety copy of the previous state"
+        output.line(f"{label}: {omission_reason}")
 
 
 def _merge_steps(steps: Sequence[str]) -> list[str]:
     """Merge consecutive steps that run the same command on different nodes."""
 
-    def command_of(step: str) -> str:
+    def extract_command(step: str) -> str:
         match = _OTHER_NODE_STEP.fullmatch(step)
         return match[2] if match else step
 
     merged = []
-    for command, group in groupby(steps, command_of):
+    for command, group in groupby(steps, extract_command):
         nodes = [match[1] for step in group if (match := _OTHER_NODE_STEP.fullmatch(step))]
         merged.append(f"on {', '.join(nodes)}, {command}" if nodes else command)
     return merged
 
 
 def included(counts: Mapping[str, int]) -> str:
-    """What an archive has, in one line."""
-    always = [f"{counts[kind]} {word}" for kind, word in _INCLUDED.items()]
-    more = [counted(counts[k], word) for k, word in _INCLUDED_IF_ANY.items() if counts.get(k)]
-    return ", ".join([*always, *more])
+    """Summarize the number of resources of each kind in an archive, on one line."""
+    standard = [f"{counts[kind]} {noun}" for kind, noun in _INCLUDED.items()]
+    optional = [counted(counts[k], noun) for k, noun in _INCLUDED_IF_ANY.items() if counts.get(k)]
+    return ", ".join([*standard, *optional])
 
 
-def _changes(plan: PlanJson, *, brief: bool) -> list[str]:
-    """Describe what is lost and revived, and unless `brief`, what no archive contains."""
+def _describe_changes(plan: PlanJson, *, brief: bool) -> list[str]:
+    """Describe what a restore deletes, rolls back and recreates.
+
+    Unless `brief` is set, also list the data that archives never contain.
+    """
     lines, undo = [], plan["undo"]
-    source = "former state" if undo else "archive"
+    source = "previous state" if undo else "archive"
     for loss in plan["lost"]:
-        words = [
-            f"{count} {text}" + _named(loss["names"].get(fate))
-            for fate, count, text in (
-                ("dropped", loss["dropped"], f"not in the {source}: lost"),
-                ("changed", loss["changed"], "changed since: go back"),
-                ("returned", loss["returned"], f"only in the {source}: come back"),
+        phrases = [
+            f"{count} {text}" + _format_name_list(loss["names"].get(outcome))
+            for outcome, count, text in (
+                ("dropped", loss["dropped"], f"lost because not in the {source}"),
+                ("changed", loss["changed"], "rolled back"),
+                ("returned", loss["returned"], "recreated"),
             )
             if count
         ]
-        lines.append(f"{_UNITS.get(loss['kind'], loss['kind'])}: {', '.join(words)}")
+        lines.append(f"{_SECTION_LABELS.get(loss['kind'], loss['kind'])}: {', '.join(phrases)}")
     if plan["without"]:
-        lines.append(f"left out: {rows_of(plan['without'])}")
+        lines.append(f"excluded: {rows_of(plan['without'])}")
     if plan["revived_tokens"]:
         lines.append(
-            f"revoked or not known here, valid again: {counted(plan['revived_tokens'], 'token')};"
-            " --revoke-tokens ends them all"
+            "the restore reactivates "
+            f"{counted(plan['revived_tokens'], 'revoked or unknown token')};"
+            " --revoke-tokens revokes all restored tokens"
         )
     if not undo and not brief:
-        lines.append(f"not in an archive: {', '.join(plan['not_in_archive'])}")
+        lines.append(f"never included in an archive: {', '.join(plan['not_in_archive'])}")
     return lines
 
 
-def _named(names: list[str] | None) -> str:
-    """The names behind a number, where they are few."""
+def _format_name_list(names: list[str] | None) -> str:
+    """Format names as a parenthesized suffix, or return an empty string if there are none."""
     return f" ({', '.join(names)})" if names else ""

@@ -29,7 +29,9 @@ if TYPE_CHECKING:
 
 Connect = Callable[[], Client]
 
-_NODE_TOO_OLD = "no server.yaml names a destination, and the node is too old to read the backups"
+_NODE_TOO_OLD = (
+    "no local server.yaml defines a backup destination, and the node is too old to read the backups"
+)
 
 
 def is_export_unsupported(error: UsageError) -> bool:
@@ -55,7 +57,7 @@ def locate(connect: Connect, flush: bool) -> ClusterPosition | None:
     except Unreachable:
         return None
     except (CommandRejected, NotApplied) as error:
-        if error.reason != "not_found":  # an older node has no such route
+        if error.reason != "not_found":  # Older nodes do not have this route.
             output.warn(f"the backups are read without asking the cluster: {error.message}")
         return None
 
@@ -81,7 +83,7 @@ def export(
     except CommandRejected as error:
         if error.reason != "not_found":
             raise
-        hint = "name it in HEROCTL_CONFIG, or upgrade the node"
+        hint = "set HEROCTL_CONFIG to the path of server.yaml, or upgrade the node"
         raise UsageError(_NODE_TOO_OLD, hint=hint) from error
     for warning in summary["warnings"]:
         output.warn(warning)
@@ -99,19 +101,19 @@ def find_snapshot_on_old_node(client: Client, request: RecoveryRequest) -> str:
     status = client.get(path_of("backup", "status")).body
     if status.get("exposure") is not None or request.timeline is not None:
         raise RecoveryError(
-            "this node is too old for point-in-time recovery by token",
-            hint="run the command where server.yaml and the backup key are, upgrade the node, or "
-            "name a snapshot from heroctl snapshot list",
+            "this node is too old for point-in-time recovery through the API",
+            hint="run the command on a machine that has server.yaml and the backup key, upgrade "
+            "the node, or name a snapshot from heroctl snapshot list",
         )
-    for each in status["snapshots"]:
-        copies, at_ms, before = each["copies"], request.at_ms, request.before
+    for snapshot in status["snapshots"]:
+        copies, at_ms, before = snapshot["copies"], request.at_ms, request.before
         states = (
             copies.values() if request.destination is None else [copies.get(request.destination)]
         )
-        is_early = at_ms is None or each["created_at"] <= rfc3339(at_ms)
-        if "ok" in states and is_early and (before is None or each["revision"] < before):
-            output.say(f"the newest backup until then is {each['name']}")
-            return str(each["name"])
+        is_early = at_ms is None or snapshot["created_at"] <= rfc3339(at_ms)
+        if "ok" in states and is_early and (before is None or snapshot["revision"] < before):
+            output.say(f"the newest backup before the target is {snapshot['name']}")
+            return str(snapshot["name"])
     raise ObjectMissing(
-        "there is no such archive among the verified snapshots", hint="see heroctl backup status"
+        "no verified snapshot matches the request", hint="see heroctl backup status"
     )

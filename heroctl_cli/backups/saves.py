@@ -1,5 +1,4 @@
-"""Saves the state into a file: by the node that answers, else from the stopped folder; and runs
-backups as the schedule does."""
+"""Save snapshots from a running or stopped node, and run backups on demand."""
 
 from __future__ import annotations
 
@@ -30,8 +29,8 @@ if TYPE_CHECKING:
     from heroctl_core.node.offline import Local
 
 _POLL_S: Final = 0.25
-_BEGIN_TIMEOUT_S: Final = 30.0  # a new leader may have to be elected first
-_STALL_TIMEOUT_S: Final = 60.0  # after half of that the leader makes another backup
+_START_TIMEOUT_S: Final = 30.0  # A new leader may have to be elected first.
+_STALL_TIMEOUT_S: Final = 60.0  # After half of this time, the leader starts another backup.
 
 
 def save(
@@ -45,17 +44,22 @@ def save(
     upload: bool = False,
     include_uncommitted: bool = False,
 ) -> Mapping[str, Any]:
-    """What is in the archive that is now in `file`; warns of what may be missing. With `upload`
-    also its copies, when each destination has one or did not take it."""
+    """Save a snapshot to `file` and return its summary, warning if data may be missing.
+
+    If no node responds, the stopped local node's data directory is used. With `upload`, wait until
+    each destination has stored the snapshot or failed, and include the copies in the summary.
+    """
     try:
         client = connection.connect(addr, data_dir=data_dir)
     except Unreachable:
-        here = local.resolve(data_dir, key_files)
-        if connection.is_elsewhere(addr) or upload or not here.has_node:
+        machine = local.resolve(data_dir, key_files)
+        if connection.is_elsewhere(addr) or upload or not machine.has_node:
             raise
-        output.say(f"no node answers: saving from the stopped folder {here.data_dir}")
+        output.say(
+            f"no node is reachable: saving offline from the data directory {machine.data_dir}"
+        )
         summary: Mapping[str, Any] = _save_offline(
-            here.stopped(),
+            machine.stopped(),
             file,
             overwrite=overwrite,
             encrypted=not unencrypted,
@@ -67,54 +71,56 @@ def save(
                 client, file, overwrite=overwrite, unencrypted=unencrypted, upload=upload
             )
             if upload:
-                summary = _uploaded(client, summary)
+                summary = _wait_for_uploads(client, summary)
     if summary["stale"]:
-        output.warn("no quorum: this is the copy of one node; later writes may be missing")
-    if summary.get("warning"):  # a node of an older release says nothing
+        output.warn(
+            "no quorum: this snapshot has only one node's local state; later writes may be missing"
+        )
+    if summary.get("warning"):  # Older nodes do not send this field.
         output.warn(summary["warning"])
     return summary
 
 
-def _uploaded(client: Client, summary: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The summary with the copies at all destinations in the place of the run."""
-    told = dict(summary)
-    name = told.pop("run", None)
+def _wait_for_uploads(client: Client, summary: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Wait for the uploads, and return `summary` with the copies instead of the run name."""
+    fields = dict(summary)
+    name = fields.pop("run", None)
     run = ended(client, name) if name else {"copies": {}, "stalled": "there is no quorum"}
-    return {**told, "copies": run["copies"], "stalled": run["stalled"]}
+    return {**fields, "copies": run["copies"], "stalled": run["stalled"]}
 
 
 def _save_online(
     client: Client, file: str, *, overwrite: bool, unencrypted: bool, upload: bool
 ) -> Mapping[str, Any]:
-    """What the node says about the archive, which is in `file` once it was found whole here."""
+    """Download a snapshot, verify it, publish it as `file`, and return its summary."""
 
-    def receive(sink: Sink) -> Received:
+    def download_snapshot(sink: Sink) -> Received:
         query = {"unencrypted": unencrypted or None, "upload": upload or None}
         with progress.shown("save") as bar:
             return client.download(path_of("snapshot"), query, bar.counted(sink), bar.expect)
 
     if file == "-":
         with faults(gettempdir()), TemporaryFile() as spool:
-            received = receive(spool)
+            received = download_snapshot(spool)
             spool.flush()
-            summary = _checked(received, spool.fileno())
+            summary = _verify_and_summarize(received, spool.fileno())
             spool.seek(0)
-            with _stdout() as pipe:
+            with _open_binary_stdout() as pipe:
                 shutil.copyfileobj(spool, pipe)
             return summary
     archives.refuse_data_folder(file)
     with AtomicFile(file, overwrite=overwrite) as target:
-        return _checked(receive(target), target.fd)
+        return _verify_and_summarize(download_snapshot(target), target.fd)
 
 
 @contextmanager
-def _stdout() -> Iterator[BinaryIO]:
-    """Stdout for an archive: unlike text it is of no use to a reader that leaves early."""
+def _open_binary_stdout() -> Iterator[BinaryIO]:
+    """Open stdout for an archive. Unlike for text output, a broken pipe is an error."""
     with faults("<stdout>"), open(sys.stdout.fileno(), "wb", closefd=False) as pipe:
         yield pipe
 
 
-def _checked(received: Received, descriptor: int) -> dict[str, Any]:
+def _verify_and_summarize(received: Received, descriptor: int) -> dict[str, Any]:
     check(received, descriptor)
     return {**received.summary, "size_bytes": received.size_bytes, "sha256": received.sha256}
 
@@ -122,24 +128,25 @@ def _checked(received: Received, descriptor: int) -> dict[str, Any]:
 def _save_offline(
     stopped: Local, file: str, *, overwrite: bool, encrypted: bool, include_uncommitted: bool
 ) -> dict[str, Any]:
-    """The summary of an archive of the stopped folder."""
+    """Save a snapshot from a stopped node's data directory and return its summary."""
     from heroctl_core.node import offline
     from heroctl_core.server import wire
 
-    with _stdout() if file == "-" else nullcontext(file) as target:
-        done = offline.save(
+    with _open_binary_stdout() if file == "-" else nullcontext(file) as target:
+        result = offline.save(
             stopped,
             target,
             include_uncommitted=include_uncommitted,
             encrypted=encrypted,
             overwrite=overwrite,
         )
-    if done.uncommitted:
-        found = counted(done.uncommitted, "log entry", "log entries")
-        which = "in it" if include_uncommitted else "not in it (--include-uncommitted)"
-        output.warn(f"not seen committed, and {which}: {found}")
-    summary = wire.summarize_snapshot(done.snapshot)
-    if (unapplied := done.unapplied) is not None:
+    if result.uncommitted:
+        entries = counted(result.uncommitted, "log entry", "log entries")
+        verb = "includes" if include_uncommitted else "omits"
+        advice = "" if include_uncommitted else " (see --include-uncommitted)"
+        output.warn(f"the snapshot {verb} {entries} not known to be committed{advice}")
+    summary = wire.summarize_snapshot(result.snapshot)
+    if (unapplied := result.unapplied) is not None:
         summary["unapplied"] = {
             "first_index": unapplied.first_index,
             "last_index": unapplied.last_index,
@@ -149,127 +156,145 @@ def _save_offline(
 
 
 def check(received: Received, descriptor: int) -> None:
-    """Damaged unless the file here is the one that the node verified, sums included."""
-    found = outline(descriptor)
-    if found.sha256 != received.sha256:
-        raise Damaged(f"the file has the sha256 {found.sha256}, the node sent {received.sha256}")
+    """Raise Damaged unless the downloaded file's checksums match what the node sent."""
+    actual = outline(descriptor)
+    if actual.sha256 != received.sha256:
+        raise Damaged(f"the file's sha256 is {actual.sha256}, but the node sent {received.sha256}")
 
 
-@click.command("run", help="Make a backup now; ends when every destination has its copy.")
+@click.command("run", help="Run a backup now and wait until it is uploaded.")
 @click.option(
     "--accept-older",
     is_flag=True,
-    help="Also when the newest backup has a newer state than the cluster.",
+    help="Run even if the newest backup is ahead of the cluster's state.",
 )
 @progress.option
 @connection.online
 def run(addr: str | None, *, accept_older: bool) -> None:
     with connection.connect(addr) as client:
         try:
-            asked = client.write("POST", "/v1/backup/runs", {"accept_older": accept_older}).body
-            done = ended(client, asked["name"])
-        except KeyboardInterrupt as stop:
-            hint = "a backup that has begun goes on: heroctl backup status"
-            raise Interrupted("interrupted", hint=hint) from stop
-    output.emit(done, text=lambda: _tell(done))
-    check_run(done)
+            started = client.write("POST", "/v1/backup/runs", {"accept_older": accept_older}).body
+            backup_run = ended(client, started["name"])
+        except KeyboardInterrupt as interrupt:
+            hint = "a backup that has already started will continue: see heroctl backup status"
+            raise Interrupted("interrupted", hint=hint) from interrupt
+    output.emit(backup_run, text=lambda: _print_backup_run(backup_run))
+    check_run(backup_run)
 
 
 def ended(client: Client, name: str) -> dict[str, Any]:
-    """The run when each destination has its copy, or did not take it."""
+    """Wait until each destination has stored the backup or failed, and return the run."""
     with progress.shown("backup") as bar:
-        return _wait(client, name, bar)
+        return _poll_backup_run(client, name, bar)
 
 
-def check_run(done: Mapping[str, Any]) -> None:
-    """PartialCopy unless all copies of a run are good; without a quorum there are none."""
-    failed = [place for place, copy in done["copies"].items() if copy["state"] != "ok"]
-    if failed or not done["copies"]:
-        why = f": {done['stalled']}" if done["stalled"] else ""
+def check_run(backup_run: Mapping[str, Any]) -> None:
+    """Raise PartialCopy unless the backup run has copies and all of them are good.
+
+    A run has no copies if there was no quorum.
+    """
+    failed = [
+        destination for destination, copy in backup_run["copies"].items() if copy["state"] != "ok"
+    ]
+    if failed or not backup_run["copies"]:
+        detail = f": {backup_run['stalled']}" if backup_run["stalled"] else ""
         raise PartialCopy(
-            f"the backup is saved, but not at {', '.join(failed) or 'any destination'}{why}",
-            hint="what is pending is tried again by itself: see heroctl backup status",
+            "the backup was saved, but not stored at "
+            f"{', '.join(failed) or 'any destination'}{detail}",
+            hint="pending uploads are retried automatically: see heroctl backup status",
         )
 
 
-def _wait(client: Client, name: str, bar: progress.Progress) -> dict[str, Any]:
-    """The run when nothing more is to come soon."""
-    moved_s = time.monotonic()  # when somebody last went on with it, as far as that node knows
+def _poll_backup_run(client: Client, name: str, bar: progress.Progress) -> dict[str, Any]:
+    """Poll a backup run until no more progress is expected soon, and return it."""
+    last_active_s = (
+        time.monotonic()
+    )  # The last time at which the node reported that the run was active.
     while True:
-        found: dict[str, Any] = client.get(path_of("backup", "runs", name)).body
-        state = found["state"]
-        measure(found, bar)
+        backup_run: dict[str, Any] = client.get(path_of("backup", "runs", name)).body
+        state = backup_run["state"]
+        measure(backup_run, bar)
         if state == "failed":
-            told = {"reason": found["reason"], "detail": f"the backup failed: {found['error']}"}
-            raise error_of(told)
-        if state == "done" and not any(map(_is_under_way, found["copies"].values())):
-            return found
-        has_begun = state in ("running", "done")
-        if has_begun and not found["stalled"]:
-            moved_s = time.monotonic()
-        elif time.monotonic() - moved_s > (_STALL_TIMEOUT_S if has_begun else _BEGIN_TIMEOUT_S):
+            problem = {
+                "reason": backup_run["reason"],
+                "detail": f"the backup failed: {backup_run['error']}",
+            }
+            raise error_of(problem)
+        if state == "done" and not any(map(_is_uploading, backup_run["copies"].values())):
+            return backup_run
+        has_started = state in ("running", "done")
+        if has_started and not backup_run["stalled"]:
+            last_active_s = time.monotonic()
+        elif time.monotonic() - last_active_s > (
+            _STALL_TIMEOUT_S if has_started else _START_TIMEOUT_S
+        ):
             if state == "done":
-                return found
-            raise _not_made(found)
+                return backup_run
+            raise _build_stalled_run_error(backup_run)
         time.sleep(_POLL_S)
 
 
-def _not_made(found: Mapping[str, Any]) -> NotApplied:
-    """The error of a run that nobody goes on with."""
-    if found["stalled"]:
-        hint = "the next leader makes it by itself: see heroctl status"
-        return NotApplied(f"there is no backup yet: {found['stalled']}", hint=hint)
+def _build_stalled_run_error(backup_run: Mapping[str, Any]) -> NotApplied:
+    """Return the error for a backup run that did not start or has stalled."""
+    if backup_run["stalled"]:
+        hint = "the next leader will run the backup automatically: see heroctl status"
+        return NotApplied(f"there is no backup yet: {backup_run['stalled']}", hint=hint)
     return NotApplied(
-        f"no leader began backup run {found['name']} within {_BEGIN_TIMEOUT_S:g} s",
-        hint="heroctl status says whether the cluster is UNCONFIRMED or PAUSED: no backup "
-        "begins then; nor where backup.enabled is not true",
+        f"no leader started backup run {backup_run['name']} within {_START_TIMEOUT_S:g} s",
+        hint="backups do not start while the cluster is UNCONFIRMED or PAUSED (see heroctl "
+        "status), or unless backup.enabled is true",
     )
 
 
-def measure(found: Mapping[str, Any], bar: progress.Progress) -> None:
-    """Moves the bar to what is stored, where that is known: the bytes on their way are to the node
-    that sends them alone."""
-    size, places = found["size_bytes"], found["copies"].items()
-    copies = [copy for place, copy in places if not place.startswith(LOCAL)]
-    if size is None or any(_is_under_way(c) and c["sent_bytes"] is None for c in copies):
+def measure(backup_run: Mapping[str, Any], bar: progress.Progress) -> None:
+    """Advance the progress bar to the number of bytes uploaded, if that is known.
+
+    Only the uploading node knows how far an upload in progress has got.
+    """
+    size, all_copies = backup_run["size_bytes"], backup_run["copies"].items()
+    copies = [copy for destination, copy in all_copies if not destination.startswith(LOCAL)]
+    if size is None or any(_is_uploading(c) and c["sent_bytes"] is None for c in copies):
         return
     bar.expect(size * len(copies))
     stored = sum(size if copy["state"] == "ok" else copy["sent_bytes"] or 0 for copy in copies)
     bar(stored - bar.done)
 
 
-def _is_under_way(copy: Mapping[str, Any]) -> bool:
+def _is_uploading(copy: Mapping[str, Any]) -> bool:
     return copy["state"] == "pending" and copy["error"] is None
 
 
-def _tell(done: Mapping[str, Any]) -> None:
-    output.line(f"backup saved: {done['archive']}")
-    tell_copies(done["copies"])
+def _print_backup_run(backup_run: Mapping[str, Any]) -> None:
+    output.line(f"backup saved: {backup_run['archive']}")
+    tell_copies(backup_run["copies"])
 
 
 def tell_copies(copies: Mapping[str, Any]) -> None:
-    """Prints them for people."""
-    rows = [[place, _state(copy), copy["error"]] for place, copy in copies.items()]
+    """Print a table with the state of each copy of a backup."""
+    rows = [
+        [destination, _format_copy_state(copy), copy["error"]]
+        for destination, copy in copies.items()
+    ]
     output.table(["COPY", "STATE", "ERROR"], rows)
 
 
-def _state(copy: Mapping[str, Any]) -> str:
-    """As `heroctl backup status` says it."""
+def _format_copy_state(copy: Mapping[str, Any]) -> str:
+    """Format the state of a copy in the same way as `heroctl backup status`."""
     unread = copy["state"] == "ok" and copy["verified_at"] is None
-    return f"{copy['state']}, unread" if unread else str(copy["state"])
+    return f"{copy['state']}, not read back" if unread else str(copy["state"])
 
 
-@click.command("schedule", help="The schedule in words, and when the next backups begin.")
+@click.command("schedule", help="Show the backup schedule and the next run times.")
 @connection.online
 def schedule(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        found = client.get("/v1/backup/schedule").body
-    if not found["enabled"]:
-        output.warn("backup.enabled is false on this node: nothing runs while it leads")
-    output.emit(found, text=lambda: _tell_schedule(found))
+        response = client.get("/v1/backup/schedule").body
+    if not response["enabled"]:
+        output.warn("backup.enabled is false on this node: no backups run while it is the leader")
+    output.emit(response, text=lambda: _print_schedule(response))
 
 
-def _tell_schedule(found: dict[str, Any]) -> None:
-    output.line("\n".join([found["words"], *found["next_at"]]))
-    if found.get("next_test_at"):  # an older node does not say it
-        output.line(f"next restore test: {found['next_test_at']}")
+def _print_schedule(response: dict[str, Any]) -> None:
+    output.line("\n".join([response["words"], *response["next_at"]]))
+    if response.get("next_test_at"):  # Older nodes do not send this field.
+        output.line(f"next restore test: {response['next_test_at']}")

@@ -1,4 +1,4 @@
-"""Stored backups: `heroctl snapshot list|prune|delete` and `heroctl backup status`."""
+"""Commands for stored backups: `snapshot list|prune|delete` and `backup status`."""
 
 from __future__ import annotations
 
@@ -22,29 +22,34 @@ from ..cluster import connection, local
 from ..terminal import output
 from . import stored_names
 
-_DELETED_AT_ONCE: Final = 50  # at first: a request has to end within the client's time
-_QUICK_S: Final = 2.0  # then the next request may take twice as many
-_LOCAL: Final = "local@"
-_NONE: Final = "no backup yet: heroctl backup run makes one, where backup.enabled is true"
-_ENDS_HOLD: Final = (
-    "--yes ends the hold on backups from before the restore; only the current policy applies then"
+# Start small, because a request must finish within the client's timeout.
+_INITIAL_DELETE_BATCH_SIZE: Final = 50
+_FAST_REQUEST_S: Final = 2.0  # The batch size doubles after a request that is faster than this.
+_LOCAL_PREFIX: Final = "local@"
+_NO_BACKUPS: Final = "no backups yet; to create one, set backup.enabled and run: heroctl backup run"
+_ENDS_HOLD_WARNING: Final = (
+    "--yes ends the hold on backups from before the restore; after that, "
+    "only the current retention policy applies"
 )
 
 dest_option = click.option(
-    "--dest", metavar="NAME|all", default="all", show_default=True, help="Where to look.",
-    shell_complete=stored_names.destinations,
+    "--dest", metavar="NAME|all", default="all", show_default=True,
+    help="Backup destination to use.", shell_complete=stored_names.destinations,
 )  # fmt: skip
 
 
-@click.command("list", help="The backups at the destinations, the newest first.")
+@click.command("list", help="List stored backups, newest first.")
 @dest_option
 @connection.online
 def list_(addr: str | None, dest: str) -> int:
-    """Without a node the destinations of this machine's server.yaml are asked, and the folder of
-    its node. Exit code 10 when one of them did not answer."""
+    """List stored backups. Exit with code 10 if a destination did not respond.
+
+    If no node is reachable, read the destinations in the local server.yaml and the local node's
+    backup directory directly.
+    """
     try:
         with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
-            found = client.get(path_of("backup", "archives"), _query(dest)).body
+            listing = client.get(path_of("backup", "archives"), _build_destination_query(dest)).body
     except Unreachable:
         config = local.resolve(None).config
         if connection.is_elsewhere(addr) or config is None:
@@ -52,248 +57,299 @@ def list_(addr: str | None, dest: str) -> int:
         from heroctl_core.backup.catalog import filter_locations, open_locations
         from heroctl_core.node.destinations import list_archives
 
-        output.say("no node answers: asking the destinations of server.yaml")
+        output.say("no node is reachable: reading the destinations in server.yaml directly")
         locations = filter_locations(open_locations(config), dest)
-        found = list_archives([each.snapshots for each in locations]).to_json()
-    for warning in found["warnings"]:
+        listing = list_archives([location.snapshots for location in locations]).to_json()
+    for warning in listing["warnings"]:
         output.warn(warning)
     rows = [
         [item["name"], item["created_at"], size(item["size_bytes"]), item["copies"]]
-        for item in found["items"]
+        for item in listing["items"]
     ]
-    columns, is_whole = ["NAME", "CREATED", "SIZE", "COPIES"], not found["warnings"]
-    none = _NONE if is_whole else "no backup where somebody answered"
-    output.emit(found["items"], text=lambda: output.table(columns, rows, none=none))
-    return 0 if is_whole else StorageError.exit_code
+    columns, is_complete = ["NAME", "CREATED", "SIZE", "COPIES"], not listing["warnings"]
+    empty_message = _NO_BACKUPS if is_complete else "no backups at the destinations that responded"
+    output.emit(
+        listing["items"], text=lambda: output.table(columns, rows, empty_message=empty_message)
+    )
+    return 0 if is_complete else StorageError.exit_code
 
 
-@click.command("prune", help="What retention lets go, and why; --yes deletes it.")
+@click.command(
+    "prune",
+    help="Apply the retention policy to stored backups. Without --yes, only show what would be "
+    "deleted and why.",
+)
 @dest_option
 @click.option(
-    "--versions", is_flag=True, help="Of former versions that a bucket keeps of deleted backups."
+    "--versions",
+    is_flag=True,
+    help="Prune the old object versions that a versioned bucket keeps of deleted backups.",
 )
-@click.option("--yes", is_flag=True, help="Delete; without it the plan is only shown.")
+@click.option("--yes", is_flag=True, help="Delete the backups instead of only showing the plan.")
 @connection.online
 def prune(addr: str | None, dest: str, *, versions: bool, yes: bool) -> int:
     with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
-        query = {**_query(dest), "versions": versions or None}
-        found = client.get(path_of("backup", "retention"), query).body
-        plans = {place: plan for place, plan in found.items() if plan["error"] is None}
-        for place in found.keys() - plans.keys():
-            output.warn(f"{place} was not examined: {found[place]['error']}")
-        for place, plan in plans.items():
-            for reason in filter(None, (plan["blocked"], plan["doubt"])):
-                output.warn(f"{place}: {reason}")
-            if plan.get("ends_hold"):
-                output.warn(f"{place}: {_ENDS_HOLD}")
-        code = 0 if plans == found else StorageError.exit_code
-        if not yes:
-            none = "no former versions are kept there" if versions else _NONE
-            output.emit(found, text=lambda: _show(plans, none))
-            return code
-        done = {
-            place: _prune(client, place, plan)
-            | _prune_changes(client, place, plan.get("changes"), versions=versions)
-            for place, plan in plans.items()
+        query = {**_build_destination_query(dest), "versions": versions or None}
+        all_plans = client.get(path_of("backup", "retention"), query).body
+        plans = {
+            destination: plan for destination, plan in all_plans.items() if plan["error"] is None
         }
-    output.emit(done, text=lambda: _tell(done))
-    return _code(done) or code
+        for destination in all_plans.keys() - plans.keys():
+            output.warn(f"{destination} could not be checked: {all_plans[destination]['error']}")
+        for destination, plan in plans.items():
+            for reason in filter(None, (plan["blocked"], plan["doubt"])):
+                output.warn(f"{destination}: {reason}")
+            if plan.get("ends_hold"):
+                output.warn(f"{destination}: {_ENDS_HOLD_WARNING}")
+        code = 0 if plans == all_plans else StorageError.exit_code
+        if not yes:
+            empty_message = "no old object versions were found" if versions else _NO_BACKUPS
+            output.emit(all_plans, text=lambda: _print_retention_plans(plans, empty_message))
+            return code
+        results = {
+            destination: _prune_snapshots(client, destination, plan)
+            | _prune_change_segments(client, destination, plan.get("changes"), versions=versions)
+            for destination, plan in plans.items()
+        }
+    output.emit(results, text=lambda: _print_deletions(results))
+    return _report_deletion_warnings(results) or code
 
 
-def _show(plans: Mapping[str, Any], none: str) -> None:
-    """The plans of those that were examined, and what they come to."""
+def _print_retention_plans(plans: Mapping[str, Any], empty_message: str) -> None:
+    """Print the retention plan of each destination, and the number of objects to delete."""
     if not plans:
         return
     output.table(
-        ["NAME", "AT", "WHAT", "WHY"],
+        ["NAME", "DESTINATION", "ACTION", "REASON"],
         [
-            [each["name"], place, "delete" if each["delete"] else "keep", each["reason"]]
-            for place, plan in plans.items()
-            for each in plan["archives"]
+            [
+                archive["name"],
+                destination,
+                "delete" if archive["delete"] else "keep",
+                archive["reason"],
+            ]
+            for destination, plan in plans.items()
+            for archive in plan["archives"]
         ],
-        none=none,
+        empty_message=empty_message,
     )
-    going = sum(each["delete"] for plan in plans.values() for each in plan["archives"])
-    for place, plan in plans.items():
+    delete_count = sum(archive["delete"] for plan in plans.values() for archive in plan["archives"])
+    for destination, plan in plans.items():
         if changes := plan.get("changes"):
-            output.line(f"{place}: {_of_changes(changes)}")
-            going += changes["delete"]
-    told = f"{counted(going, 'object')} to delete: nothing was done without --yes"
-    output.say(told if going else f"nothing to delete at {', '.join(plans)}")
+            output.line(f"{destination}: {_describe_segment_plan(changes)}")
+            delete_count += changes["delete"]
+    summary = f"{counted(delete_count, 'object')} would be deleted; pass --yes to delete"
+    output.say(summary if delete_count else f"nothing to delete at {', '.join(plans)}")
 
 
-def _prune(client: Client, place: str, plan: Mapping[str, Any]) -> dict[str, Any]:
-    """What became of the deletions of a plan, the oldest first; each is told before it is done."""
-    going = [each for each in reversed(plan["archives"]) if each["delete"]]
-    done: dict[str, Any] = {"deleted": [], "skipped": {}, "warning": None}
-    path, most = path_of("backup", "retention", place), _DELETED_AT_ONCE
-    if plan.get("ends_hold") and not going:
+def _prune_snapshots(client: Client, destination: str, plan: Mapping[str, Any]) -> dict[str, Any]:
+    """Delete the snapshots that a plan selects, oldest first, and return the outcome.
+
+    Each deletion is printed before it is requested.
+    """
+    pending = [archive for archive in reversed(plan["archives"]) if archive["delete"]]
+    results: dict[str, Any] = {"deleted": [], "skipped": {}, "warning": None}
+    path, batch_size = path_of("backup", "retention", destination), _INITIAL_DELETE_BATCH_SIZE
+    if plan.get("ends_hold") and not pending:
         client.write("POST", path, {"delete": []})
-    while going:
-        # Where another object is there instead, the node fetches and opens that: one a request.
-        count = next((n for n, each in enumerate(going[:most], 1) if each.get("instead")), most)
-        some, going, began_s = going[:count], going[count:], time.monotonic()
-        timeout_s = TRANSFER_TIMEOUT_S if some[-1].get("instead") else None
-        for each in some:
-            output.say(f"{place}: delete {each['name']}: {each['reason']}")
-        body = {"delete": [each["name"] for each in some]}
-        answer = client.write("POST", path, body, timeout_s=timeout_s).body
-        done["deleted"] += answer["deleted"]
-        done["skipped"] |= answer["skipped"]
-        done["keeps_versions"] = answer.get("keeps_versions", False)
-        if answer["warning"]:
-            return {**done, "warning": answer["warning"]}
-        if count == most and time.monotonic() - began_s < _QUICK_S:
-            most *= 2  # the node makes the whole plan anew for each request
-    return done
+    while pending:
+        # If another object is retained instead of this one, the node downloads and opens that
+        # object. Send at most one such deletion per request.
+        count = next(
+            (n for n, archive in enumerate(pending[:batch_size], 1) if archive.get("instead")),
+            batch_size,
+        )
+        batch, pending, started_s = pending[:count], pending[count:], time.monotonic()
+        timeout_s = TRANSFER_TIMEOUT_S if batch[-1].get("instead") else None
+        for archive in batch:
+            output.say(f"{destination}: delete {archive['name']}: {archive['reason']}")
+        body = {"delete": [archive["name"] for archive in batch]}
+        response = client.write("POST", path, body, timeout_s=timeout_s).body
+        results["deleted"] += response["deleted"]
+        results["skipped"] |= response["skipped"]
+        results["keeps_versions"] = response.get("keeps_versions", False)
+        if response["warning"]:
+            return {**results, "warning": response["warning"]}
+        if count == batch_size and time.monotonic() - started_s < _FAST_REQUEST_S:
+            # The node recomputes the whole plan for each request, so larger batches are faster.
+            batch_size *= 2
+    return results
 
 
-def _prune_changes(
-    client: Client, place: str, changes: Mapping[str, Any] | None, *, versions: bool
+def _prune_change_segments(
+    client: Client, destination: str, changes: Mapping[str, Any] | None, *, versions: bool
 ) -> dict[str, Any]:
-    """What became of the pieces of continuous backup that a plan lets go; nothing without any."""
+    """Delete the change segments that a plan selects, and return the outcome, if any."""
     if not changes or not changes["delete"]:
         return {}
-    output.say(f"{place}: {_of_changes(changes)}")
-    body, gone = {"delete": [], "changes": changes["base"], "versions": versions}, 0
+    output.say(f"{destination}: {_describe_segment_plan(changes)}")
+    body, deleted = {"delete": [], "changes": changes["base"], "versions": versions}, 0
     while True:
-        answer = client.write("POST", path_of("backup", "retention", place), body).body
-        gone += answer["changes"]["deleted"]
-        if answer["warning"] or not answer["changes"]["left"]:
+        response = client.write("POST", path_of("backup", "retention", destination), body).body
+        deleted += response["changes"]["deleted"]
+        if response["warning"] or not response["changes"]["left"]:
             break
-        output.say(f"{place}: {answer['changes']['left']} are left")
-    left = {"warning": answer["warning"]} if answer["warning"] else {}
-    return {"changes": {"deleted": gone, "left": answer["changes"]["left"]}, **left}
+        output.say(
+            f"{destination}: {counted(response['changes']['left'], 'change segment')} left to "
+            "delete"
+        )
+    warning = {"warning": response["warning"]} if response["warning"] else {}
+    return {"changes": {"deleted": deleted, "left": response["changes"]["left"]}, **warning}
 
 
-def _of_changes(changes: Mapping[str, Any]) -> str:
-    """One line for all pieces at a destination: there may be tens of thousands."""
-    going = changes["delete"]
-    what = f"delete {counted(going, 'piece')} of changes" if going else "keep all changes"
-    return f"{what}: {changes['reason']}"
+def _describe_segment_plan(changes: Mapping[str, Any]) -> str:
+    """Summarize the plan for change segments on one line, as there may be thousands."""
+    delete_count = changes["delete"]
+    action = (
+        f"delete {counted(delete_count, 'change segment')}"
+        if delete_count
+        else "keep all change segments"
+    )
+    return f"{action}: {changes['reason']}"
 
 
-@click.command("delete", help="Delete the backup NAME at all destinations, or at one.")
+@click.command("delete", help="Delete the backup NAME from one or all destinations.")
 @click.argument("name", shell_complete=stored_names.archives)
 @dest_option
-@click.option("--newest", is_flag=True, help="Also if it is the newest verified one.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--newest", is_flag=True, help="Allow deleting the newest verified backup.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @connection.online
 def delete(addr: str | None, name: str, dest: str, *, newest: bool, yes: bool) -> int:
-    where = "all destinations" if dest == "all" else dest
-    output.confirm(f"delete backup {name} at {where}?", yes=yes)
+    target = "all destinations" if dest == "all" else dest
+    output.confirm(f"delete backup {name} from {target}?", yes=yes)
     with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
-        query = {**_query(dest), "newest": newest}
+        query = {**_build_destination_query(dest), "newest": newest}
         path = with_query(path_of("backup", "archives", name), query)
-        done = client.write("DELETE", path, retry=False).body
-    output.emit(done, text=lambda: _tell(done))
-    stays = any(answer["skipped"] for answer in done.values())
-    return _code(done) or (PartialCopy.exit_code if stays else 0)
+        results = client.write("DELETE", path, retry=False).body
+    output.emit(results, text=lambda: _print_deletions(results))
+    was_skipped = any(response["skipped"] for response in results.values())
+    return _report_deletion_warnings(results) or (PartialCopy.exit_code if was_skipped else 0)
 
 
-def _tell(done: Mapping[str, Any]) -> None:
-    for place, answer in done.items():
-        output.line(f"{place}: {counted(len(answer['deleted']), 'backup')} deleted")
-        if answer.get("changes", {}).get("deleted"):
-            gone = counted(answer["changes"]["deleted"], "piece")
-            output.line(f"{place}: {gone} of changes deleted")
-        if answer.get("keeps_versions"):
-            output.line(f"{place} keeps their versions, which take room: {_versions(place)}")
-        for name, reason in answer["skipped"].items():
-            output.line(f"{place}: {name} stays: {reason.removeprefix(f'{place}: ')}")
+def _print_deletions(results: Mapping[str, Any]) -> None:
+    for destination, response in results.items():
+        output.line(f"{destination}: {counted(len(response['deleted']), 'backup')} deleted")
+        if response.get("changes", {}).get("deleted"):
+            segments = counted(response["changes"]["deleted"], "change segment")
+            output.line(f"{destination}: {segments} deleted")
+        if response.get("keeps_versions"):
+            output.line(
+                f"{destination} keeps old object versions, which use space; to delete them: "
+                f"{_format_prune_versions_command(destination)}"
+            )
+        for name, reason in response["skipped"].items():
+            output.line(
+                f"{destination}: {name} was kept: {reason.removeprefix(f'{destination}: ')}"
+            )
 
 
-def _versions(place: str) -> str:
-    return f"heroctl snapshot prune --dest {in_command(place)} --versions"
+def _format_prune_versions_command(destination: str) -> str:
+    return f"heroctl snapshot prune --dest {in_command(destination)} --versions"
 
 
-def _code(done: Mapping[str, Any]) -> int:
-    """That of a refusal, when a destination refused."""
-    warnings = [answer["warning"] for answer in done.values() if answer["warning"]]
+def _report_deletion_warnings(results: Mapping[str, Any]) -> int:
+    """Print the destinations' warnings, and return a nonzero exit code if there are any."""
+    warnings = [response["warning"] for response in results.values() if response["warning"]]
     for warning in warnings:
         output.warn(warning)
     return StorageDenied.exit_code if warnings else 0
 
 
-@click.command("status", help="The copies of each snapshot, and whether the rule 3-2-1 holds.")
+@click.command(
+    "status",
+    help="Show each snapshot's copies and check the 3-2-1 rule. The rule requires 3 copies on 2 "
+    "different media, with 1 copy offsite. Exits with code 10 if it is not met.",
+)
 @connection.online
 def status(addr: str | None) -> int:
-    """Exit code 10 when it does not."""
+    """Show the backup status. Exit with code 10 if the 3-2-1 rule is not met."""
     with connection.connect(addr) as client:
-        found = client.get(path_of("backup", "status")).body
-    if found["next_run"] is None:
+        report = client.get(path_of("backup", "status")).body
+    if report["next_run"] is None:
         output.warn("automatic backups are off: backup.enabled is false on this node")
-    for place, pruned in found["retention"].items():
+    for destination, pruned in report["retention"].items():
         if pruned["warning"]:
-            output.warn(f"retention at {place}: {pruned['warning']}")
-    for place, error in (found["snapshots"] or [{"errors": {}}])[0]["errors"].items():
-        output.warn(f"the newest snapshot at {place}: {error}")
-    for place, each in (found.get("exposure") or {"destinations": {}})["destinations"].items():
-        if each["problem"]:
-            output.warn(f"changes at {place}: {each['problem']}")
-    output.emit(found, text=lambda: _overview(found))
-    return 0 if found["holds"] else PartialCopy.exit_code
+            output.warn(f"retention at {destination}: {pruned['warning']}")
+    for destination, error in (report["snapshots"] or [{"errors": {}}])[0]["errors"].items():
+        output.warn(f"the newest snapshot at {destination}: {error}")
+    for destination, lag in (report.get("exposure") or {"destinations": {}})[
+        "destinations"
+    ].items():
+        if lag["problem"]:
+            output.warn(f"continuous backup to {destination}: {lag['problem']}")
+    output.emit(report, text=lambda: _print_backup_status(report))
+    return 0 if report["holds"] else PartialCopy.exit_code
 
 
-def _overview(found: Mapping[str, Any]) -> None:
-    snapshots = found["snapshots"]
-    places = dict.fromkeys(
-        name for each in snapshots for name in each["copies"] if not name.startswith(_LOCAL)
+def _print_backup_status(report: Mapping[str, Any]) -> None:
+    snapshots = report["snapshots"]
+    destinations = dict.fromkeys(
+        name
+        for snapshot in snapshots
+        for name in snapshot["copies"]
+        if not name.startswith(_LOCAL_PREFIX)
     )
     output.table(
-        ["SNAPSHOT", "REVISION", "SIZE", "LOCAL", *(name.upper() for name in places), "3-2-1"],
+        [
+            "SNAPSHOT",
+            "REVISION",
+            "SIZE",
+            "LOCAL",
+            *(name.upper() for name in destinations),
+            "3-2-1",
+        ],
         [
             [
-                each["created_at"],
-                each["revision"],
-                size(each["size_bytes"]),
-                _local_copies(each["copies"]),
-                *(_copy(each, name) for name in places),
-                "; ".join(each["lacks"]) or "holds",
+                snapshot["created_at"],
+                snapshot["revision"],
+                size(snapshot["size_bytes"]),
+                _format_local_copies(snapshot["copies"]),
+                *(_format_copy_state(snapshot, name) for name in destinations),
+                "; ".join(snapshot["lacks"]) or "ok",
             ]
-            for each in snapshots
+            for snapshot in snapshots
         ],
-        none=_NONE,
+        empty_message=_NO_BACKUPS,
     )
     if snapshots:
         output.line()
-    if found.get("exposure"):  # an older node has none
-        _exposure(found["exposure"])
-    run = found["last_run"]
+    if report.get("exposure"):  # Older nodes do not send this field.
+        _print_backup_lag(report["exposure"])
+    run = report["last_run"]
     if run is not None:
-        why = f": {run['error']}" if run["error"] else ""
-        output.line(f"last run: {run['started_at']} on {run['node']}, {run['state']}{why}")
-    if found["next_run"] is not None:
-        output.line(f"next run: {found['next_run']}")
-    test = found["last_test"]
+        detail = f": {run['error']}" if run["error"] else ""
+        output.line(f"last run: {run['started_at']} on {run['node']}, {run['state']}{detail}")
+    if report["next_run"] is not None:
+        output.line(f"next run: {report['next_run']}")
+    test = report["last_test"]
     if test is not None:
-        why = f": {test['error']}" if test["error"] else ""
-        output.line(f"last restore test: {test['started_at']}, {test['verdict']}{why}")
-    output.line(f"3-2-1: {'; '.join(found['lacks']) or 'holds'}")
+        detail = f": {test['error']}" if test["error"] else ""
+        output.line(f"last restore test: {test['started_at']}, {test['verdict']}{detail}")
+    output.line(f"3-2-1: {'; '.join(report['lacks']) or 'ok'}")
 
 
-def _exposure(exposure: Mapping[str, Any]) -> None:
-    """How far each destination has the changes since the snapshots."""
+def _print_backup_lag(backup_lag: Mapping[str, Any]) -> None:
+    """Print how far continuous backup is behind at each destination."""
     rows = [
-        [name, each["stored_until"], each["revision"], f"{each['lacks_s']:g} s", each["offsite"]]
-        for name, each in exposure["destinations"].items()
+        [name, lag["stored_until"], lag["revision"], f"{lag['lacks_s']:g} s", lag["offsite"]]
+        for name, lag in backup_lag["destinations"].items()
     ]
-    output.table(["CHANGES", "UNTIL", "REVISION", "LACKS", "OFFSITE"], rows)
-    output.line(f"\n{exposure['text']}")
+    output.table(["DESTINATION", "STORED UNTIL", "REVISION", "LAG", "OFFSITE"], rows)
+    output.line(f"\n{backup_lag['text']}")
 
 
-def _copy(snapshot: Mapping[str, Any], place: str) -> str | None:
-    state: str | None = snapshot["copies"].get(place)
-    return f"{state}, unread" if place in snapshot.get("unread", ()) else state
+def _format_copy_state(snapshot: Mapping[str, Any], destination: str) -> str | None:
+    state: str | None = snapshot["copies"].get(destination)
+    return f"{state}, not read back" if destination in snapshot.get("unread", ()) else state
 
 
-def _local_copies(copies: Mapping[str, str]) -> list[str]:
+def _format_local_copies(copies: Mapping[str, str]) -> list[str]:
     return [
-        f"{state} on {name.removeprefix(_LOCAL)}"
+        f"{state} on {name.removeprefix(_LOCAL_PREFIX)}"
         for name, state in copies.items()
-        if name.startswith(_LOCAL)
+        if name.startswith(_LOCAL_PREFIX)
     ]
 
 
-def _query(dest: str) -> dict[str, str | None]:
+def _build_destination_query(dest: str) -> dict[str, str | None]:
     return {"dest": None if dest == "all" else dest}

@@ -1,5 +1,7 @@
-"""What a shell completes about stored backups: by what the cluster remembers of them, so that
-nobody who presses Tab waits for a destination."""
+"""Shell completion for the names of stored backups and destinations.
+
+The names come from the cluster's backup records, so completion never waits for a destination.
+"""
 
 from __future__ import annotations
 
@@ -17,50 +19,62 @@ from heroctl_core.errors import HeroctlError
 
 from ..cluster import local, names
 
-_LOCAL: Final = "local@"  # the folder of one node, which others cannot ask
-_READABLE: Final = ("ok", "unverified")
+# The prefix of a node's own backup directory, which other nodes cannot read.
+_LOCAL_PREFIX: Final = "local@"
+_READABLE_STATES: Final = ("ok", "unverified")
 
 
 class File(click.Path):
-    """An archive: a path, or DESTINATION/OBJECT."""
+    """A click parameter type for an archive, given as a path or as DESTINATION/OBJECT."""
 
     def shell_complete(
         self, ctx: click.Context, param: click.Parameter, incomplete: str
     ) -> list[CompletionItem]:
-        """The objects of a destination that begin so; without any the shell looks for files."""
-        place, slash, begin = incomplete.partition("/")
-        if place and slash:
+        """Complete DESTINATION/OBJECT, falling back to the shell's file completion."""
+        destination, slash, prefix = incomplete.partition("/")
+        if destination and slash:
             with ctx.scope(cleanup=False):
-                known = [n for n, copies in _copies().items() if copies.get(place) in _READABLE]
-            if found := [f"{place}/{name}" for name in known if name.startswith(begin)]:
-                return list(map(CompletionItem, found))
+                known = [
+                    n
+                    for n, copies in _fetch_copy_states().items()
+                    if copies.get(destination) in _READABLE_STATES
+                ]
+            if candidates := [f"{destination}/{name}" for name in known if name.startswith(prefix)]:
+                return list(map(CompletionItem, candidates))
         return super().shell_complete(ctx, param, incomplete)
 
 
 def is_stored(text: str) -> bool:
-    """Whether somebody typed the name of a backup, as `snapshot list` shows it, and no file."""
+    """Check whether `text` is a backup name from `snapshot list` and not a local file."""
     return parse_name(text) is not None and not os.path.lexists(text)
 
 
-def archives(call: click.Context, _: click.Parameter, begin: str) -> list[str]:
-    """The names that begin so, the newest first."""
-    with call.scope(cleanup=False):
-        return [name for name in _copies() if name.startswith(begin)]
+def archives(context: click.Context, _: click.Parameter, prefix: str) -> list[str]:
+    """Return the backup names that start with `prefix`, newest first."""
+    with context.scope(cleanup=False):
+        return [name for name in _fetch_copy_states() if name.startswith(prefix)]
 
 
-def destinations(call: click.Context, _: click.Parameter, begin: str) -> list[str]:
-    """Those where backups go, or that server.yaml names while no node answers; and `all`."""
-    with call.scope(cleanup=False):
-        found = list(chain.from_iterable(_copies().values()))
-    if not found:
+def destinations(context: click.Context, _: click.Parameter, prefix: str) -> list[str]:
+    """Return the destination names, including `all`, that start with `prefix`.
+
+    If the cluster reports none, use the destinations in the local server.yaml.
+    """
+    with context.scope(cleanup=False):
+        candidates = list(chain.from_iterable(_fetch_copy_states().values()))
+    if not candidates:
         with suppress(HeroctlError):
             config = local.resolve(None).config
-            found = [] if config is None else [each.name for each in config.backup.storage]
-    known = dict.fromkeys(["all", *found])
-    return [name for name in known if name.startswith(begin) and not name.startswith(_LOCAL)]
+            candidates = (
+                [] if config is None else [storage.name for storage in config.backup.storage]
+            )
+    known = dict.fromkeys(["all", *candidates])
+    return [
+        name for name in known if name.startswith(prefix) and not name.startswith(_LOCAL_PREFIX)
+    ]
 
 
-def _copies() -> dict[str, dict[str, str]]:
-    """The name of each snapshot, with the state of its copies; none when no node answers soon."""
+def _fetch_copy_states() -> dict[str, dict[str, str]]:
+    """Return the copy states by snapshot name, or nothing if no node responds in time."""
     status = names.answer(path_of("backup", "status")) or {"snapshots": []}
-    return {each["name"]: each["copies"] for each in status["snapshots"]}
+    return {snapshot["name"]: snapshot["copies"] for snapshot in status["snapshots"]}

@@ -1,1 +1,1 @@
-"""Finding a cluster and talking to it: addresses, contexts, members, local nodes."""
+"""Locate a cluster and communicate with it: addresses, contexts and local nodes."""

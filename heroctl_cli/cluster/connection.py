@@ -1,9 +1,9 @@
-"""Which node the command line talks to, and how it reads when there is no quorum.
+"""Choose the node to connect to, and fall back to stale reads when there is no quorum.
 
-Order: --addr or --context, HEROCTL_ADDR, HEROCTL_CONTEXT, then the unix socket of the node on this
-machine. A token comes from HEROCTL_TOKEN or HEROCTL_TOKEN_FILE, never from the command line, where
-`ps` would show it. For TLS HEROCTL_CACERT names who signed the node's certificate.
-heroctl_core/client/discovery.py knows all but what was typed.
+The order of precedence is --addr or --context, HEROCTL_ADDR, HEROCTL_CONTEXT, and finally the Unix
+socket of the local node. The token comes from HEROCTL_TOKEN or HEROCTL_TOKEN_FILE, never from an
+argument, which `ps` would show. HEROCTL_CACERT names the CA certificate for TLS. Everything except
+the command-line options is resolved by heroctl_core/client/discovery.py.
 """
 
 from __future__ import annotations
@@ -26,57 +26,63 @@ from heroctl_core.errors import ConfigError, NotApplied, UsageError
 from ..terminal.output import Settings, output_option, warn
 
 F = TypeVar("F", bound=Callable[..., Any])
-_TOLD = "heroctl told which cluster decides"  # in the context of a command that connects twice
+# A key in the click context, so that a command that connects twice warns only once.
+_CONFLICT_CHECKED = "heroctl.connection.conflict_checked"
 
 
-def complete(_: click.Context, __: click.Parameter, begin: str) -> list[str]:
-    """The names that begin so, for a shell."""
+def complete(_: click.Context, __: click.Parameter, prefix: str) -> list[str]:
+    """Return the context names that start with `prefix`, for shell completion."""
     try:
         return [
-            name for name in discovery.contexts(discovery.config_file()) if name.startswith(begin)
+            name for name in discovery.contexts(discovery.config_file()) if name.startswith(prefix)
         ]
     except ConfigError:
         return []
 
 
 def online(function: F) -> F:
-    """Adds the options of a command that talks to a node: --addr, --context and -o."""
+    """Add --addr, --context and -o to a command that connects to a node."""
 
-    def choose(context: click.Context, _: click.Parameter, name: str | None) -> None:
+    def store_context_name(context: click.Context, _: click.Parameter, name: str | None) -> None:
         context.find_object(Settings).context = name  # type: ignore[union-attr]
 
-    addr = click.option(
+    addr_option = click.option(
         "--addr",
         metavar="https://HOST:PORT",
         envvar="HEROCTL_ADDR",
-        help="Address of a node, or several with commas (HEROCTL_ADDR).",
+        help="Node address, or a comma-separated list (HEROCTL_ADDR).",
     )
-    named = click.option(
+    context_option = click.option(
         "--context",
         metavar="NAME",
         expose_value=False,
-        callback=choose,
+        callback=store_context_name,
         shell_complete=complete,
-        help="A cluster of ~/.config/heroctl/config.yaml (HEROCTL_CONTEXT).",
+        help="Cluster defined in ~/.config/heroctl/config.yaml (HEROCTL_CONTEXT).",
     )
-    return output_option(addr(named(function)))
+    return output_option(addr_option(context_option(function)))
 
 
 def connect(
     addr: str | None, *, data_dir: Path | None = None, timeout_s: float = TIMEOUT_S
 ) -> Client:
-    """A client of the node to talk to; Unreachable (exit 3) naming every place that was tried.
-    `timeout_s`: of silence, for what takes a node long."""
-    context = _context(addr)
-    _tell_what_decides()
+    """Return a client for the selected node.
+
+    `timeout_s` is how long the node may stay silent; increase it for slow operations.
+
+    Raises:
+        Unreachable: No node responded. The message lists every address that was tried.
+    """
+    context = _resolve_context(addr)
+    _warn_if_environment_conflicts()
     if context is not None:
-        given = (
+        token = (
             None
             if context.token_file is None
             else discovery.token_in(context.token_file, "token_file")
         )
         addresses = discovery.parts(context.addr)
-        return first_reachable(addresses, token=given, tls=context.tls, timeout_s=timeout_s)
+        return first_reachable(addresses, token=token, tls=context.tls, timeout_s=timeout_s)
     if addr:
         return first_reachable(
             discovery.parts(addr), token=discovery.token(), tls=discovery.tls(), timeout_s=timeout_s
@@ -85,85 +91,94 @@ def connect(
 
 
 def connects(addr: str | None, timeout_s: float = TIMEOUT_S) -> Callable[[], Client]:
-    """What opens such a client, on whatever thread."""
+    """Return a function that connects to the selected node and works on any thread."""
     context = click.get_current_context()
 
-    def opened() -> Client:
+    def open_client() -> Client:
         with context.scope(cleanup=False):
             return connect(addr, timeout_s=timeout_s)
 
-    return opened
+    return open_client
 
 
 def process_name() -> str:
-    """What holders of locks are called that are no nodes."""
+    """Return the name under which this process holds locks: user, host and pid."""
     return f"{getpass.getuser()}@{socket.gethostname()}, pid {os.getpid()}"
 
 
 def connect_here(data_dir: Path | None = None, timeout_s: float = TIMEOUT_S) -> Client:
-    """A client of the node on this machine, whatever else the environment names."""
-    here = [f"unix:{path}" for path in dict.fromkeys(discovery.sockets(data_dir))]
-    return first_reachable(here, timeout_s=timeout_s)
+    """Return a client for the local node, ignoring any address in the environment."""
+    addresses = [f"unix:{path}" for path in dict.fromkeys(discovery.sockets(data_dir))]
+    return first_reachable(addresses, timeout_s=timeout_s)
 
 
 def is_elsewhere(addr: str | None) -> bool:
-    """True when a cluster was named, so that a stopped node of this machine is not meant."""
-    return bool(addr) or _context(addr) is not None
+    """Check whether an address or context was given, which rules out offline fallbacks."""
+    return bool(addr) or _resolve_context(addr) is not None
 
 
 def refuse_typed_cluster(hint: str) -> None:
-    """UsageError when --addr or --context was typed for what the node of this machine does."""
-    typed = ["--context"] if _typed_context() else _typed("addr")
-    if typed:
-        message = f"{typed[0]} names a running cluster, and this is done to the node here"
+    """Raise UsageError if --addr or --context was given for a local-only operation."""
+    flags = ["--context"] if _get_context_option() else _find_explicit_flags("addr")
+    if flags:
+        message = f"{flags[0]} selects a running cluster, but this operation acts on the local node"
         raise UsageError(message, hint=hint)
 
 
-def _context(addr: str | None) -> discovery.Context | None:
-    """The context that was asked for, unless something before it in the order was."""
-    typed = _typed("addr", "data_dir")
-    name = _typed_context()
-    if name is not None and typed:
-        raise UsageError(f"{typed[0]} and --context name two places; give one of them")
-    name = name or (None if addr or typed else os.environ.get("HEROCTL_CONTEXT"))
+def _resolve_context(addr: str | None) -> discovery.Context | None:
+    """Return the selected context, or None if none is set or something overrides it."""
+    flags = _find_explicit_flags("addr", "data_dir")
+    name = _get_context_option()
+    if name is not None and flags:
+        raise UsageError(f"{flags[0]} and --context cannot be used together")
+    name = name or (None if addr or flags else os.environ.get("HEROCTL_CONTEXT"))
     return discovery.chosen(name) if name else None
 
 
-def _tell_what_decides() -> None:
-    """Warns when the environment names two clusters and nothing that was typed decides: the command
-    may change the one that was not meant."""
-    told = click.get_current_context().meta
-    if not os.environ.get("HEROCTL_ADDR") or _typed_context() or _typed("addr") or _TOLD in told:
+def _warn_if_environment_conflicts() -> None:
+    """Warn if the environment selects two clusters and no option picks one.
+
+    The command might otherwise change the wrong cluster without the user noticing.
+    """
+    meta = click.get_current_context().meta
+    if (
+        not os.environ.get("HEROCTL_ADDR")
+        or _get_context_option()
+        or _find_explicit_flags("addr")
+        or _CONFLICT_CHECKED in meta
+    ):
         return
-    told[_TOLD] = True
+    meta[_CONFLICT_CHECKED] = True
     for other in ("HEROCTL_CONTEXT", "HEROCTL_DATA_DIR"):
         if name := os.environ.get(other):
-            warn(f"HEROCTL_ADDR decides where this goes, not {other} ({name}): unset one")
+            warn(f"HEROCTL_ADDR overrides {other} ({name}): unset one of them")
 
 
-def _typed_context() -> str | None:
-    found = click.get_current_context().find_object(Settings)
-    return None if found is None else found.context
+def _get_context_option() -> str | None:
+    settings = click.get_current_context().find_object(Settings)
+    return None if settings is None else settings.context
 
 
-def _typed(*names: str) -> list[str]:
-    """Those of the options that stand in the command line, as they are typed there."""
-    call = click.get_current_context()
+def _find_explicit_flags(*names: str) -> list[str]:
+    """Return the flags for those parameters in `names` that were given on the command line."""
+    click_context = click.get_current_context()
     return [
         f"--{name.replace('_', '-')}"
         for name in names
-        if call.get_parameter_source(name) is ParameterSource.COMMANDLINE
+        if click_context.get_parameter_source(name) is ParameterSource.COMMANDLINE
     ]
 
 
 def read(client: Client, path: str, query: Mapping[str, object] | None = None) -> Answer:
-    """The answer to a read: linearizable, or this node's copy with a warning when there is no
-    quorum."""
+    """Perform a linearizable read, or a stale read with a warning if there is no quorum."""
     try:
         return client.get(path, query)
     except NotApplied as error:
-        answer = client.get(path, {**(query or {}), "consistency": "stale"})
-        age = "" if answer.age_s is None else f", {answer.age_s:.1f} s old"
-        # The reason last: it may end in a command to copy.
-        warn(f"this is the copy of one node, revision {answer.revision}{age}: {error.message}")
-        return answer
+        response = client.get(path, {**(query or {}), "consistency": "stale"})
+        age = "" if response.age_s is None else f", {response.age_s:.1f} s old"
+        # The reason comes last, because it may end in a command that the user will copy.
+        warn(
+            f"showing possibly stale data from one node, revision {response.revision}{age}: "
+            f"{error.message}"
+        )
+        return response

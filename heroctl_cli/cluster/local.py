@@ -1,6 +1,6 @@
-"""This machine's data folder and key files, for commands that work without a running node.
+"""Find the local data directory and key files, for commands that need no running node.
 
-Flag before environment before configuration file before default.
+The order of precedence is flag, environment variable, configuration file, default.
 """
 
 from __future__ import annotations
@@ -28,23 +28,26 @@ data_dir_option = click.option(
     "--data-dir",
     type=click.Path(path_type=Path),
     envvar="HEROCTL_DATA_DIR",
-    help="Data folder of a stopped node (HEROCTL_DATA_DIR).",
+    help="Data directory of a stopped node (HEROCTL_DATA_DIR).",
 )
 key_file_option = click.option(
     "--key-file",
     "key_files",
     type=click.Path(path_type=Path),
     multiple=True,
-    help="Key file of the archive (HEROCTL_KEY_FILE); may be given several times.",
+    help="Backup key file (HEROCTL_KEY_FILE). Can be repeated.",
 )
 unencrypted_option = click.option(
-    "--unencrypted", is_flag=True, help="Yes, an archive that anybody can read."
+    "--unencrypted", is_flag=True, help="Allow an unencrypted archive, which anyone can read."
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Here:
-    """What this machine says about its node. `config` is None where there is no file."""
+    """The local node's data directory, key files and configuration.
+
+    `config` is None if there is no configuration file.
+    """
 
     data_dir: Path
     key_files: tuple[Path, ...]
@@ -52,41 +55,46 @@ class Here:
 
     @property
     def has_node(self) -> bool:
-        """True when the data folder belongs to a node."""
+        """Whether the data directory contains a node."""
         return (self.data_dir / "node.json").exists()
 
     @property
     def cluster(self) -> str:
-        """The cluster's name."""
+        """The configured cluster name, or the default name if there is no configuration."""
         return (self.config or Config()).cluster.name
 
     def keys(self) -> list[BackupKey]:
-        """The keys of the key files; NoKey for a file that cannot be used."""
+        """Load the backup keys. Raise NoKey if a key file is unusable."""
         return [load_key_file(path) for path in self.key_files]
 
     def wrappers(self) -> list[Wrapper]:
-        """Who can open an archive that is made here: the first key, and the recipients."""
+        """Return the keys that new archives are encrypted for: the first key and recipients."""
         return [*self.keys()[:1], *self.recipients()]
 
     def recipients(self) -> list[Recipient]:
-        """Those of the configuration."""
+        """Return the public-key recipients in the backup configuration."""
         backup = None if self.config is None else self.config.backup
         return [] if backup is None else [*map(Recipient.parse, backup.encryption_recipients)]
 
     def stopped(self) -> Local:
-        """The same for the offline half of the library: names, address and peers included."""
-        from heroctl_core.node.offline import Local  # loads half of the library
+        """Describe the stopped local node for offline operations, including its peers."""
+        from heroctl_core.node.offline import Local  # This import is slow.
         from heroctl_core.recovery.stored_ends import find_stored_ends
 
         config = self.config
         if config is None:
             return Local(self.data_dir, self.keys())
-        own = config.backup.encryption_key_file
-        # As node/keys.py picks it: a cluster.key in the folder counts only without these, and a key
-        # that is given for an archive only where the node's own is not there.
-        is_its = own == self.key_files or config.node.data_dir == self.data_dir
-        named = own[0] if own and is_its and own[0].exists() else None
-        wrapping = config.secrets.key_file or named
+        configured_keys = config.backup.encryption_key_file
+        # Choose the wrapping key as node/keys.py does. A cluster.key in the data directory is used
+        # only if neither of these is set, and a key given for an archive only if the node's own key
+        # is missing.
+        is_same_node = configured_keys == self.key_files or config.node.data_dir == self.data_dir
+        node_key_file = (
+            configured_keys[0]
+            if configured_keys and is_same_node and configured_keys[0].exists()
+            else None
+        )
+        wrapping = config.secrets.key_file or node_key_file
         return Local(
             self.data_dir,
             self.keys(),
@@ -100,22 +108,22 @@ class Here:
         )
 
     def probe(self, stopped: Local) -> Probe:
-        """Asks addresses who serves there, as this machine's node would."""
+        """Return a function that probes peer addresses with the local node's credentials."""
         from heroctl_core.base.clock import SystemClock
         from heroctl_core.node.probing import probe_peers
 
         name, keys = stopped.cluster_name or "", stopped.all_keys()
-        return lambda found: probe_peers(found, name, keys, self.config, SystemClock())
+        return lambda peers: probe_peers(peers, name, keys, self.config, SystemClock())
 
 
 def resolve(
     data_dir: Path | None, key_files: tuple[Path, ...] = (), config_file: Path | None = None
 ) -> Here:
-    """Data folder and key files of this machine's node."""
-    config = _config(config_file)
-    named = os.environ.get("HEROCTL_KEY_FILE")
-    if not key_files and named:
-        key_files = (Path(named),)
+    """Resolve the local node's data directory, key files and configuration."""
+    config = _load_config(config_file)
+    env_key_file = os.environ.get("HEROCTL_KEY_FILE")
+    if not key_files and env_key_file:
+        key_files = (Path(env_key_file),)
     if not key_files and config is not None:
         key_files = config.backup.encryption_key_file
     if data_dir is None:
@@ -124,15 +132,17 @@ def resolve(
 
 
 def readable_keys(key_files: tuple[Path, ...]) -> list[BackupKey]:
-    """The keys that can be read here, with a warning for each file that cannot: for commands that
-    work without a key."""
+    """Load the usable backup keys, and warn about each key file that cannot be read.
+
+    This is for commands that also work without a key.
+    """
     try:
-        found = resolve(None, key_files).key_files
+        paths = resolve(None, key_files).key_files
     except ConfigError as error:
         output.warn(error.message)
         return []
     keys = []
-    for path in found:
+    for path in paths:
         try:
             keys.append(load_key_file(path))
         except NoKey as error:
@@ -140,11 +150,11 @@ def readable_keys(key_files: tuple[Path, ...]) -> list[BackupKey]:
     return keys
 
 
-def _config(config_file: Path | None) -> Config | None:
-    """The configuration that is named, or the default one where it can be read."""
-    named = config_file or os.environ.get("HEROCTL_CONFIG")
-    if not named and not os.access(DEFAULT_CONFIG_FILE, os.R_OK):
+def _load_config(config_file: Path | None) -> Config | None:
+    """Load the specified configuration file, or the default one if it is readable."""
+    path = config_file or os.environ.get("HEROCTL_CONFIG")
+    if not path and not os.access(DEFAULT_CONFIG_FILE, os.R_OK):
         return None
     from heroctl_core.config.load import load
 
-    return load(named or DEFAULT_CONFIG_FILE)
+    return load(path or DEFAULT_CONFIG_FILE)

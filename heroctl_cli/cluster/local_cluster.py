@@ -1,7 +1,7 @@
-"""Real nodes as processes of this machine: for `heroctl dev`, scripts/run and the tests.
+"""Run a cluster of real node processes locally, for `heroctl dev`, scripts and tests.
 
-One folder holds everything: the backup key, the token, and for each node its server.yaml, its data
-folder and its log. A folder that has been used before is used again, with the same addresses.
+One directory holds the backup key, the token, and each node's server.yaml, data directory and log.
+An existing directory is reused with the same addresses.
 """
 
 from __future__ import annotations
@@ -30,114 +30,131 @@ from heroctl_core.errors import HeroctlError, NodeFault, UsageError
 
 T = TypeVar("T")
 
-READY_S: Final = 120.0  # a busy machine may need a minute for three nodes
+READY_S: Final = 120.0  # A busy machine may need a minute to start three nodes.
 STOP_S: Final = 60.0
 _POLL_S: Final = 0.02
-# Below the range from which the kernel takes the ports of outgoing connections: a node that comes
-# back after a while must find its own ports free.
-_PORTS: Final = range(20_000, 32_000)
+# These ports are below the kernel's ephemeral range, so that a node that restarts later still finds
+# its ports free.
+_PORT_RANGE: Final = range(20_000, 32_000)
 _PORTS_PER_PROCESS: Final = 100
 _LOG_LINES: Final = 15
 
 
 @dataclass(slots=True)
 class LocalNode:
-    """One node: where it is, and its process while it runs."""
+    """One node of a local cluster: its directory, its addresses and its process."""
 
     name: str
     folder: Path
     api: str
     raft: str
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
-    env: dict[str, str] = field(default_factory=dict)  # on top of ours
-    inside: list[str] = field(default_factory=list)  # a command in front, as `ip netns exec NAME`
+    env: dict[str, str] = field(default_factory=dict)  # Added to this process's environment.
+    # A command prefix, such as `ip netns exec NAME`.
+    inside: list[str] = field(default_factory=list)
 
     @property
     def config_file(self) -> Path:
-        """Its server.yaml."""
+        """The path of the node's server.yaml."""
         return self.folder / "server.yaml"
 
     def read_config(self) -> dict[str, Any]:
-        """What its server.yaml says."""
-        (found,) = read_documents(text_of(self.config_file), name=str(self.config_file))
-        assert isinstance(found.value, dict)
-        return found.value
+        """Parse and return the node's server.yaml."""
+        (document,) = read_documents(text_of(self.config_file), name=str(self.config_file))
+        assert isinstance(document.value, dict)
+        return document.value
 
     def write_config(self, config: dict[str, Any]) -> None:
-        """Puts a server.yaml in place of the one that is there."""
+        """Replace the node's server.yaml atomically."""
         write_atomic(self.config_file, dump(config).encode())
 
     @property
     def data_dir(self) -> Path:
-        """Its data folder; delete it, and the node has lost its disk."""
+        """The node's data directory. Deleting it simulates the loss of the disk."""
         return self.folder / "data"
 
     @property
     def log_file(self) -> Path:
-        """What it wrote to stderr, over all its starts."""
+        """The file that collects the node's output across restarts."""
         return self.folder / "server.log"
 
     @property
     def socket(self) -> Path:
-        """Its unix socket, over which no token is needed."""
+        """The path of the node's Unix socket, which requires no token."""
         return self.folder / "heroctl.sock"
 
     @property
     def is_running(self) -> bool:
-        """True from start to the end of the process, whoever ends it."""
+        """Whether the node's process has been started and has not exited."""
         return self.process is not None and self.process.poll() is None
 
     def client(self, *, timeout_s: float = 10.0) -> Client:
-        """A client over the unix socket: operator, without a token."""
+        """Return a client that connects over the Unix socket with operator permissions."""
         return Client(f"unix:{self.socket}", timeout_s=timeout_s)
 
 
 class LocalCluster:
-    """Nodes of one cluster, all on loopback. Used from one thread; close() stops what runs."""
+    """A cluster whose nodes run as local processes on the loopback interface.
+
+    It is not thread-safe. `close()` stops all running nodes.
+    """
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         *,
         size: int = 3,
         name: str = "local",
-        machines: str = "node",
+        node_prefix: str = "node",
         ports: Iterable[int] | None = None,
         election_timeout_ms: int = 1000,
-        dialed_at: Callable[[Mapping[str, str]], Mapping[str, str]] = dict,
+        map_peer_addresses: Callable[[Mapping[str, str]], Mapping[str, str]] = dict,
         tls: bool = False,
         blocks: Mapping[str, Mapping[str, object]] | None = None,
     ) -> None:
-        """`machines`: what the names of the nodes begin with, in a new folder. `dialed_at`: where
-        the others reach the Raft address of each node; a proxy's address.
-        `tls`: the nodes talk over TLS, with certificates of an authority in `folder`/tls. `blocks`:
-        more of server.yaml; without them one that exists stays as somebody edited it."""
-        self.folder = folder.resolve()
+        """Create or reopen the cluster's directory, without starting any node.
+
+        Args:
+            directory: The directory that holds all files of the cluster.
+            size: The number of nodes.
+            name: The cluster name.
+            node_prefix: The prefix of the node names in a new directory.
+            ports: Preferred ports, two per node. Others are chosen unless all are free.
+            election_timeout_ms: The Raft election timeout.
+            map_peer_addresses: Maps the nodes' Raft addresses to the addresses that their peers
+                dial, for example those of proxies.
+            tls: Whether to use TLS, with certificates from a CA in `tls_dir`.
+            blocks: Additional sections of server.yaml. If None, existing files are left unchanged,
+                which preserves manual edits.
+        """
+        self.folder = directory.resolve()
         self.name = name
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         if not self.key_file.exists():
             generate_key_file(self.key_file)
-        plan = self.folder / "cluster.json"
-        if not plan.exists():
-            nodes = _addresses(machines, size, ports)
-            write_atomic(plan, json.dumps({"name": name, "nodes": nodes}, indent=2).encode())
-        told = json.loads(plan.read_bytes())
-        if len(told["nodes"]) != size:
-            raise UsageError(f"{self.folder} has {len(told['nodes'])} nodes, not {size}")
+        layout_file = self.folder / "cluster.json"
+        if not layout_file.exists():
+            nodes = _assign_addresses(node_prefix, size, ports)
+            write_atomic(layout_file, json.dumps({"name": name, "nodes": nodes}, indent=2).encode())
+        layout = json.loads(layout_file.read_bytes())
+        if len(layout["nodes"]) != size:
+            raise UsageError(f"{self.folder} has {len(layout['nodes'])} nodes, not {size}")
         self.nodes = {
             node["name"]: LocalNode(
                 node["name"], self.folder / node["name"], node["api"], node["raft"]
             )
-            for node in told["nodes"]
+            for node in layout["nodes"]
         }
-        self._dialed = dialed_at({node.name: node.raft for node in self.nodes.values()})
+        self._peer_addresses = map_peer_addresses(
+            {node.name: node.raft for node in self.nodes.values()}
+        )
         self._tls = tls
         self._blocks = blocks or {}
         if tls and not (self.tls_dir / CA_CERTIFICATE).exists():
             make_authority(self.tls_dir, name)
         for node in self.nodes.values():
             if blocks is not None or not node.config_file.exists():
-                self._configure(node, election_timeout_ms)
+                self._write_node_config(node, election_timeout_ms)
 
     @property
     def key_file(self) -> Path:
@@ -146,37 +163,44 @@ class LocalCluster:
 
     @property
     def tls_dir(self) -> Path:
-        """The authority and the certificates of the nodes, with TLS."""
+        """The directory that holds the CA and the node certificates if TLS is enabled."""
         return self.folder / "tls"
 
     @property
     def token_file(self) -> Path:
-        """The operator's token, once make_token() has made it."""
+        """The path of the operator token, which `make_token()` creates."""
         return self.folder / "token"
 
     def start(self, *names: str, bootstrap: bool = False) -> None:
-        """Starts the named nodes, or all; does not wait until they are ready."""
-        for node in self._named(names):
+        """Start the named nodes (default: all) without waiting until they are ready."""
+        for node in self._select_nodes(names):
             if node.is_running:
                 continue
-            words = ["server", "--config", str(node.config_file)]
-            node.process = self._begin(node, [*words, *(["--bootstrap"] if bootstrap else [])])
+            arguments = ["server", "--config", str(node.config_file)]
+            node.process = self._spawn_process(
+                node, [*arguments, *(["--bootstrap"] if bootstrap else [])]
+            )
 
     def kill(self, *names: str) -> None:
-        """SIGKILL to the named nodes, or all: as when the power goes."""
-        processes = [node.process for node in self._named(names) if node.process is not None]
+        """Kill the named nodes (default: all) with SIGKILL, to simulate a power failure."""
+        processes = [node.process for node in self._select_nodes(names) if node.process is not None]
         for process in processes:
             process.kill()
         for process in processes:
             process.wait()
-        for node in self._named(names):
+        for node in self._select_nodes(names):
             node.process = None
 
     def stop(self, *names: str, timeout_s: float = STOP_S) -> dict[str, int]:
-        """SIGTERM to the named nodes, or all; the exit code of each. One that does not end in time
-        is killed, and NodeFault says so."""
+        """Stop the named nodes (default: all) with SIGTERM and return their exit codes.
+
+        Raises:
+            NodeFault: A node did not exit within `timeout_s`, so the nodes were killed.
+        """
         processes = {
-            node.name: node.process for node in self._named(names) if node.process is not None
+            node.name: node.process
+            for node in self._select_nodes(names)
+            if node.process is not None
         }
         for process in processes.values():
             process.send_signal(signal.SIGTERM)
@@ -194,15 +218,15 @@ class LocalCluster:
         return codes
 
     def destroy(self, name: str) -> None:
-        """Deletes the data folder of a node that does not run: its disk died."""
+        """Delete a stopped node's data directory, to simulate a disk failure."""
         node = self.nodes[name]
         if node.is_running:
             raise UsageError(f"{name} is running")
         shutil.rmtree(node.data_dir, ignore_errors=True)
 
     def wait_ready(self, *names: str, timeout_s: float = READY_S) -> None:
-        """Waits until each named node, or all, can take writes."""
-        for node in self._named(names):
+        """Wait until the named nodes (default: all) accept writes."""
+        for node in self._select_nodes(names):
             self.wait(
                 lambda node=node: self._is_ready(node),  # type: ignore[misc]
                 f"{node.name} is ready",
@@ -210,46 +234,54 @@ class LocalCluster:
             )
 
     def wait_whole(self) -> None:
-        """Waits until every node takes writes and sees all of them as connected voters."""
+        """Wait until every node accepts writes and sees all nodes as connected voters."""
         self.wait_ready()
         for name in self.nodes:
-            self.wait(lambda name=name: self._is_whole(name), f"{name} sees all as voters")  # type: ignore[misc]
+            self.wait(
+                lambda name=name: self._sees_all_voters(name),  # type: ignore[misc]
+                f"{name} sees all nodes as voters",
+            )
 
     def wait_leader(self) -> str:
-        """The node that leads, once every node that runs says so: after a kill another one."""
+        """Wait until all running nodes agree on a running leader, and return its name."""
 
-        def known() -> str | None:
+        def find_agreed_leader() -> str | None:
             running = {name for name, node in self.nodes.items() if node.is_running}
-            told = {self.status(name)["leader"] for name in running}
-            return told.pop() if len(told) == 1 and told <= running else None
+            leaders = {self.status(name)["leader"] for name in running}
+            return leaders.pop() if len(leaders) == 1 and leaders <= running else None
 
-        return self.wait(known, "all know the same leader")
+        return self.wait(find_agreed_leader, "all nodes agree on a leader")
 
     def wait(
-        self, condition: Callable[[], T | None], what: str, *, timeout_s: float = READY_S
+        self, condition: Callable[[], T | None], description: str, *, timeout_s: float = READY_S
     ) -> T:
-        """The first result of `condition` that counts as true; NodeFault when time is up or a node
-        has ended that nobody stopped. What a HeroctlError stops counts as not yet: a node that has
-        just lost its leader gives one."""
+        """Poll `condition` until it returns a truthy value, and return that value.
+
+        A HeroctlError from `condition` counts as not ready yet, because a node that has just lost
+        its leader raises one.
+
+        Raises:
+            NodeFault: The timeout expired, or a node exited unexpectedly.
+        """
         deadline = time.monotonic() + timeout_s
-        last = "not yet"
+        last_error = "not yet"
         while time.monotonic() < deadline:
-            self._check_alive()
+            self._check_nodes_alive()
             try:
                 if result := condition():
                     return result
             except HeroctlError as error:
-                last = error.message
+                last_error = error.message
             time.sleep(_POLL_S)
-        raise NodeFault(f"waited {timeout_s} s until {what}: {last}")
+        raise NodeFault(f"waited {timeout_s} s until {description}: {last_error}")
 
     def status(self, name: str) -> dict[str, Any]:
-        """What the node says about itself and the cluster."""
+        """Return the response of the node `name` to GET /v1/status."""
         with self.nodes[name].client() as client:
             return dict(client.get("/v1/status").body)
 
     def make_token(self) -> Path:
-        """The file of a token that may do everything; made the first time."""
+        """Create the operator token if it does not exist yet, and return its path."""
         if not self.token_file.exists():
             with next(iter(self.nodes.values())).client() as client:
                 token = client.write("POST", "/v1/acl/bootstrap", {}, retry=False).body["token"]
@@ -257,7 +289,7 @@ class LocalCluster:
         return self.token_file
 
     def log_tail(self, name: str) -> str:
-        """The last lines that a node wrote."""
+        """Return the last lines of a node's log."""
         try:
             lines = self.nodes[name].log_file.read_text(errors="replace").splitlines()
         except FileNotFoundError:
@@ -265,7 +297,7 @@ class LocalCluster:
         return "\n".join(lines[-_LOG_LINES:])
 
     def close(self) -> None:
-        """Stops whatever still runs."""
+        """Stop all running nodes."""
         self.stop()
 
     def __enter__(self) -> Self:
@@ -274,28 +306,29 @@ class LocalCluster:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _begin(self, node: LocalNode, words: list[str]) -> subprocess.Popen[bytes]:
-        """`heroctl` with these words, as the process of a node."""
-        command = [sys.executable, "-m", "heroctl_cli", *words]
+    def _spawn_process(self, node: LocalNode, arguments: list[str]) -> subprocess.Popen[bytes]:
+        """Start `heroctl` with `arguments` as the process of `node`."""
+        command = [sys.executable, "-m", "heroctl_cli", *arguments]
         with node.log_file.open("ab") as log:
             return subprocess.Popen(
-                [*_dies_with_us(), *node.inside, *command],
+                [*_build_parent_death_prefix(), *node.inside, *command],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
                 cwd=node.folder,
                 env=os.environ | node.env,
-                start_new_session=True,  # Ctrl-C is for us: we stop the nodes in order
+                # Only this process receives Ctrl-C, so it can stop the nodes cleanly.
+                start_new_session=True,
             )
 
-    def _named(self, names: tuple[str, ...]) -> list[LocalNode]:
+    def _select_nodes(self, names: tuple[str, ...]) -> list[LocalNode]:
         return [self.nodes[name] for name in names or self.nodes]
 
-    def _check_alive(self) -> None:
+    def _check_nodes_alive(self) -> None:
         for node in self.nodes.values():
             if node.process is not None and node.process.poll() is not None:
                 raise NodeFault(
-                    f"{node.name} ended with code {node.process.returncode}:\n"
+                    f"{node.name} exited with code {node.process.returncode}:\n"
                     f"{self.log_tail(node.name)}"
                 )
 
@@ -304,20 +337,20 @@ class LocalCluster:
             client.get("/readyz")
         return True
 
-    def _is_whole(self, name: str) -> bool:
+    def _sees_all_voters(self, name: str) -> bool:
         status = self.status(name)
         voters = [member for member in status["members"] if member["role"] == "voter"]
         return status["mode"] == "NORMAL" and len(voters) == len(self.nodes)
 
-    def _configure(self, node: LocalNode, election_timeout_ms: int) -> None:
-        """Writes its server.yaml."""
+    def _write_node_config(self, node: LocalNode, election_timeout_ms: int) -> None:
+        """Write the node's server.yaml."""
         node.folder.mkdir(exist_ok=True, mode=0o700)
         config = {
             "cluster": {"name": self.name, "bootstrap_expect": len(self.nodes)},
             "node": {"name": node.name, "data_dir": str(node.data_dir)},
             "raft": {
                 "listen": node.raft,
-                "peers": dict(self._dialed),
+                "peers": dict(self._peer_addresses),
                 "election_timeout_ms": election_timeout_ms,
             },
             "api": {"listen": node.api, "socket": str(node.socket)},
@@ -328,11 +361,11 @@ class LocalCluster:
             },
         }
         if self._tls:
-            config["tls"] = self._certificate(node)
+            config["tls"] = self._prepare_tls_config(node)
         node.write_config(config)
 
-    def _certificate(self, node: LocalNode) -> dict[str, str]:
-        """The tls block of a node, whose certificate is made the first time."""
+    def _prepare_tls_config(self, node: LocalNode) -> dict[str, str]:
+        """Return the node's `tls` section, issuing its certificate if it has none yet."""
         if not (self.tls_dir / f"{node.name}.crt").exists():
             issue(self.tls_dir, node.name, addresses=[node.api.rpartition(":")[0], "localhost"])
         return {
@@ -343,31 +376,38 @@ class LocalCluster:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of 127.0.0.1 where nobody listens now. No other process is given the same ones while
-    this one lives, so a node may stop and come back."""
-    found: list[int] = []
-    while len(found) < count:
-        port = next(_OWN_PORTS)
-        if _is_free(port):
-            found.append(port)
-    return found
+    """Return `count` unused ports on 127.0.0.1.
+
+    No other process gets the same ports from this function while this one is alive, so a node can
+    stop and restart on them.
+    """
+    ports: list[int] = []
+    while len(ports) < count:
+        port = next(_RESERVED_PORTS)
+        if _is_port_free(port):
+            ports.append(port)
+    return ports
 
 
-def _own_ports() -> Iterator[int]:
-    """The ports of one slice, again and again."""
-    for first in _PORTS[::_PORTS_PER_PROCESS]:
-        if _claim(first):
+def _cycle_reserved_ports() -> Iterator[int]:
+    """Reserve a range of ports for this process and cycle through it forever."""
+    for first in _PORT_RANGE[::_PORTS_PER_PROCESS]:
+        if _reserve_port_range(first):
             yield from itertools.cycle(range(first, first + _PORTS_PER_PROCESS))
-    most = len(_PORTS) // _PORTS_PER_PROCESS
-    raise UsageError(f"{most} processes of this machine have local clusters")
+    range_count = len(_PORT_RANGE) // _PORTS_PER_PROCESS
+    raise UsageError(
+        f"no ports are left: {range_count} processes on this machine run local clusters"
+    )
 
 
-_OWN_PORTS: Final = _own_ports()
+_RESERVED_PORTS: Final = _cycle_reserved_ports()
 
 
-def _claim(first: int) -> bool:
-    """Whether the ports that begin there are this process's from now to its end. A name without a
-    file keeps the others away, also while no node listens."""
+def _reserve_port_range(first: int) -> bool:
+    """Try to reserve the port range that starts at `first` until this process exits.
+
+    The reservation is an abstract Unix socket, so it holds even while no node is listening.
+    """
     with socket.socket(socket.AF_UNIX) as claim:
         try:
             claim.bind(f"\0heroctl ports {first}")
@@ -377,18 +417,24 @@ def _claim(first: int) -> bool:
     return True
 
 
-def _addresses(machines: str, size: int, ports: Iterable[int] | None) -> list[dict[str, str]]:
-    """Name and addresses of each node: from `ports` where all of them are free."""
-    wanted = list(ports or ())[: 2 * size]
-    if len(wanted) < 2 * size or not all(map(_is_free, wanted)) or not _claim(wanted[0]):
-        wanted = free_ports(2 * size)
+def _assign_addresses(
+    node_prefix: str, size: int, ports: Iterable[int] | None
+) -> list[dict[str, str]]:
+    """Assign a name and addresses to each node, using `ports` if all of them are free."""
+    chosen = list(ports or ())[: 2 * size]
+    if (
+        len(chosen) < 2 * size
+        or not all(map(_is_port_free, chosen))
+        or not _reserve_port_range(chosen[0])
+    ):
+        chosen = free_ports(2 * size)
     return [
-        {"name": f"{machines}-{i + 1}", "api": f"127.0.0.1:{api}", "raft": f"127.0.0.1:{raft}"}
-        for i, (api, raft) in enumerate(zip(wanted[::2], wanted[1::2], strict=True))
+        {"name": f"{node_prefix}-{i + 1}", "api": f"127.0.0.1:{api}", "raft": f"127.0.0.1:{raft}"}
+        for i, (api, raft) in enumerate(zip(chosen[::2], chosen[1::2], strict=True))
     ]
 
 
-def _is_free(port: int) -> bool:
+def _is_port_free(port: int) -> bool:
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -398,7 +444,7 @@ def _is_free(port: int) -> bool:
     return True
 
 
-def _dies_with_us() -> list[str]:
-    """A command in front that ends the node when we are killed, where the system has one."""
+def _build_parent_death_prefix() -> list[str]:
+    """Return a command prefix that stops a node when this process dies, if available."""
     setpriv = shutil.which("setpriv")
     return [setpriv, "--pdeathsig", "TERM", "--"] if setpriv and os.name == "posix" else []

@@ -1,5 +1,7 @@
-"""Names of the cluster's rows, to complete what is typed and to guess what was meant: quick, and
-silent when there is no answer."""
+"""Look up resource names for shell completion and for "did you mean" hints.
+
+Lookups have a short timeout and fail silently.
+"""
 
 from __future__ import annotations
 
@@ -23,84 +25,108 @@ from . import connection
 F = TypeVar("F", bound=Callable[..., Any])
 
 _TOKEN: Final = re.compile(r"heroctl_([a-z0-9]+)_[\w-]{43}")
-# Bash takes a name as it is: with these in it, it would run what somebody else has written.
-_RUN: Final = re.compile(r"""[\s!"#$&'()*;<>?\[\\\]^`{|}~]""")
-_PATIENCE_S: Final = 1.0  # somebody pressed Tab and waits
-_NAMES_MAX: Final = 1000  # one page
-_UNPAGED: Final = ("member", "metrics")  # the node always tells all of them
+# Bash inserts completions unquoted, so a name with these characters could inject a command.
+_SHELL_METACHARACTER: Final = re.compile(r"""[\s!"#$&'()*;<>?\[\\\]^`{|}~]""")
+_LOOKUP_TIMEOUT_S: Final = 1.0  # The user has pressed Tab and is waiting.
+_NAMES_MAX: Final = 1000  # This is one page of results.
+_UNPAGINATED_KINDS: Final = (
+    "member",
+    "metrics",
+)  # The node always returns all items of these kinds.
 
 
-def name_argument(kind: str, argument: str = "name", **more: Any) -> Callable[[F], F]:
-    """Adds an argument that is the name of a row. A shell completes it, and when there is no such
-    row, the error names those that are called nearly so."""
+def name_argument(kind: str, argument: str = "name", **argument_options: Any) -> Callable[[F], F]:
+    """Add an argument that names a resource of `kind`.
 
-    def complete(call: click.Context, _: click.Parameter, begin: str) -> list[CompletionItem]:
-        with call.scope(cleanup=False):
-            return [CompletionItem(name) for name in _names(kind, begin) if not _RUN.search(name)]
+    The argument supports shell completion. If the resource does not exist, the error suggests
+    similar names.
+    """
+
+    def complete_name(
+        context: click.Context, _: click.Parameter, prefix: str
+    ) -> list[CompletionItem]:
+        with context.scope(cleanup=False):
+            return [
+                CompletionItem(name)
+                for name in _fetch_names(kind, prefix)
+                if not _SHELL_METACHARACTER.search(name)
+            ]
 
     def decorate(function: F) -> F:
         @wraps(function)
-        def run(*args: Any, **given: Any) -> Any:
-            _refuse_secret(given[argument])
+        def run_with_suggestions(*args: Any, **kwargs: Any) -> Any:
+            _reject_token_secret(kwargs[argument])
             try:
-                return function(*args, **given)
+                return function(*args, **kwargs)
             except CommandRejected as error:
-                if error.reason == "not_found" and (close := _close(kind, given[argument] or "")):
-                    error.hint = f"did you mean {' or '.join(close)}?"
+                if error.reason == "not_found" and (
+                    suggestions := _find_similar_names(kind, kwargs[argument] or "")
+                ):
+                    error.hint = f"did you mean {' or '.join(suggestions)}?"
                 raise
 
-        return click.argument(argument, shell_complete=complete, **more)(cast("F", run))
+        return click.argument(argument, shell_complete=complete_name, **argument_options)(
+            cast("F", run_with_suggestions)
+        )
 
     return decorate
 
 
-def _refuse_secret(name: str | None) -> None:
-    """UsageError, which does not repeat it, for the text of a token in place of a name."""
-    if found := _TOKEN.fullmatch(name or ""):
+def _reject_token_secret(name: str | None) -> None:
+    """Raise UsageError if `name` is a token's secret, without echoing the secret."""
+    if match := _TOKEN.fullmatch(name or ""):
         raise UsageError(
-            "this needs the name of a token, not its text",
-            hint=f"it is the one with the accessor {found[1]} in: heroctl acl token list -o json",
+            "expected the name of a token, but got its secret",
+            hint=f"look for the accessor {match[1]} in: heroctl acl token list -o json",
         )
 
 
-def _close(kind: str, name: str) -> list[str]:
-    """Names that begin alike and look like this one; none for a name that is there: something else
-    was not found."""
-    names = _names(kind, name[:1])
+def _find_similar_names(kind: str, name: str) -> list[str]:
+    """Return similar names that start with the same character as `name`.
+
+    Return an empty list if `name` exists, because the error was then about something else.
+    """
+    names = _fetch_names(kind, name[:1])
     return [] if name in names else get_close_matches(name, names)
 
 
-def _names(kind: str, begin: str) -> list[str]:
-    """The names that the caller may see, from whichever copy answers; none when none does soon."""
+def _fetch_names(kind: str, prefix: str) -> list[str]:
+    """Return the visible names that start with `prefix`, using a stale read.
+
+    Return an empty list if no node responds in time.
+    """
     query: dict[str, object] = {"consistency": "stale"}
-    if kind not in _UNPAGED:
-        query |= {"prefix": begin or None, "limit": _NAMES_MAX}
-    found = answer(reading.collection(kind), query) or {"items": []}
-    names = {item["series" if kind == "metrics" else "name"] for item in found["items"]}
-    return sorted(name for name in names if name.startswith(begin))
+    if kind not in _UNPAGINATED_KINDS:
+        query |= {"prefix": prefix or None, "limit": _NAMES_MAX}
+    response = answer(reading.collection(kind), query) or {"items": []}
+    names = {item["series" if kind == "metrics" else "name"] for item in response["items"]}
+    return sorted(name for name in names if name.startswith(prefix))
 
 
 def answer(path: str, query: Mapping[str, object] | None = None) -> Any:
-    """What a node answers to somebody who waits for a word; None when none does soon."""
-    call = click.get_current_context()
+    """Return the body of a GET request, or None if it fails or takes over a second."""
+    context = click.get_current_context()
     try:
-        with _at_most(_PATIENCE_S), connection.connect(call.params.get("addr")) as client:
+        with (
+            _limit_duration(_LOOKUP_TIMEOUT_S),
+            connection.connect(context.params.get("addr")) as client,
+        ):
             return client.get(path, query).body
     except (HeroctlError, TimeoutError):
         return None
 
 
 @contextmanager
-def _at_most(seconds: float) -> Iterator[None]:
-    """TimeoutError when it takes longer, wherever it hangs."""
+def _limit_duration(seconds: float) -> Iterator[None]:
+    """Raise TimeoutError in the block after `seconds`, even if it is blocked in a call."""
 
-    def stop(_: int, __: FrameType | None) -> None:
+    def raise_timeout(_: int, __: FrameType | None) -> None:
         raise TimeoutError
 
-    before = signal.signal(signal.SIGALRM, stop)
+    previous_handler = signal.signal(signal.SIGALRM, raise_timeout)
     signal.setitimer(signal.ITIMER_REAL, seconds)
     try:
         yield
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, before)
+        signal.signal(signal.SIGALRM, previous_handler)

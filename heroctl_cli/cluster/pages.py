@@ -1,4 +1,4 @@
-"""Lists of a cluster, which come page by page: whoever shows them needs the memory of one."""
+"""Fetch resource lists page by page, so that only one page has to be in memory."""
 
 from __future__ import annotations
 
@@ -15,21 +15,23 @@ from .connection import read
 def pages(
     client: Client, kind: str, *, prefix: str = "", query: Mapping[str, str] | None = None
 ) -> Iterator[list[dict[str, Any]]]:
-    """The resources of a kind that the query fits, by name. Without a quorum all come from the copy
-    of one node, which is said once."""
-    wanted = {"prefix": prefix or None, **(query or {})}
+    """Yield pages of the resources of `kind` that match the query, sorted by name.
+
+    Without a quorum, the remaining pages are stale reads, and the warning is printed only once.
+    """
+    parameters = {"prefix": prefix or None, **(query or {})}
     while True:
-        answer = read(client, collection(kind), wanted)
-        yield answer.body["items"]
-        wanted["after"] = answer.body["next"]
-        if wanted["after"] is None:
+        response = read(client, collection(kind), parameters)
+        yield response.body["items"]
+        parameters["after"] = response.body["next"]
+        if parameters["after"] is None:
             return
-        if answer.age_s is not None:
-            wanted["consistency"] = "stale"
+        if response.age_s is not None:
+            parameters["consistency"] = "stale"
 
 
 def all_items(
     client: Client, kind: str, *, prefix: str = "", query: Mapping[str, str] | None = None
 ) -> list[dict[str, Any]]:
-    """The same in one list."""
+    """Return all resources of `kind` that match the query, as a single list."""
     return list(chain.from_iterable(pages(client, kind, prefix=prefix, query=query)))

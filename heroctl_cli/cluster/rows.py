@@ -1,4 +1,4 @@
-"""Many rows by their names, in few requests."""
+"""Read many resources by name, using batched requests."""
 
 from __future__ import annotations
 
@@ -11,67 +11,76 @@ from heroctl_core.errors import CommandRejected, HeroctlError
 
 from ..documents.reading import place
 
-Row = tuple[str, str]  # kind and name
-Told = Callable[[int], None]  # hears of so many more rows that are done
+Row = tuple[str, str]  # A resource's kind and name.
+Told = Callable[[int], None]  # Called with the number of newly completed resources.
 
-_AT_ONCE: Final = 1000
+_BATCH_SIZE: Final = 1000
 
 
 def silent(_: int) -> None:
-    """For who does not show how far it is."""
+    """Ignore a progress update."""
 
 
 class Rows:
-    """Those of some names, as they were when they were read. `denied`: may not be read, with what
-    the node says about it."""
+    """The result of a batched read.
+
+    Attributes:
+        documents: The resources that were found.
+        denied: The node's error for each resource that could not be read.
+    """
 
     def __init__(self) -> None:
         self.documents: dict[Row, dict[str, Any]] = {}
         self.denied: dict[Row, HeroctlError] = {}
 
     def get(self, row: Row) -> dict[str, Any] | None:
-        """The document, None when there is none; raises what kept it from being read."""
+        """Return a resource, or None if it does not exist. Raise its read error, if any."""
         if row in self.denied:
             raise self.denied[row]
         return self.documents.get(row)
 
 
-def read_rows(client: Client, wanted: Sequence[Row], told: Told = silent) -> Rows:
-    """The rows of these names, as they are at an acknowledged revision."""
+def read_rows(client: Client, keys: Sequence[Row], on_progress: Told = silent) -> Rows:
+    """Read the resources identified by `keys` at a committed revision."""
     rows = Rows()
-    begin, most = 0, _AT_ONCE
-    while begin < len(wanted):
-        part = wanted[begin : begin + most]
+    offset, batch_size = 0, _BATCH_SIZE
+    while offset < len(keys):
+        batch = keys[offset : offset + batch_size]
         try:
-            done = _read(client, part, rows)
+            processed = _read_batch(client, batch, rows)
         except CommandRejected as error:
-            if error.reason == "too_large" and len(part) > 1:
-                most = len(part) // 2
+            if error.reason == "too_large" and len(batch) > 1:
+                batch_size = len(batch) // 2
                 continue
             if error.reason != "not_found":
                 raise
-            done = _read_alone(client, part, rows)  # a node of an older release has no such route
-        begin += done
-        told(done)
+            processed = _read_individually(
+                client, batch, rows
+            )  # Older nodes have no route for batched reads.
+        offset += processed
+        on_progress(processed)
     return rows
 
 
-def _read(client: Client, part: Sequence[Row], rows: Rows) -> int:
-    """How many of them were looked at: an answer has room for so many."""
-    operations = [{"action": "get", "kind": kind, "name": name} for kind, name in part]
-    answer = client.write("POST", path_of("read"), {"operations": operations}).body
-    for item in answer["items"]:
+def _read_batch(client: Client, batch: Sequence[Row], rows: Rows) -> int:
+    """Read a batch into `rows` and return how many of its keys were processed.
+
+    The response has a size limit, so it may cover only the start of the batch.
+    """
+    operations = [{"action": "get", "kind": kind, "name": name} for kind, name in batch]
+    response = client.write("POST", path_of("read"), {"operations": operations}).body
+    for item in response["items"]:
         rows.documents[item["kind"], item["name"]] = item
-    for problem in answer["refused"]:
-        rows.denied[part[problem["operation"] - 1]] = error_of(problem)
-    return len(part) if answer["next"] is None else int(answer["next"]) - 1
+    for problem in response["refused"]:
+        rows.denied[batch[problem["operation"] - 1]] = error_of(problem)
+    return len(batch) if response["next"] is None else int(response["next"]) - 1
 
 
-def _read_alone(client: Client, part: Sequence[Row], rows: Rows) -> int:
-    for row in part:
+def _read_individually(client: Client, batch: Sequence[Row], rows: Rows) -> int:
+    for row in batch:
         try:
             rows.documents[row] = client.get(place(*row)).body
         except CommandRejected as error:
             if error.reason != "not_found":
                 rows.denied[row] = error
-    return len(part)
+    return len(batch)

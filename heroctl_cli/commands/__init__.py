@@ -1,1 +1,1 @@
-"""One module for each noun; main.py names them and loads the one that is typed."""
+"""The command modules, which main.py lists and imports on demand."""

@@ -1,4 +1,4 @@
-"""`heroctl acl`: policies, roles and tokens, and the first token of a cluster."""
+"""`heroctl acl`: manage policies, roles and tokens, and create a cluster's first token."""
 
 from __future__ import annotations
 
@@ -20,133 +20,162 @@ from ..cluster.names import name_argument
 from ..resource import group
 from ..terminal import output
 
-_DENIED: Final = REJECT_REASONS["denied"][0]
-_SERVES_S: Final = 10.0  # for an election, and for peers that are there
+_DENIED_EXIT_CODE: Final = REJECT_REASONS["denied"][0]
+_STARTUP_TIMEOUT_S: Final = 10.0  # Enough time for an election and for running peers to connect.
 ACTIONS: Final = ("delete", "list", "read", "restore", "save", "status", "write")
 
-_policy = group(
+_policy_group = group(
     "policy",
-    "Policies: lists of rules; a deny wins over every allow.",
+    "Manage policies. A policy is a list of rules, and a deny rule overrides every allow rule.",
     {"RULES": lambda policy: len(policy["rules"])},
 )
-_role = group(
+_role_group = group(
     "role",
-    "Roles: lists of policies, for tokens that may do the same.",
+    "Manage roles. A role is a list of policies that several tokens can share.",
     {"POLICIES": "policies"},
 )
-_token = group(
+_token_group = group(
     "token",
-    "Tokens: who may call over TCP. A token's secret is shown once, when it is made.",
+    "Manage tokens, which authenticate clients over TCP. A token's secret is shown only once, when "
+    "the token is created.",
     {"ROLES": "roles", "POLICIES": "policies", "EXPIRES": "expires"},
 )
 
 
-@click.command("bootstrap", help="Print the first token, which may do everything; works once.")
+@click.command(
+    "bootstrap",
+    help="Create and print the first token, which has all permissions. This works only once.",
+)
 @connection.online
-def _bootstrap(addr: str | None) -> None:
+def _bootstrap_acl(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        _tell_first(client.write("POST", path_of("acl", "bootstrap"), {}, retry=False).body)
+        _print_bootstrap_token(
+            client.write("POST", path_of("acl", "bootstrap"), {}, retry=False).body
+        )
 
 
 @click.command(
-    "reset", help="Revoke every token and print a new first one. Works on a node's machine."
+    "reset", help="Revoke all tokens and print a new bootstrap token. Run this on a node's machine."
 )
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @local.data_dir_option
 @connection.online
-def _reset(addr: str | None, data_dir: Path | None, *, yes: bool) -> None:
+def _reset_tokens(addr: str | None, data_dir: Path | None, *, yes: bool) -> None:
     output.confirm("revoke every token of the cluster?", yes=yes)
     try:
         client = connection.connect(addr, data_dir=data_dir)
     except Unreachable:
-        here = local.resolve(data_dir)
-        if connection.is_elsewhere(addr) or not here.has_node:
+        machine = local.resolve(data_dir)
+        if connection.is_elsewhere(addr) or not machine.has_node:
             raise
-        output.say(f"no node answers: the one in {here.data_dir} runs for a moment")
-        _tell_first(_reset_stopped(here))
+        output.say(f"no node is reachable: temporarily starting the node in {machine.data_dir}")
+        _print_bootstrap_token(_reset_tokens_offline(machine))
     else:
         with client:
-            _tell_first(client.write("POST", path_of("acl", "reset"), {}, retry=False).body)
+            _print_bootstrap_token(
+                client.write("POST", path_of("acl", "reset"), {}, retry=False).body
+            )
 
 
-def _reset_stopped(here: local.Here) -> dict[str, Any]:
-    """The new first token of a stopped server, or of an embedded node without a configuration.
+def _reset_tokens_offline(machine: local.Here) -> dict[str, Any]:
+    """Reset the tokens of a stopped node and return the new bootstrap token.
 
-    The node runs for this one write, without the API: nobody comes in with an old token before. A
-    member of a larger cluster needs a majority, as for every write: NotApplied without it.
+    This also works for an embedded node without a configuration file. The node runs for this one
+    write with the API disabled, so that no client can use an old token in the meantime. As with any
+    write, a member of a larger cluster needs a quorum, and raises NotApplied without one.
     """
-    from heroctl_core import ControlPlane  # loads half of the library
+    from heroctl_core import ControlPlane  # This import is slow.
     from heroctl_core.server.http.auth import authenticate_local_user as operator
 
-    config, folder = here.config, here.data_dir
-    if config is not None and config.node.data_dir != folder:
+    config, directory = machine.config, machine.data_dir
+    if config is not None and config.node.data_dir != directory:
         config = None
     if config is not None:
         config = replace(config, api=Api(socket=config.api.socket))
-    with ControlPlane.open(config, data_dir=None if config else folder, wait_s=_SERVES_S) as plane:
+    with ControlPlane.open(
+        config, data_dir=None if config else directory, wait_s=_STARTUP_TIMEOUT_S
+    ) as plane:
         try:
             return plane.acl.reset(actor=operator(os.getuid(), login_name())).to_json()
         except NotApplied as error:
             error.hint = (
-                "start the other nodes first; if they are lost for good: heroctl snapshot restore "
-                "FILE --force-bootstrap --revoke-tokens, then heroctl acl bootstrap"
+                "start the other nodes first; if they are permanently lost: heroctl snapshot "
+                "restore FILE --force-bootstrap --revoke-tokens, then heroctl acl bootstrap"
             )
             raise
         finally:
-            give_to_owner(folder, folder)
+            give_to_owner(directory, directory)
 
 
-def _tell_first(written: dict[str, Any]) -> None:
-    def text() -> None:
+def _print_bootstrap_token(written: dict[str, Any]) -> None:
+    def print_text() -> None:
         click.echo(written["token"])
-        output.say("the token is shown this once only: keep it now")
+        output.say("save the token now: it will not be shown again")
 
-    output.emit(written, text=text)
-
-
-def _actions(_: click.Context, __: click.Parameter, begin: str) -> list[str]:
-    """Those that begin so, for a shell."""
-    return [action for action in ACTIONS if action.startswith(begin)]
+    output.emit(written, text=print_text)
 
 
-@click.command("can", help="Tell whether a token, by its name, may do something, and why.")
+def _complete_action(_: click.Context, __: click.Parameter, prefix: str) -> list[str]:
+    """Return the ACL actions that start with `prefix`, for shell completion."""
+    return [action for action in ACTIONS if action.startswith(prefix)]
+
+
+@click.command(
+    "can",
+    help="Check whether a token is allowed to perform an action. TOKEN is the token's name. Prints "
+    "the reason, and exits with code 5 if the action is denied.",
+)
 @name_argument("token", "token")
-@click.argument("action", shell_complete=_actions)
+@click.argument("action", shell_complete=_complete_action)
 @click.argument("resource", metavar="KIND/NAME")
 @connection.online
 @click.pass_context
-def _can(context: click.Context, addr: str | None, token: str, action: str, resource: str) -> None:
-    query = {"token": token, **_asked(action, resource)}
+def _check_permission(
+    context: click.Context, addr: str | None, token: str, action: str, resource: str
+) -> None:
+    query = {"token": token, **_build_permission_query(action, resource)}
     with connection.connect(addr) as client:
         decision = connection.read(client, path_of("acl", "can"), query).body
-    word = "yes" if decision["allowed"] else "no"
-    output.emit(decision, text=lambda: output.line(f"{word}: {decision['why']}"))
+    verdict = "yes" if decision["allowed"] else "no"
+    output.emit(decision, text=lambda: output.line(f"{verdict}: {decision['why']}"))
     if not decision["allowed"]:
-        context.exit(_DENIED)
+        context.exit(_DENIED_EXIT_CODE)
 
 
-def _asked(action: str, resource: str) -> dict[str, str]:
+def _build_permission_query(action: str, resource: str) -> dict[str, str]:
     kind, slash, name = resource.partition("/")
     if not slash:
-        raise UsageError(f"{resource!r} is not KIND/NAME, as in job/web")
+        raise UsageError(f"{resource!r} is not in the form KIND/NAME, for example job/web")
     return {"action": action, "resource": kind, "name": name}
 
 
-@click.command("who", help="The tokens that may do something, and why.")
-@click.argument("action", shell_complete=_actions)
+@click.command("who", help="List the tokens that are allowed to perform an action.")
+@click.argument("action", shell_complete=_complete_action)
 @click.argument("resource", metavar="KIND/NAME")
 @connection.online
-def _who(addr: str | None, action: str, resource: str) -> None:
+def _list_authorized_tokens(addr: str | None, action: str, resource: str) -> None:
     with connection.connect(addr) as client:
-        query = _asked(action, resource)
-        found = connection.read(client, path_of("acl", "who"), query).body["items"]
-    rows = [[each["token"], each["why"]] for each in found]
-    none = "no token may; who works on a node's machine as root may do everything"
-    output.emit(found, text=lambda: output.table(["TOKEN", "WHY"], rows, none=none))
+        query = _build_permission_query(action, resource)
+        items = connection.read(client, path_of("acl", "who"), query).body["items"]
+    rows = [[item["token"], item["why"]] for item in items]
+    empty_message = (
+        "no token has this permission; root on a node's machine always has all permissions"
+    )
+    output.emit(
+        items, text=lambda: output.table(["TOKEN", "REASON"], rows, empty_message=empty_message)
+    )
 
 
 command = click.Group(
     "acl",
-    help="Policies, roles and tokens: who may do what.",
-    commands=[_policy, _role, _token, _bootstrap, _can, _who, _reset],
+    help="Manage access control policies, roles and tokens.",
+    commands=[
+        _policy_group,
+        _role_group,
+        _token_group,
+        _bootstrap_acl,
+        _check_permission,
+        _list_authorized_tokens,
+        _reset_tokens,
+    ],
 )

@@ -1,4 +1,4 @@
-"""`heroctl alert`: what is wrong, who is on it, and who hears of it."""
+"""`heroctl alert`: list and acknowledge active alerts, and test notification channels."""
 
 from __future__ import annotations
 
@@ -13,45 +13,53 @@ from ..cluster import connection
 from ..terminal import output
 
 
-@click.command("test", help="Send a test message over every channel of one node.")
+@click.command("test", help="Send a test message to each of a node's alert channels.")
 @connection.online
-def _test(addr: str | None) -> None:
+def _test_channels(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        tried = client.write("POST", path_of("alerts", "test"), {}, retry=False).body["channels"]
-    if not tried:
-        raise ConfigError("no channel is configured", hint="name one in alerts: of server.yaml")
-    rows = [[each["name"], each["problem"] or "ok"] for each in tried]
-    output.emit(tried, text=lambda: output.table(["CHANNEL", "RESULT"], rows))
-    failed = [each["name"] for each in tried if each["problem"]]
+        channels = client.write("POST", path_of("alerts", "test"), {}, retry=False).body["channels"]
+    if not channels:
+        raise ConfigError(
+            "no alert channel is configured", hint="add one to the alerts section of server.yaml"
+        )
+    rows = [[channel["name"], channel["problem"] or "ok"] for channel in channels]
+    output.emit(channels, text=lambda: output.table(["CHANNEL", "RESULT"], rows))
+    failed = [channel["name"] for channel in channels if channel["problem"]]
     if failed:
-        raise ChannelError(f"{len(failed)} of {len(tried)} failed: {', '.join(failed)}")
+        raise ChannelError(
+            f"{len(failed)} of {len(channels)} alert channels failed: {', '.join(failed)}"
+        )
 
 
-@click.command("list", help="What is wrong now, what to do, and who is on it.")
+@click.command("list", help="List active alerts with their recommended actions.")
 @connection.online
-def _list(addr: str | None) -> None:
+def _list_alerts(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        found = client.get(path_of("status")).body["alerts"]
-    output.emit(found, text=lambda: tell(found))
-    if not found:
-        output.say("nothing is wrong that this node knows of")
+        alerts = client.get(path_of("status")).body["alerts"]
+    output.emit(alerts, text=lambda: tell(alerts))
+    if not alerts:
+        output.say("this node reports no active alerts")
 
 
 def tell(alerts: list[dict[str, Any]]) -> None:
-    """Some lines for each: in a narrow table whole sentences would be cut."""
+    """Print each alert on several lines, because a table would truncate its text."""
     for alert in alerts:
         output.line(f"{alert['severity']}: {alert['text']} ({alert['name']})")
         output.line(f"  what to do: {alert['action']}")
-        seen = alert.get("acknowledged")  # an older node does not know it
-        if seen:
-            output.line(f"  {seen['by']} is on it since {seen['at']}")
+        acknowledgment = alert.get("acknowledged")  # Older nodes do not send this field.
+        if acknowledgment:
+            output.line(f"  acknowledged by {acknowledgment['by']} at {acknowledgment['at']}")
 
 
-@click.command("acknowledge", help="Say that you are on an alert. SUBJECT is what it is about.")
+@click.command(
+    "acknowledge",
+    help="Acknowledge an alert to show that you are handling it. SUBJECT is what the alert refers "
+    "to, such as a node or a destination.",
+)
 @click.argument("name")
 @click.argument("subject", default="")
 @connection.online
-def _acknowledge(addr: str | None, name: str, subject: str) -> None:
+def _acknowledge_alert(addr: str | None, name: str, subject: str) -> None:
     with connection.connect(addr) as client:
         path, body = path_of("alerts", "acknowledge"), {"name": name, "subject": subject}
         alert = client.write("POST", path, body, retry=False).body
@@ -60,6 +68,6 @@ def _acknowledge(addr: str | None, name: str, subject: str) -> None:
 
 command = click.Group(
     "alert",
-    help="What is wrong, who is on it, and who hears of it.",
-    commands=[_list, _acknowledge, _test],
+    help="List, acknowledge and test alerts.",
+    commands=[_list_alerts, _acknowledge_alert, _test_channels],
 )

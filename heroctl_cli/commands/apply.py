@@ -1,4 +1,4 @@
-"""`heroctl apply`: makes the cluster what the documents of a folder say; the plan comes first."""
+"""`heroctl apply`: plan and apply the changes that make the cluster match documents."""
 
 from __future__ import annotations
 
@@ -18,28 +18,29 @@ from ..documents import applying, owned, reading, records
 from ..documents.plan import Step
 from ..terminal import output, progress
 
-_DONE: Final = {
+_ACTION_LABELS: Final = {
     "create": "created",
     "change": "changed",
     "adopt": "adopted",
     "delete": "deleted",
     "unchanged": "unchanged",
 }
-_CREATED_SHOWN: Final = 20
+_MAX_CREATIONS_SHOWN: Final = 20
 
 
-@click.command("apply", help="Create and change what the documents of a file or folder say.")
+@click.command("apply", help="Create or update resources from YAML or JSON files.")
 @reading.source_option(metavar="DIR|FILE|-")
-@click.option("--dry-run", is_flag=True, help="Show the plan and write nothing.")
+@click.option("--dry-run", is_flag=True, help="Print the plan without changing anything.")
 @click.option(
     "--prune",
     "set_name",
     is_flag=False,
-    flag_value="",  # or the next option would be the name
+    flag_value="",  # Otherwise the next option would be taken as the set's name.
     metavar="SET",
-    help="Remember the rows under this name; delete those that are not in the folder any more.",
+    help="Track the applied resources as the set SET, and delete resources of that set that are no "
+    "longer in the files.",
 )
-@click.option("--yes", is_flag=True, help="Delete without asking.")
+@click.option("--yes", is_flag=True, help="Delete without asking for confirmation.")
 @progress.option
 @connection.online
 def command(
@@ -47,104 +48,119 @@ def command(
 ) -> None:
     if set_name == "":
         name = Path(sources[0]).resolve().stem.strip("-") or "shop"
-        hint = f"give what is applied here any name, always the same: --prune {in_command(name)}"
+        hint = (
+            "choose a name for these resources and use it on every apply: --prune "
+            f"{in_command(name)}"
+        )
         raise UsageError("--prune needs the name of a set", hint=hint)
-    found = reading.read(sources, progress=progress.shown("read", unit="documents"))
+    loaded = reading.read(sources, progress=progress.shown("read", unit="documents"))
     with connection.connect(addr) as client:
-        record = _record(client, set_name, found) if set_name else None
-        with progress.shown("compare", len(found.documents), unit="rows") as told:
-            steps = applying.plan_steps(client, found.documents, record, found.unread, told)
-        with progress.shown("check", len(applying.to_do(steps)), unit="rows") as told:
-            applying.check(client, steps, record, told)
+        record = _read_set_record(client, set_name, loaded) if set_name else None
+        with progress.shown("compare", len(loaded.documents), unit="rows") as on_progress:
+            steps = applying.plan_steps(
+                client, loaded.documents, record, loaded.unread, on_progress
+            )
+        with progress.shown("check", len(applying.to_do(steps)), unit="rows") as on_progress:
+            applying.check(client, steps, record, on_progress)
         if dry_run:
-            _tell(found, steps, applying.Done(), dry_run=True)
+            _print_apply_result(loaded, steps, applying.Done(), dry_run=True)
             return
-        _show(steps)
+        _print_plan(steps)
         if yes and record:
             owned.refuse_other_folder(record, steps)
-        _confirm(steps, yes=yes)
-        _apply(client, found, steps, record)
+        _confirm_deletions(steps, yes=yes)
+        _apply_plan(client, loaded, steps, record)
 
 
-def _record(client: Client, name: str, found: reading.Found) -> records.Owned:
-    rows = {(document.kind, document.name) for document in found.documents}
+def _read_set_record(client: Client, name: str, loaded: reading.Found) -> records.Owned:
+    rows = {(document.kind, document.name) for document in loaded.documents}
     return records.read(client, name, rows)
 
 
-def _show(steps: Sequence[Step]) -> None:
-    """The plan, on its way to being done. Of a folder that is new here the count is enough."""
+def _print_plan(steps: Sequence[Step]) -> None:
+    """Print the steps about to be applied, omitting creations if there are many."""
     created = sum(step.action == "create" for step in steps)
-    hidden = {"unchanged"} if created <= _CREATED_SHOWN else {"unchanged", "create"}
+    hidden = {"unchanged"} if created <= _MAX_CREATIONS_SHOWN else {"unchanged", "create"}
     for step in steps:
         if step.action not in hidden:
             output.say(str(step))
 
 
-def _confirm(steps: Sequence[Step], *, yes: bool) -> None:
+def _confirm_deletions(steps: Sequence[Step], *, yes: bool) -> None:
     deleted = sum(step.action == "delete" for step in steps)
     if deleted:
-        output.confirm(f"delete {counted(deleted, 'row')}?", yes=yes)
+        output.confirm(f"delete {counted(deleted, 'resource')}?", yes=yes)
 
 
-def _apply(
-    client: Client, found: reading.Found, steps: Sequence[Step], record: records.Owned | None
+def _apply_plan(
+    client: Client, loaded: reading.Found, steps: Sequence[Step], record: records.Owned | None
 ) -> None:
-    """Does the steps. What was written before an error is told too: it may be a new token, which
-    is never shown again."""
-    done = applying.Done()
+    """Apply the steps and print the result.
+
+    Completed writes are printed even after an error, because they may include a new token's secret,
+    which is never shown again.
+    """
+    result = applying.Done()
     try:
-        with progress.shown("write", len(applying.to_do(steps)), unit="rows") as told:
-            applying.execute(client, steps, done, record, told)
+        with progress.shown("write", len(applying.to_do(steps)), unit="rows") as on_progress:
+            applying.execute(client, steps, result, record, on_progress)
     except HeroctlError as error:
-        _say_what_is_left(steps, done, is_known=not isinstance(error, OutcomeUnknown))
+        _report_unwritten_steps(
+            steps, result, is_outcome_known=not isinstance(error, OutcomeUnknown)
+        )
         raise
-    except KeyboardInterrupt:  # a write may be under way
-        _say_what_is_left(steps, done, is_known=False)
-        output.say("apply it again for the rest")
+    except KeyboardInterrupt:  # A write may be in flight.
+        _report_unwritten_steps(steps, result, is_outcome_known=False)
+        output.say("run apply again to write the remaining resources")
         raise
     finally:
-        shown = [s for s in steps if s.action == "unchanged" or (s.kind, s.name) in done.rows]
-        _tell(found, shown, done)
+        completed = [s for s in steps if s.action == "unchanged" or (s.kind, s.name) in result.rows]
+        _print_apply_result(loaded, completed, result)
 
 
-def _say_what_is_left(steps: Sequence[Step], done: applying.Done, *, is_known: bool) -> None:
-    """What an error kept from being written; what was written is the result."""
-    left = [s for s in applying.to_do(steps) if (s.kind, s.name) not in done.rows]
-    if is_known and not done.rows:
+def _report_unwritten_steps(
+    steps: Sequence[Step], result: applying.Done, *, is_outcome_known: bool
+) -> None:
+    """Report the resources that were not written because of an error."""
+    remaining = [s for s in applying.to_do(steps) if (s.kind, s.name) not in result.rows]
+    if is_outcome_known and not result.rows:
         output.say("nothing was written")
     else:
-        output.say(f"{'' if is_known else 'perhaps '}not written: {_counts(left)}")
+        output.say(
+            f"{'' if is_outcome_known else 'possibly '}not written: "
+            f"{_format_kind_counts(remaining)}"
+        )
 
 
-def _tell(
-    found: reading.Found, steps: Sequence[Step], done: applying.Done, *, dry_run: bool = False
+def _print_apply_result(
+    loaded: reading.Found, steps: Sequence[Step], result: applying.Done, *, dry_run: bool = False
 ) -> None:
     changes = [step for step in steps if step.action != "unchanged"]
 
-    def text() -> None:
-        for name, token in done.tokens.items():
+    def print_text() -> None:
+        for name, token in result.tokens.items():
             output.line(f"token {name}: {token}")
         if dry_run:
             for step in changes:
                 output.line(str(step))
-        for action, word in _DONE.items():
-            those = [step for step in steps if step.action == action]
-            if those and (action == "unchanged" or not dry_run):
-                output.line(f"{word}: {_counts(those)}")
+        for action, label in _ACTION_LABELS.items():
+            matching = [step for step in steps if step.action == action]
+            if matching and (action == "unchanged" or not dry_run):
+                output.line(f"{label}: {_format_kind_counts(matching)}")
 
-    told = {
+    report = {
         "dry_run": dry_run,
         "changes": [step.to_json() for step in changes],
         "unchanged": len(steps) - len(changes),
-        "tokens": done.tokens,
-        "files": found.files,
-        "skipped": [{"file": each.file, "why": each.why} for each in found.skipped],
+        "tokens": result.tokens,
+        "files": loaded.files,
+        "skipped": [{"file": entry.file, "why": entry.why} for entry in loaded.skipped],
     }
-    output.emit(told, text=text)
+    output.emit(report, text=print_text)
 
 
-def _counts(steps: Sequence[Step]) -> str:
-    """As in 2 jobs, 1 secret."""
-    one = {"ingress": "ingress route", "metrics": "metric series"}
+def _format_kind_counts(steps: Sequence[Step]) -> str:
+    """Count the steps by resource kind, for example "2 jobs, 1 secret"."""
+    singular = {"ingress": "ingress route", "metrics": "metric series"}
     kinds = Counter(step.kind for step in steps)
-    return ", ".join(counted(kinds[k], one.get(k, k), reading.PLURALS[k]) for k in kinds)
+    return ", ".join(counted(kinds[k], singular.get(k, k), reading.PLURALS[k]) for k in kinds)

@@ -1,4 +1,4 @@
-"""`heroctl audit`: who did what, and whether the record of it is whole."""
+"""`heroctl audit`: read the audit log and verify its integrity."""
 
 from __future__ import annotations
 
@@ -20,54 +20,66 @@ from ..cluster import connection, local
 from ..documents import reading
 from ..terminal import output
 
-_AGAIN_S: Final = 1.0
-_ROWS_NAMED: Final = 3  # of more only the number is told
+_POLL_INTERVAL_S: Final = 1.0
+_MAX_OPERATIONS_SHOWN: Final = 3  # A record with more operations than this shows only their counts.
 _COLUMNS: Final = ("time", "revision", "actor", "source", "what", "result")
 
 
-@click.command("tail", help="The newest records, oldest first.")
+@click.command("tail", help="Show the most recent audit records, oldest first.")
 @click.option(
     "-n", "--records", "count", type=click.IntRange(1, limits.AUDIT_ROWS), default=20,
-    show_default=True, help="How many.",
+    show_default=True, help="Number of records to show.",
 )  # fmt: skip
-@click.option("--rights", is_flag=True, help="Only restores, snapshots and who may do what.")
-@click.option("--contains", default="", metavar="TEXT", help="Only with it in ACTOR, WHAT, RESULT.")
-@click.option("-f", "--follow", is_flag=True, help="Go on with new ones as they come.")
+@click.option(
+    "--rights", is_flag=True, help="Show only restores, snapshots and access control changes."
+)
+@click.option(
+    "--contains",
+    default="",
+    metavar="TEXT",
+    help="Show only records with TEXT in the ACTOR, WHAT or RESULT column.",
+)
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new records as they arrive.")
 @connection.online
-def _tail(addr: str | None, count: int, *, rights: bool, contains: str, follow: bool) -> None:
-    narrowed = {"rights": rights} | ({"contains": contains} if contains else {})
-    query: dict[str, object] = {"limit": count, **narrowed}
+def _tail_audit_log(
+    addr: str | None, count: int, *, rights: bool, contains: str, follow: bool
+) -> None:
+    filters = {"rights": rights} | ({"contains": contains} if contains else {})
+    query: dict[str, object] = {"limit": count, **filters}
     with connection.connect(addr) as client:
-        found = connection.read(client, path_of("audit"), query).body["items"]
+        records = connection.read(client, path_of("audit"), query).body["items"]
         if not follow:
-            rows = list(map(_cells, found))
+            rows = list(map(_format_record_cells, records))
             headings = [name.upper() for name in _COLUMNS]
-            output.emit(found, text=lambda: output.table(headings, rows, none="no record yet"))
+            output.emit(
+                records,
+                text=lambda: output.table(headings, rows, empty_message="no audit records found"),
+            )
             return
         while True:
-            for record in found:
-                output.emit_one(record, text=_line)
-                query = {"limit": limits.AUDIT_ROWS, **narrowed, "after": record["number"]}
-            time.sleep(_AGAIN_S)
-            found = connection.read(client, path_of("audit"), query).body["items"]
+            for record in records:
+                output.emit_one(record, text=_format_record_line)
+                query = {"limit": limits.AUDIT_ROWS, **filters, "after": record["number"]}
+            time.sleep(_POLL_INTERVAL_S)
+            records = connection.read(client, path_of("audit"), query).body["items"]
 
 
-def _line(record: dict[str, Any]) -> str:
-    return "  ".join(_cells(record))
+def _format_record_line(record: dict[str, Any]) -> str:
+    return "  ".join(_format_record_cells(record))
 
 
-def _cells(record: dict[str, Any]) -> list[str]:
-    """A record for people, in the order of the columns. What was refused made no revision."""
+def _format_record_cells(record: dict[str, Any]) -> list[str]:
+    """Format an audit record as table cells. A rejected request has no revision."""
     revision = record["revision"] if record["result"] == "applied" else None
-    told = {**record, "revision": revision, "what": ", ".join(briefly(record["what"]))}
-    return [output.cell(told[name]) for name in _COLUMNS]
+    fields = {**record, "revision": revision, "what": ", ".join(briefly(record["what"]))}
+    return [output.cell(fields[name]) for name in _COLUMNS]
 
 
-def briefly(what: list[str]) -> list[str]:
-    """What was done, as in `put job web`; of many rows how many, as in `put 200 jobs`."""
-    if len(what) <= _ROWS_NAMED:
-        return what
-    counts = Counter(tuple(words.split(" ")[:2]) for words in what)
+def briefly(operations: list[str]) -> list[str]:
+    """Return the operations, or counts such as `put 200 jobs` if there are many."""
+    if len(operations) <= _MAX_OPERATIONS_SHOWN:
+        return operations
+    counts = Counter(tuple(operation.split(" ")[:2]) for operation in operations)
     return [
         f"{verb} {counted(number, kind, reading.PLURALS.get(kind))}"
         for (verb, kind), number in counts.items()
@@ -75,27 +87,35 @@ def briefly(what: list[str]) -> list[str]:
 
 
 @click.command(
-    "verify", help="Check that no record was changed. With FILE also since that archive."
+    "verify",
+    help="Check that the audit log has not been tampered with. With FILE, also check the log "
+    "against that archive.",
 )
 @click.argument("file", required=False, type=stored_names.File(allow_dash=True))
 @local.key_file_option
 @local.unencrypted_option
 @connection.online
-def _verify(
+def _verify_audit_log(
     addr: str | None, file: str | None, key_files: tuple[Path, ...], *, unencrypted: bool
 ) -> None:
     from heroctl_core.catalogue.audit import verify
 
-    head = _head_in(file, key_files, unencrypted=unencrypted) if file is not None else b""
+    head = (
+        _read_archived_audit_head(file, key_files, unencrypted=unencrypted)
+        if file is not None
+        else b""
+    )
     with connection.connect(addr) as client:
-        answer = connection.read(client, path_of("audit", "chain")).body
-    newest = verify(base64.b64decode(answer["chain"]), head)
+        response = connection.read(client, path_of("audit", "chain")).body
+    newest = verify(base64.b64decode(response["chain"]), head)
     result = {"verified": True, "newest": newest, "archive": file}
     output.emit(result, text=lambda: output.line(f"audit log: ok up to record {newest}"))
 
 
-def _head_in(file: str, key_files: tuple[Path, ...], *, unencrypted: bool) -> bytes:
-    """What the archive says of the audit log; UsageError when it says nothing."""
+def _read_archived_audit_head(
+    file: str, key_files: tuple[Path, ...], *, unencrypted: bool
+) -> bytes:
+    """Return the audit chain head stored in an archive. Raise UsageError if it has none."""
     from heroctl_core.snapshot.archive import open_archive
 
     keys = local.resolve(None, key_files).keys()
@@ -105,10 +125,10 @@ def _head_in(file: str, key_files: tuple[Path, ...], *, unencrypted: bool) -> by
     ):
         head = archive.audit_head()
     if not head:
-        raise UsageError(f"{file} is of a release that kept no audit log")
+        raise UsageError(f"{file} was created by a release without an audit log")
     return head
 
 
 command = click.Group(
-    "audit", help="Who did what, from where, with what result.", commands=[_tail, _verify]
+    "audit", help="Read and verify the audit log.", commands=[_tail_audit_log, _verify_audit_log]
 )

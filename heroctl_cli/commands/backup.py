@@ -1,4 +1,4 @@
-"""`heroctl backup`: backups by schedule, and how they are kept."""
+"""`heroctl backup`: run, monitor and test scheduled and continuous backups."""
 
 from __future__ import annotations
 
@@ -17,41 +17,41 @@ from ..cluster import connection, local
 from ..terminal import output
 
 
-@click.command("doctor", help="Try all that backups need: keys, destinations, disk, schedule.")
+@click.command("doctor", help="Check the backup keys, destinations, disk and schedule.")
 @click.option(
     "--config",
     "path",
     type=click.Path(path_type=Path),
-    help="Examine this server.yaml here, without asking a node.",
+    help="Check this server.yaml locally, without contacting a node.",
 )
 @connection.online
 def doctor(addr: str | None, path: Path | None) -> int:
-    """Exit code 1 when something fails; a warning is none."""
-    findings = _findings(addr, path)
-    output.emit(findings, text=lambda: _tell_findings(findings))
+    """Diagnose the backup setup. Exit with code 1 if a check fails, but not for warnings."""
+    findings = _collect_findings(addr, path)
+    output.emit(findings, text=lambda: _print_findings(findings))
     return int(any(finding["level"] == "fail" for finding in findings))
 
 
-def _findings(addr: str | None, path: Path | None) -> list[dict[str, Any]]:
-    """Those of the node that answers; of this machine for a server.yaml, or when none does."""
+def _collect_findings(addr: str | None, path: Path | None) -> list[dict[str, Any]]:
+    """Run the checks on a node, or locally if `path` is given or no node is reachable."""
     try:
         if path is None:
             with connection.connect(addr, timeout_s=TRANSFER_TIMEOUT_S) as client:
-                found = client.write("POST", "/v1/backup/doctor", {}, retry=False).body["items"]
-                return list(found)
+                results = client.write("POST", "/v1/backup/doctor", {}, retry=False).body["items"]
+                return list(results)
         config = local.resolve(None, config_file=path).config
     except Unreachable:
         config = local.resolve(None).config
         if connection.is_elsewhere(addr) or config is None:
             raise
-        output.say("no node answers: examining what server.yaml says")
-    from heroctl_core.node.doctor import examine  # loads every kind of destination
+        output.say("no node is reachable: checking server.yaml locally")
+    from heroctl_core.node.doctor import examine  # This imports every storage backend.
 
     assert config is not None
     return [finding.to_json() for finding in examine(config)]
 
 
-def _tell_findings(findings: list[dict[str, Any]]) -> None:
+def _print_findings(findings: list[dict[str, Any]]) -> None:
     width = max(len(finding["subject"]) for finding in findings)
     for finding in findings:
         output.line(f"{finding['level']:<4}  {finding['subject']:<{width}}  {finding['text']}")
@@ -62,7 +62,7 @@ def _tell_findings(findings: list[dict[str, Any]]) -> None:
 @click.command("flush", help="Store pending changes at every destination now.")
 @connection.online
 def flush(addr: str | None) -> None:
-    """Exit with code 10 if a destination is still missing changes."""
+    """Upload pending changes. Exit with code 10 if a destination is still behind."""
     with connection.connect(addr, timeout_s=TRANSFER_TIMEOUT_S) as client:
         position = client.write("POST", "/v1/backup/flush", {}, retry=False).body
 
@@ -80,77 +80,89 @@ def flush(addr: str | None) -> None:
 
 
 _POLL_S: Final = 0.25
-_PATH: Final = "/v1/backup/tests"
+_RESTORE_TESTS_PATH: Final = "/v1/backup/tests"
 
 
-@click.command("test", help="The newest restore test: what came back, and how long it took.")
-@click.option("--run", "is_run", is_flag=True, help="Restore the newest remote copy now.")
-@click.option("--history", is_flag=True, help="All restore tests that the cluster remembers.")
+@click.command("test", help="Show the result of the latest restore test, or run one.")
+@click.option(
+    "--run", "is_run", is_flag=True, help="Run a restore test of the newest remote copy now."
+)
+@click.option("--history", is_flag=True, help="List all recorded restore tests.")
 @restores.report_option
 @connection.online
 def test(addr: str | None, report: Path | None, *, is_run: bool, history: bool) -> None:
     if is_run and history:
-        raise UsageError("--run and --history are two commands")
+        raise UsageError("--run and --history cannot be used together")
     if report is not None and history:
-        raise UsageError("--report is about one test", hint="leave --history out")
+        raise UsageError("--report applies to a single restore test", hint="omit --history")
     with connection.connect(addr) as client:
-        found = _run_test(client) if is_run else client.get(_PATH).body["items"]
+        results = (
+            _run_restore_test(client) if is_run else client.get(_RESTORE_TESTS_PATH).body["items"]
+        )
     if history:
-        output.emit(found, text=lambda: _list_tests(found))
+        output.emit(results, text=lambda: _print_restore_test_history(results))
         return
-    if not found:
-        raise DrillNoVerdict("there was no restore test yet", hint="heroctl backup test --run")
-    newest = found[0]
-    output.emit(newest, text=lambda: _tell_test(newest))
+    if not results:
+        raise DrillNoVerdict("no restore test has run yet", hint="heroctl backup test --run")
+    newest = results[0]
+    output.emit(newest, text=lambda: _print_restore_test(newest))
     restores.write_report(report, newest["evidence"])
     if newest["verdict"] == "failed":
-        raise DrillFailed("this backup is bad", hint="make a new one: heroctl backup run")
+        raise DrillFailed(
+            "the backup failed the restore test", hint="create a new backup: heroctl backup run"
+        )
     if newest["verdict"] != "passed":
-        raise DrillNoVerdict(f"no verdict: {newest['error']}")
+        raise DrillNoVerdict(f"the restore test was inconclusive: {newest['error']}")
 
 
-def _run_test(client: Client) -> list[dict[str, Any]]:
-    """The test that begins now, when it has ended."""
-    name = client.write("POST", _PATH, {}).body["name"]
-    output.say("fetching the newest remote copy, restoring and checking it")
+def _run_restore_test(client: Client) -> list[dict[str, Any]]:
+    """Start a restore test, wait for it, and return its result as a one-item list."""
+    name = client.write("POST", _RESTORE_TESTS_PATH, {}).body["name"]
+    output.say("downloading, restoring and checking the newest remote copy")
     while True:
-        items = client.get(_PATH).body["items"]
-        if found := [item for item in items if item["name"] == name]:
-            return found
+        items = client.get(_RESTORE_TESTS_PATH).body["items"]
+        if results := [item for item in items if item["name"] == name]:
+            return results
         time.sleep(_POLL_S)
 
 
-def _list_tests(found: Sequence[Mapping[str, Any]]) -> None:
+def _print_restore_test_history(results: Sequence[Mapping[str, Any]]) -> None:
     output.table(
-        ["STARTED", "VERDICT", "RECOVERY", "ARCHIVE", "ERROR"],
+        ["STARTED", "VERDICT", "RECOVERY TIME", "ARCHIVE", "ERROR"],
         [
-            [t["started_at"], t["verdict"], _seconds(t["recovery_s"]), t["archive"], t["error"]]
-            for t in found
+            [
+                t["started_at"],
+                t["verdict"],
+                _format_seconds(t["recovery_s"]),
+                t["archive"],
+                t["error"],
+            ]
+            for t in results
         ],
-        none="no restore test yet: heroctl backup test --run makes one",
+        empty_message="no restore tests yet; to start one, run: heroctl backup test --run",
     )
 
 
-def _tell_test(test: Mapping[str, Any]) -> None:
+def _print_restore_test(test: Mapping[str, Any]) -> None:
     output.line(f"restore test: {test['verdict']}")
     if test["archive"]:
         output.line(f"archive: {test['archive']} from {test['destination']}")
     if test["recovery_s"]:
-        parts = ", ".join(f"{name} {_seconds(s)}" for name, s in test["seconds"].items())
-        output.line(f"recovery time: {_seconds(test['recovery_s'])} ({parts})")
+        parts = ", ".join(f"{name} {_format_seconds(s)}" for name, s in test["seconds"].items())
+        output.line(f"recovery time: {_format_seconds(test['recovery_s'])} ({parts})")
     if test["checks"]:
         output.line()
-        checks = [[c["name"], "ok" if c["passed"] else "bad", c["told"]] for c in test["checks"]]
-        output.table(["CHECK", "RESULT", "FOUND"], checks)
+        checks = [[c["name"], "ok" if c["passed"] else "failed", c["told"]] for c in test["checks"]]
+        output.table(["CHECK", "RESULT", "DETAILS"], checks)
 
 
-def _seconds(value: float | None) -> str | None:
+def _format_seconds(value: float | None) -> str | None:
     return None if value is None else f"{value:.1f}s"
 
 
 command = click.Group(
     "backup",
-    help="Backups by schedule, and how they are kept.",
+    help="Run, monitor and test scheduled and continuous backups.",
     commands=[
         saves.run,
         flush,

@@ -1,4 +1,4 @@
-"""`heroctl cluster`: the members of the cluster."""
+"""`heroctl cluster`: manage cluster membership and leadership."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ from ..cluster.names import name_argument
 from ..terminal import output
 
 
-@click.command("members", help="The members, as the leader sees them.")
+@click.command("members", help="List the members as seen by the leader.")
 @connection.online
 def members(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        told = connection.read(client, path_of("cluster", "members")).body
-    for warning in told.get("warnings", ()):  # an older node has none
+        response = connection.read(client, path_of("cluster", "members")).body
+    for warning in response.get("warnings", ()):  # Older nodes do not send this field.
         output.warn(warning)
-    output.emit(told["items"], text=lambda: _table(told["items"]))
+    output.emit(response["items"], text=lambda: _print_members(response["items"]))
 
 
-def _table(found: Sequence[dict[str, Any]]) -> None:
+def _print_members(items: Sequence[dict[str, Any]]) -> None:
     output.table(
-        ["MEMBER", "ADDRESS", "ROLE", "CONNECTED", "HEARD", "MATCH", "LAG", "VERSION", "ID"],
+        ["MEMBER", "ADDRESS", "ROLE", "CONNECTED", "LAST CONTACT", "MATCH", "LAG", "VERSION", "ID"],
         [
             [
                 member["name"],
@@ -43,12 +43,16 @@ def _table(found: Sequence[dict[str, Any]]) -> None:
                 member["version"],
                 member["member_id"],
             ]
-            for member in found
+            for member in items
         ],
     )
 
 
-@click.command("transfer-leader", help="Let NODE lead, or the most caught-up voter.")
+@click.command(
+    "transfer-leader",
+    help="Transfer leadership to another member. Without NODE, the most up-to-date voter is "
+    "chosen.",
+)
 @name_argument("member", "node", required=False)
 @connection.online
 def transfer_leader(addr: str | None, node: str | None) -> None:
@@ -58,129 +62,159 @@ def transfer_leader(addr: str | None, node: str | None) -> None:
     output.emit(leader, text=lambda: output.line(f"leader: {leader['name']}"))
 
 
-@click.command("sync-time", help="Move the state's time forward to the clocks.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.command(
+    "sync-time",
+    help="Advance the state time to match the system clocks. The state time is the clock that is "
+    "stored in the replicated state.",
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @connection.online
 def sync_time(addr: str | None, *, yes: bool) -> None:
-    output.confirm("the state's time cannot be moved back: are the nodes' clocks right?", yes=yes)
+    output.confirm("the state time cannot be moved back: are the nodes' clocks correct?", yes=yes)
     with connection.connect(addr) as client:
         result = client.write("POST", path_of("cluster", "sync-time"), {}, retry=False).body
     moved = age(int(result["moved_s"]))
     output.emit(result, text=lambda: output.line(f"state time moved forward by {moved}"))
 
 
-@click.command("remove", help="Remove a member, by name or id; its node stops itself.")
+@click.command("remove", help="Remove a member by name or id. The removed node shuts down.")
 @name_argument("member", "member", metavar="NODE|MEMBER-ID")
 @click.option(
     "--revoke",
     is_flag=True,
-    help="It is in other hands: refuse every certificate that it had, also with an empty folder.",
+    help="Revoke all certificates of a compromised node, so that it cannot rejoin even with an "
+    "empty data directory.",
 )
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @connection.online
 def remove(addr: str | None, member: str, *, revoke: bool, yes: bool) -> None:
     output.confirm(f"remove member {member}?", yes=yes)
     path = with_query(path_of("cluster", "members", member), {"revoke": revoke or None})
     with connection.connect(addr) as client:
-        done = client.write("DELETE", path, retry=False).body
-    output.emit(done, text=lambda: output.line(f"member {member}: removed"))
+        result = client.write("DELETE", path, retry=False).body
+    output.emit(result, text=lambda: output.line(f"member {member}: removed"))
 
 
 @click.command(
-    "join", help="Let this machine's node join a cluster. Its data folder must be empty."
+    "join",
+    help="Join the local node to an existing cluster. HOST:PORT is the Raft address of a member. "
+    "The local data directory must be empty.",
 )
 @click.argument("address", metavar="HOST:PORT")
 @output.output_option
 def join(address: str) -> None:
-    """ADDRESS is the Raft address of a member. A node that does not run joins at its next start."""
+    """Join the cluster of the member at `address`. A stopped node joins when it starts."""
     try:
         with connection.connect_here() as client:
             client.write("POST", path_of("cluster", "join"), {"address": address}, retry=False)
-        text = f"joining the cluster of {address}"
+        text = f"joining the cluster at {address}"
     except Unreachable:
         from heroctl_core.node import offline
 
         offline.join(local.resolve(None).stopped(), address)
-        text = f"the node joins the cluster of {address} when it is started: heroctl server"
+        text = f"the node will join the cluster at {address} when you start it: heroctl server"
     output.emit({"joining": address}, text=lambda: output.line(text))
 
 
-@click.command("bootstrap", help="Make a new cluster of this machine's node alone.")
+@click.command(
+    "bootstrap",
+    help="Create a new cluster with only the local node. The data directory must be empty. Start "
+    "the server afterward.",
+)
 @click.option(
     "--config",
     "config_file",
     type=click.Path(path_type=Path),
-    help="The node's server.yaml (HEROCTL_CONFIG).",
+    help="Path to the node's server.yaml (HEROCTL_CONFIG).",
 )
 @output.output_option
 def bootstrap(config_file: Path | None) -> None:
-    """Its data folder has to be empty, and the node is started afterwards."""
+    """Initialize an empty data directory as a single-node cluster."""
     from heroctl_core.node import first_start, offline
 
     machine = local.resolve(None, config_file=config_file)
-    offline.bootstrap(here := machine.stopped())
+    offline.bootstrap(stopped := machine.stopped())
     if machine.config and (warning := first_start.old_backups(machine.config, is_running=False)):
         output.warn(warning)
-    text = f"cluster {here.cluster_name} is made of node {here.node_name}: start its server"
+    text = (
+        f"created cluster {stopped.cluster_name} with node {stopped.node_name}: now start its "
+        "server"
+    )
     output.emit(
-        {"cluster": here.cluster_name, "node": here.node_name}, text=lambda: output.line(text)
+        {"cluster": stopped.cluster_name, "node": stopped.node_name}, text=lambda: output.line(text)
     )
 
 
 @click.command(
     "resume",
-    help="Let a restored cluster go on. It looks again whether it is contested; one that is not, "
-    "but was restored with --paused, does its backups and the like from now on.",
+    help="Resume a paused or contested cluster after a restore. This checks again for a "
+    "split-brain conflict. If there is none, a cluster restored with --paused starts its backups "
+    "and other background work.",
 )
 @click.option(
     "--others-destroyed",
     is_flag=True,
-    help="The nodes of the generation before the restore will never come back.",
+    help="Declare that the nodes of the generation before the restore are permanently gone.",
 )
 @connection.online
-def _resume(addr: str | None, *, others_destroyed: bool) -> None:
+def _resume_cluster(addr: str | None, *, others_destroyed: bool) -> None:
     with connection.connect(addr) as client:
         body = {"others_destroyed": others_destroyed}
         status = client.write("POST", path_of("cluster", "resume"), body, retry=False).body
-    how = "PAUSED" if status["is_paused"] else status["fencing"]
-    text = f"node {status['node']}, generation {status['generation']}: {how}"
+    state = "PAUSED" if status["is_paused"] else status["fencing"]
+    text = f"node {status['node']}, generation {status['generation']}: {state}"
     output.emit(status, text=lambda: output.line(text))
 
 
 @click.command(
-    "yield", help="Give this node's restore up. It joins that of NODE: a name or a restore id."
+    "yield",
+    help="Abandon this node's restore and join another generation. NODE is the name of a node in "
+    "that generation, or its restore id.",
 )
 @click.argument("node")
-@click.option("--yes", is_flag=True, help="Do not ask; needs --confirm-cluster.")
-@click.option("--confirm-cluster", metavar="NAME", help="The cluster's name, as typed by you.")
+@click.option(
+    "--yes", is_flag=True, help="Do not ask for confirmation. Requires --confirm-cluster."
+)
+@click.option("--confirm-cluster", metavar="NAME", help="Confirm by giving the cluster's name.")
 @connection.online
-def _yield(addr: str | None, node: str, confirm_cluster: str | None, *, yes: bool) -> None:
+def _yield_generation(
+    addr: str | None, node: str, confirm_cluster: str | None, *, yes: bool
+) -> None:
     with connection.connect(addr) as client:
         status = client.get(path_of("status")).body
-        _refuse_own(status, node)
+        _reject_same_generation(status, node)
         cluster, number = status["cluster"], status["generation"]
         question = (
             f"this puts generation {number} of node {status['node']} into quarantine: type the "
             f"cluster's name ({cluster}) to yield"
         )
-        typed = typed_name(question, cluster, yes=yes, given=confirm_cluster)
-        body = {"to": node, "confirm_cluster": typed}
-        done = client.write("POST", path_of("cluster", "yield"), body, retry=False).body
-    output.emit(done, text=lambda: output.line(done["done"]))
+        entered = typed_name(question, cluster, yes=yes, confirm_cluster=confirm_cluster)
+        body = {"to": node, "confirm_cluster": entered}
+        result = client.write("POST", path_of("cluster", "yield"), body, retry=False).body
+    output.emit(result, text=lambda: output.line(result["done"]))
 
 
-def _refuse_own(status: dict[str, Any], node: str) -> None:
-    """RecoveryError, before anything is asked, for a member that this node is connected to."""
+def _reject_same_generation(status: dict[str, Any], node: str) -> None:
+    """Raise RecoveryError if `node` is a connected member of this node's generation."""
     for member in status["members"]:
         if member["is_connected"] and node in (member["name"], member["member_id"]):
             raise RecoveryError(
-                f"{node} is in this generation: nothing to give up",
-                hint="a node of another generation is named by the warnings of: heroctl status",
+                f"{node} is in the same generation as this node: there is nothing to yield to",
+                hint="to find the nodes of other generations, see the warnings of: heroctl status",
             )
 
 
 command = click.Group(
     "cluster",
-    help="The members of the cluster.",
-    commands=[bootstrap, join, members, remove, sync_time, transfer_leader, _resume, _yield],
+    help="Manage cluster membership and leadership.",
+    commands=[
+        bootstrap,
+        join,
+        members,
+        remove,
+        sync_time,
+        transfer_leader,
+        _resume_cluster,
+        _yield_generation,
+    ],
 )

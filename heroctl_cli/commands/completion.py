@@ -1,4 +1,4 @@
-"""`heroctl completion`: the script that lets a shell complete commands, options and names."""
+"""`heroctl completion`: print a shell script that completes commands, options and names."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from ..terminal import output
 _SHELLS: Final = {"bash": BashComplete, "zsh": ZshComplete, "fish": FishComplete}
 
 
-@click.command("completion", help="Print the script that lets a shell complete heroctl's words.")
+@click.command("completion", help="Print a shell completion script.")
 @click.argument("shell", type=click.Choice(list(_SHELLS)))
 @click.pass_context
-def command(call: click.Context, shell: str) -> None:
-    script = _SHELLS[shell](call.find_root().command, {}, "heroctl", "_HEROCTL_COMPLETE")
+def command(context: click.Context, shell: str) -> None:
+    script = _SHELLS[shell](context.find_root().command, {}, "heroctl", "_HEROCTL_COMPLETE")
     output.line(script.source())

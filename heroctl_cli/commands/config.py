@@ -1,4 +1,4 @@
-"""`heroctl config`: checks and shows server.yaml."""
+"""`heroctl config`: validate and show server.yaml."""
 
 from __future__ import annotations
 
@@ -33,16 +33,18 @@ config_option = click.option(
     envvar="HEROCTL_CONFIG",
     default=DEFAULT_CONFIG_FILE,
     show_default=True,
-    help="The node's server.yaml (HEROCTL_CONFIG).",
+    help="Path to the node's server.yaml (HEROCTL_CONFIG).",
 )
 
 
 @click.command(
-    "check", help="Every mistake in the file, with its place. Reads its key and TLS files."
+    "check",
+    help="Validate server.yaml and report each error with its location. Also reads the key and TLS "
+    "files that it refers to.",
 )
 @config_option
 @output.output_option
-def _check(path: Path) -> None:
+def _check_config(path: Path) -> None:
     loaded = load_with_origins(path)
     for warning in loaded.warnings:
         output.warn(warning)
@@ -55,28 +57,35 @@ def _check(path: Path) -> None:
     for warning in expiring:
         output.warn(warning)
     result: dict[str, Any] = {"file": os.fspath(path), "warnings": [*loaded.warnings, *expiring]}
-    told = [f"{path}: ok"]
+    lines = [f"{path}: ok"]
     if config.backup.enabled:
         schedule = Schedule(config.backup.schedule, config.backup.timezone)
-        following = [rfc3339(t) for t in islice(schedule.after(SystemClock().time_ms()), 5)]
-        result["backups"] = {"words": schedule.words(), "next_at": following}
+        next_runs = [rfc3339(t) for t in islice(schedule.after(SystemClock().time_ms()), 5)]
+        result["backups"] = {"words": schedule.words(), "next_at": next_runs}
         jitter_s = config.backup.jitter_s
-        late = f", each up to {age(jitter_s)} later" if jitter_s else ""  # the cluster's id decides
-        told.append(f"backups {schedule.words()}, next {', '.join(following)}{late}")
+        # The exact delay depends on the cluster id.
+        jitter_note = f", each up to {age(jitter_s)} later" if jitter_s else ""
+        lines.append(f"backups {schedule.words()}, next {', '.join(next_runs)}{jitter_note}")
     else:
         output.say("automatic backups are off: backup.enabled is not true")
-    output.emit(result, text=lambda: output.line("\n".join(told)))
+    output.emit(result, text=lambda: output.line("\n".join(lines)))
 
 
-@click.command("show", help="What the node would use, defaults included; secrets are hidden.")
+@click.command(
+    "show", help="Show the effective configuration, including defaults. Secrets are hidden."
+)
 @config_option
-@click.option("--origin", is_flag=True, help="Say for each value where it comes from.")
+@click.option("--origin", is_flag=True, help="Show where each value comes from.")
 @output.output_option
 @click.pass_context
-def _show(context: click.Context, path: Path, *, origin: bool) -> None:
+def _show_config(context: click.Context, path: Path, *, origin: bool) -> None:
     loaded = load_with_origins(path)
     if origin:
-        rows = [_config_file(context, path), *_variables(), *_origins(loaded)]
+        rows = [
+            _describe_config_path(context, path),
+            *_list_environment_variables(),
+            *_list_value_origins(loaded),
+        ]
         output.emit(
             [dict(zip(("key", "value", "origin"), row, strict=True)) for row in rows],
             text=lambda: output.table(["KEY", "VALUE", "ORIGIN"], rows),
@@ -85,7 +94,7 @@ def _show(context: click.Context, path: Path, *, origin: bool) -> None:
         output.emit(tree(loaded.config))
 
 
-def _config_file(context: click.Context, path: Path) -> tuple[str, Any, str]:
+def _describe_config_path(context: click.Context, path: Path) -> tuple[str, Any, str]:
     source = context.get_parameter_source("path")
     origins = {
         ParameterSource.COMMANDLINE: "flag",
@@ -94,25 +103,27 @@ def _config_file(context: click.Context, path: Path) -> tuple[str, Any, str]:
     return "--config", str(path), origins.get(source, "default") if source else "default"
 
 
-def _variables() -> Iterator[tuple[str, Any, str]]:
-    """What the environment tells every command, before any file."""
+def _list_environment_variables() -> Iterator[tuple[str, Any, str]]:
+    """Yield a row for each HEROCTL_* environment variable, with secrets hidden."""
     for name, value in sorted(os.environ.items()):
         if name.startswith("HEROCTL_") and name != "HEROCTL_CONFIG":
             yield name, HIDDEN if name == "HEROCTL_TOKEN" else redact(value), "environment"
 
 
-def _origins(loaded: Loaded) -> Iterator[tuple[str, Any, str]]:
-    """Key, value and origin of every leaf."""
+def _list_value_origins(loaded: Loaded) -> Iterator[tuple[str, Any, str]]:
+    """Yield the key, value and origin of every configuration value."""
     for key, value in leaves(loaded.config):
-        given = loaded.origins.get(key) or loaded.origins.get(key.replace("[0]", ""))
-        yield key, shown(value), given or "default"
+        origin = loaded.origins.get(key) or loaded.origins.get(key.replace("[0]", ""))
+        yield key, shown(value), origin or "default"
 
 
-@click.command("schema", help="A JSON Schema of server.yaml, for editors and programs.")
-def _schema() -> None:
+@click.command("schema", help="Print the JSON Schema of server.yaml.")
+def _print_schema() -> None:
     click.echo(json.dumps(json_schema(), indent=2))
 
 
 command = click.Group(
-    "config", help="Check and show server.yaml.", commands=[_check, _schema, _show]
+    "config",
+    help="Validate and show the server configuration (server.yaml).",
+    commands=[_check_config, _print_schema, _show_config],
 )

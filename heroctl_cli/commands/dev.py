@@ -1,4 +1,4 @@
-"""`heroctl dev`: several real nodes on this machine, with a key and a token, to play with."""
+"""`heroctl dev`: run a local development cluster with a backup key, TLS and a token."""
 
 from __future__ import annotations
 
@@ -23,28 +23,30 @@ from heroctl_core.errors import Busy, Unreachable
 from ..console import web
 from ..terminal import output, signals
 
-_ENVIRONMENT = "env"  # a shell reads this file to talk to the nodes
-_BACKUPS = "backups"  # the destination that all nodes share
+_ENV_FILE_NAME = "env"  # A shell sources this file to connect to the nodes.
+_BACKUP_DIR_NAME = "backups"  # The backup destination that all nodes share.
 _PORTS = (7100, 7101, 7200, 7201, 7300, 7301, 7400, 7401, 7500, 7501)
 
 
-def _default_folder() -> Path:
+def _get_default_directory() -> Path:
     state = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state"
     return Path(state) / "heroctl" / "dev"
 
 
-@click.command("dev", help="Run several real nodes on this machine until Ctrl-C, to play with.")
-@click.option("--nodes", type=click.IntRange(1, 5), default=3, show_default=True, help="How many.")
+@click.command("dev", help="Run a local cluster for development until Ctrl-C is pressed.")
+@click.option(
+    "--nodes", type=click.IntRange(1, 5), default=3, show_default=True, help="Number of nodes."
+)
 @click.option(
     "--data-dir",
     type=click.Path(path_type=Path),
-    default=_default_folder,
+    default=_get_default_directory,
     show_default="~/.local/state/heroctl/dev",
-    help="Keeps server.yaml, keys and data; used again the next time.",
+    help="Directory for configuration, keys and data. It is reused on the next run.",
 )
 def command(nodes: int, data_dir: Path) -> None:
-    came = signals.queue_of(signal.SIGTERM, signal.SIGINT)
-    backups = data_dir.resolve() / _BACKUPS
+    signal_queue = signals.queue_of(signal.SIGTERM, signal.SIGINT)
+    backups = data_dir.resolve() / _BACKUP_DIR_NAME
     # An existing server.yaml may have been edited, so only a new cluster gets the backup block.
     is_new = not any(data_dir.glob("*/server.yaml"))
     blocks = {"backup": _build_backup_block(backups)} if is_new else None
@@ -54,14 +56,14 @@ def command(nodes: int, data_dir: Path) -> None:
         if is_new:
             with faults(backups):
                 backups.mkdir(mode=0o700, exist_ok=True)
-        _check_free(cluster)
+        _check_not_running(cluster)
         output.say(f"starting {counted(nodes, 'node')} in {cluster.folder}")
         cluster.start(bootstrap=nodes == 1)
         cluster.wait_ready()
         cluster.make_token()
-        with web.serve_console(partial(_connect, cluster)) as link:
-            _tell(cluster, link)
-            _watch(cluster, came)
+        with web.serve_console(partial(_connect_to_cluster, cluster)) as link:
+            _print_instructions(cluster, link)
+            _monitor_nodes(cluster, signal_queue)
         output.say("stopping")
 
 
@@ -70,57 +72,62 @@ def _build_backup_block(directory: Path) -> dict[str, object]:
     return {"enabled": True, "continuous": {"every_s": 1}, "storage": storage}
 
 
-def _connect(cluster: LocalCluster) -> Client:
-    """A client of whichever node answers, with every right."""
+def _connect_to_cluster(cluster: LocalCluster) -> Client:
+    """Return a client with all permissions for the first reachable node."""
     addresses = [f"https://{node.api}" for node in cluster.nodes.values()]
     tls = ClientTls(cluster.tls_dir / CA_CERTIFICATE)
     return first_reachable(addresses, token=read_secret(cluster.token_file), tls=tls)
 
 
-def _check_free(cluster: LocalCluster) -> None:
-    """Busy while the nodes of this folder run already."""
+def _check_not_running(cluster: LocalCluster) -> None:
+    """Raise Busy if a node in this directory is already running."""
     for name in cluster.nodes:
         try:
             cluster.status(name)
         except Unreachable:
             continue
         raise Busy(
-            f"{name} in {cluster.folder} runs already",
-            hint="choose another --data-dir, or talk to it: "
-            f". {in_command(cluster.folder / _ENVIRONMENT)}",
+            f"{name} in {cluster.folder} is already running",
+            hint="choose another --data-dir, or connect to it: "
+            f". {in_command(cluster.folder / _ENV_FILE_NAME)}",
         )
 
 
-def _watch(cluster: LocalCluster, came: SimpleQueue[int]) -> None:
-    """Until a signal comes. A node that ends is told, not started again: it may have been killed to
-    see what the others do."""
-    told: set[str] = set()
-    while signals.next_of(came, 0.5) is None:
+def _monitor_nodes(cluster: LocalCluster, signal_queue: SimpleQueue[int]) -> None:
+    """Report nodes that exit, until a signal arrives.
+
+    Nodes are not restarted, because the user may have killed one to see how the others react.
+    """
+    reported: set[str] = set()
+    while signals.next_of(signal_queue, 0.5) is None:
         for node in cluster.nodes.values():
-            if node.is_running or node.name in told or node.process is None:
+            if node.is_running or node.name in reported or node.process is None:
                 continue
-            told.add(node.name)
-            output.warn(f"{node.name} ended with code {node.process.returncode}")
+            reported.add(node.name)
+            output.warn(f"{node.name} exited with code {node.process.returncode}")
             config = in_command(node.config_file)
             output.say(f"start it again with: heroctl server --config {config}")
 
 
-def _tell(cluster: LocalCluster, link: str) -> None:
+def _print_instructions(cluster: LocalCluster, link: str) -> None:
     for node in cluster.nodes.values():
         click.echo(f"{node.name}  api {node.api}  raft {node.raft}")
     click.echo(f"server.yaml, logs, keys and data are in {cluster.folder}")
-    if (cluster.folder / _BACKUPS).is_dir():
-        click.echo(f"snapshots and continuous backup go to {cluster.folder / _BACKUPS}")
-    click.echo(f"to see what they have, open {link}")
-    click.echo("to talk to them, in another terminal:")
-    click.echo(f"  . {in_command(_environment(cluster))}")
+    if (cluster.folder / _BACKUP_DIR_NAME).is_dir():
+        click.echo(f"snapshots and continuous backup go to {cluster.folder / _BACKUP_DIR_NAME}")
+    click.echo(f"web console: {link}")
+    click.echo("to use the cluster, run in another terminal:")
+    click.echo(f"  . {in_command(_write_env_file(cluster))}")
     click.echo("  heroctl status")
-    output.say("Ctrl-C stops them")
+    output.say("press Ctrl-C to stop the cluster")
 
 
-def _environment(cluster: LocalCluster) -> Path:
-    """A file for shells: every node, for a restore the folder of the first, and this program where
-    it is in an environment of its own."""
+def _write_env_file(cluster: LocalCluster) -> Path:
+    """Write a shell file that points heroctl at the cluster, and return its path.
+
+    It lists all node addresses, selects the first node's configuration for restores, and adds the
+    virtual environment to PATH if there is one.
+    """
     nodes = list(cluster.nodes.values())
     values = {
         "HEROCTL_ADDR": ",".join(f"https://{node.api}" for node in nodes),
@@ -131,6 +138,6 @@ def _environment(cluster: LocalCluster) -> Path:
     lines = [f"export {name}={in_command(str(value))}\n" for name, value in values.items()]
     if sys.prefix != sys.base_prefix:
         lines.append(f'export PATH={in_command(Path(sys.prefix, "bin"))}:"$PATH"\n')
-    path = cluster.folder / _ENVIRONMENT
+    path = cluster.folder / _ENV_FILE_NAME
     write_atomic(path, "".join(lines).encode())
     return path

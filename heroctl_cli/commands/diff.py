@@ -1,4 +1,4 @@
-"""`heroctl snapshot diff`: what differs between two archives, or an archive and the cluster."""
+"""`heroctl snapshot diff`: compare two archives, or an archive and the live cluster."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ if TYPE_CHECKING:
     from heroctl_core.snapshot.diff import Change, Side
 
 _LIVE: Final = "live"
-_COUNTED: Final = "metrics"
+_COUNT_ONLY_KIND: Final = "metrics"
 
 
 @click.command(
     "diff",
-    help="What B has that A has not, and the other way round. Each is a file, or `live` for the "
-    "cluster as it is. --latest, --at and --before stand in the place of A.",
+    help="Show the differences between two states. A and B are each an archive, or `live` for the "
+    "cluster's current state. --latest, --at or --before can replace A.",
 )
 @click.argument("before", type=stored_names.File(), metavar="A", required=False)
 @click.argument("after", type=stored_names.File(), metavar="B", required=False)
@@ -47,21 +47,21 @@ def diff(
     *,
     unencrypted: bool,
 ) -> None:
-    from heroctl_core.recovery.content import side_of  # loads half of the library
-    from heroctl_core.snapshot.diff import diff as differing
+    from heroctl_core.recovery.content import side_of  # This import is slow.
+    from heroctl_core.snapshot.diff import diff as compare_states
 
-    here = local.resolve(data_dir, key_files)
-    keys = here.keys()
+    machine = local.resolve(data_dir, key_files)
+    keys = machine.keys()
     before, after = states.shifted(moment, before, after)
     with ExitStack() as stack:
 
-        def side(name: str | None) -> Side:
+        def open_side(name: str | None) -> Side:
             if name == _LIVE:
-                folder = stack.enter_context(TemporaryDirectory(prefix="heroctl-"))
-                name = str(Path(folder, _LIVE))
+                directory = stack.enter_context(TemporaryDirectory(prefix="heroctl-"))
+                name = str(Path(directory, _LIVE))
                 saves.save(addr, name, data_dir, key_files)
             if name is None:
-                chosen = stack.enter_context(states.as_file(None, moment, here, addr, data_dir))
+                chosen = stack.enter_context(states.as_file(None, moment, machine, addr, data_dir))
             else:
                 chosen = states.Chosen(name, stack.enter_context(archives.as_file(name)))
             opened = open_archive(
@@ -69,22 +69,23 @@ def diff(
             )
             return side_of(stack.enter_context(opened), keys)
 
-        changes = list(differing(side(before), side(after)))
-    shown = sorted(
-        (change for change in changes if change.kind != _COUNTED), key=lambda c: (c.kind, c.name)
+        changes = list(compare_states(open_side(before), open_side(after)))
+    listed_changes = sorted(
+        (change for change in changes if change.kind != _COUNT_ONLY_KIND),
+        key=lambda c: (c.kind, c.name),
     )
-    counts = _by_kind(changes)
-    found = {
+    counts = _count_changes_by_kind(changes)
+    result = {
         "before": before or str(moment),
         "after": after,
         "counts": counts,
-        "changes": [change.to_json() for change in shown],
+        "changes": [change.to_json() for change in listed_changes],
     }
-    output.emit(found, text=lambda: _tell(shown, counts))
+    output.emit(result, text=lambda: _print_differences(listed_changes, counts))
 
 
-def _by_kind(changes: list[Change]) -> dict[str, dict[str, int]]:
-    """Kind → how many were added, removed and changed; only kinds that differ."""
+def _count_changes_by_kind(changes: list[Change]) -> dict[str, dict[str, int]]:
+    """Count the added, removed and changed objects of each kind that has differences."""
     counts = Counter((change.kind, change.action) for change in changes)
     return {
         kind: {action: counts[kind, action] for action in ("added", "removed", "changed")}
@@ -92,7 +93,7 @@ def _by_kind(changes: list[Change]) -> dict[str, dict[str, int]]:
     }
 
 
-def _tell(changes: list[Change], counts: dict[str, dict[str, int]]) -> None:
+def _print_differences(changes: list[Change], counts: dict[str, dict[str, int]]) -> None:
     for change in changes:
         output.line(f"{change.action:<7} {change.kind} {change.name}")
         if change.problem is not None:
@@ -100,7 +101,7 @@ def _tell(changes: list[Change], counts: dict[str, dict[str, int]]) -> None:
         for field in change.fields.items():
             output.line(f"        {changed(*field)}")
     for kind, numbers in counts.items():
-        told = (f"{number} {action}" for action, number in numbers.items() if number)
-        output.line(f"{kind}: {', '.join(told)}")
+        phrases = (f"{number} {action}" for action, number in numbers.items() if number)
+        output.line(f"{kind}: {', '.join(phrases)}")
     if not counts:
         output.line("no differences")

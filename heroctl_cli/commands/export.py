@@ -18,7 +18,7 @@ from ..cluster import connection, local
 from ..terminal import output, progress
 
 
-@click.command("export", help="Write a stored past state to the archive FILE.")
+@click.command("export", help="Export a point in time from the backups to FILE.")
 @click.argument("file", type=click.Path(allow_dash=True))
 @states.options
 @click.option("--overwrite", is_flag=True, help="Replace an existing file.")
@@ -34,21 +34,22 @@ def export(
     overwrite: bool,
 ) -> None:
     from heroctl_core.backup.timelines import format_timeline_id
-    from heroctl_core.recovery.downloads import copy_archive  # loads half of the library
+    from heroctl_core.recovery.downloads import copy_archive  # This import is slow.
 
     if [moment.latest, moment.at is not None, moment.before is not None].count(True) != 1:
         raise UsageError(
-            "which state?", hint="give one of --latest, --at TIME and --before REVISION"
+            "no single state was selected for export",
+            hint="give one of --latest, --at TIME or --before REVISION",
         )
     if file == "-":
         raise UsageError("export does not write to stdout", hint="give the name of a file")
     archives.refuse_data_folder(file)
-    here = states.resolve_reader(addr, key_files)
-    request = states.build_request(moment, here)
+    machine = states.resolve_reader(addr, key_files)
+    request = states.build_request(moment, machine)
     connect = partial(connection.connect, addr, timeout_s=TRANSFER_TIMEOUT_S)
     with (
         AtomicFile(file, overwrite=overwrite) as target,
-        states.choose(request, here, connect) as chosen,
+        states.choose(request, machine, connect) as chosen,
     ):
         written = copy_archive(chosen.path, target)
     header = written.manifest.header

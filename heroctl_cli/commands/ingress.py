@@ -1,4 +1,4 @@
-"""`heroctl ingress`: routes from the outside to jobs."""
+"""`heroctl ingress`: manage the routes that map external hosts and paths to jobs."""
 
 from __future__ import annotations
 
@@ -6,6 +6,6 @@ from ..resource import group
 
 command = group(
     "ingress",
-    "Routes from the outside to jobs.",
+    "Manage ingress routes, which map hosts and paths to jobs.",
     {"HOST": "host", "PATH": "path", "JOB": "job", "PORT": "port", "TLS": "tls"},
 )

@@ -1,4 +1,4 @@
-"""`heroctl job`: declared jobs."""
+"""`heroctl job`: manage job definitions."""
 
 from __future__ import annotations
 
@@ -13,21 +13,23 @@ from ..resource import group
 from ..terminal import output
 
 
-@click.command("status", help="Write what was observed of a job: a map of whatever you like.")
+@click.command(
+    "status", help="Set a job's observed status. The status is a mapping with arbitrary keys."
+)
 @name_argument("job")
 @reading.source_option(metavar="FILE|-")
 @connection.online
-def _status(addr: str | None, name: str, sources: tuple[str, ...]) -> None:
+def _set_job_status(addr: str | None, name: str, sources: tuple[str, ...]) -> None:
     status = reading.read_map(sources)
     with connection.connect(addr) as client:
-        answer = client.write("PUT", path_of("job-status", name), {"status": status}).body
-    result = {"kind": "job", "name": name, **answer}
+        response = client.write("PUT", path_of("job-status", name), {"status": status}).body
+    result = {"kind": "job", "name": name, **response}
     output.emit(result, text=lambda: output.line(f"job {name}: status written"))
 
 
 command = group(
     "job",
-    "Declared jobs: what should run.",
+    "Manage job definitions, which describe what should run.",
     {
         "IMAGE": "spec.image",
         "REPLICAS": "spec.replicas",
@@ -35,4 +37,4 @@ command = group(
         "STATUS": "meta.status",
     },
 )
-command.add_command(_status)
+command.add_command(_set_job_status)

@@ -1,8 +1,9 @@
-"""`heroctl key`: the keys that encrypt snapshots, and the change of the key that seals secrets.
+"""`heroctl key`: manage backup keys and rotate the key that encrypts secrets.
 
-A node warns of its backup key until somebody shows a copy (`heroctl key confirm`). No machine of
-the cluster can see whether the key also lies in a vault, and a line in server.yaml would be written
-once and stay true for ever. It proves that the copy can be read, not that it is still there.
+A node warns about its backup key until an operator presents a copy (`heroctl key confirm`). The
+cluster cannot see whether the key is also in a vault, and a flag in server.yaml would be set once
+and never checked again. A confirmation proves that the copy was readable at that time, not that it
+still exists.
 """
 
 from __future__ import annotations
@@ -26,65 +27,83 @@ from ..terminal import output
 _POLL_S: Final = 0.5
 
 
-@click.command("generate", help="Make a new key in FILE (mode 600); an existing file is kept.")
+@click.command(
+    "generate",
+    help="Generate a backup key in FILE. The file gets mode 600, and an existing file is never "
+    "overwritten.",
+)
 @click.argument("file", type=click.Path(path_type=Path))
 @output.output_option
-def _generate(file: Path) -> None:
+def _generate_key(file: Path) -> None:
     if str(file) == "-":
-        raise UsageError("a key is not written to stdout", hint="give the name of a new file")
+        raise UsageError("a key cannot be written to stdout", hint="give the name of a new file")
     generate_key_file(file)
     key_id = load_key_file(file).key_id
-    output.say("keep a copy outside the cluster: without this key a snapshot is garbage")
+    output.say("keep a copy outside the cluster: snapshots cannot be restored without this key")
     output.emit(
         {"file": str(file), "key_id": key_id}, text=lambda: click.echo(f"{file}: key {key_id}")
     )
 
 
-def _read(file: str) -> BackupKey:
-    """The key in a file; - is what somebody types who has it on paper, or stdin."""
+def _read_key(file: str) -> BackupKey:
+    """Read a backup key from `file`, or from stdin or a prompt if `file` is `-`."""
     if file != "-":
         try:
             return load_key_file(file)
         except NoKey as error:
             if Path(file).exists():
                 raise
-            raise NoKey(error.message, hint="name the file that has it, or type it: -") from error
+            raise NoKey(
+                error.message, hint="give the path of the key file, or - to type the key"
+            ) from error
     if not sys.stdin.isatty():
         return parse_key(sys.stdin.buffer.read(limits.KEY_FILE_BYTES), "stdin")
-    typed = output.answer(lambda: click.prompt("the key", hide_input=True, err=True))
-    return parse_key(str(typed).encode(), "you typed")
+    entered = output.answer(lambda: click.prompt("backup key", hide_input=True, err=True))
+    return parse_key(str(entered).encode(), "you typed")
 
 
 @click.command(
-    "id", help="The id of the key in FILE, as archives show it. With - it asks for the key."
+    "id",
+    help="Print the id of the key in FILE, as shown in archives. Use - to type the key or read it "
+    "from stdin.",
 )
 @click.argument("file", type=click.Path(allow_dash=True))
 @output.output_option
-def _id(file: str) -> None:
-    key_id = _read(file).key_id
+def _print_key_id(file: str) -> None:
+    key_id = _read_key(file).key_id
     output.emit({"file": file, "key_id": key_id}, text=lambda: click.echo(key_id))
 
 
-@click.command("confirm", help="Show that a copy of the backup key is outside the cluster.")
+@click.command(
+    "confirm",
+    help="Confirm that you have an external copy of the backup key. COPY is the file that holds "
+    "it; omit it to type the key. Only the key's id is sent.",
+)
 @click.argument("copy", type=click.Path(allow_dash=True), default="-")
 @connection.online
-def _confirm(addr: str | None, copy: str) -> None:
-    """Only the id of the key is sent."""
-    key = _read(copy)
-    own = [path for path in local.resolve(None).key_files if path.exists()]
-    if copy != "-" and any(path.samefile(copy) for path in own):
-        raise UsageError(f"{copy} is the node's own key file", hint="give the copy, or type it")
+def _confirm_key_copy(addr: str | None, copy: str) -> None:
+    """Record that an external copy of the backup key exists, sending only the key's id."""
+    key = _read_key(copy)
+    node_key_files = [path for path in local.resolve(None).key_files if path.exists()]
+    if copy != "-" and any(path.samefile(copy) for path in node_key_files):
+        raise UsageError(
+            f"{copy} is the node's own key file", hint="give the external copy, or type the key"
+        )
     with connection.connect(addr) as client:
         client.write("POST", path_of("backup", "key-copies"), {"key_id": key.key_id})
     output.emit(
-        {"key_id": key.key_id}, text=lambda: output.line(f"{key.key_id}: this is the backup key")
+        {"key_id": key.key_id},
+        text=lambda: output.line(f"{key.key_id}: confirmed as a copy of the backup key"),
     )
 
 
-@click.command("recipient", help="The public half of the key in FILE: it can only encrypt.")
+@click.command(
+    "recipient",
+    help="Print the public key for the key in FILE. It can encrypt backups, but not decrypt them.",
+)
 @click.argument("file", type=click.Path(path_type=Path))
 @output.output_option
-def _recipient(file: Path) -> None:
+def _print_recipient(file: Path) -> None:
     key = load_key_file(file)
     public = str(key.recipient)
     output.emit(
@@ -93,33 +112,44 @@ def _recipient(file: Path) -> None:
     )
 
 
-def _told(progress: dict[str, Any]) -> str:
+def _describe_rotation_progress(progress: dict[str, Any]) -> str:
     if progress["left"]:
-        return f"{progress['left']} of {progress['secrets']} secrets have the old key"
-    return "every secret has the new key; the old one goes as soon as no write can need it"
+        return f"{progress['left']} of {progress['secrets']} secrets still use the old key"
+    return "all secrets use the new key; the old key is removed once no pending write can need it"
 
 
-@click.command("rotate", help="Seal every secret by a new key; ends when the old key is gone.")
+@click.command(
+    "rotate",
+    help="Re-encrypt all secrets with a new key. Waits until the old key has been removed.",
+)
 @connection.online
-def _rotate(addr: str | None) -> None:
+def _rotate_secrets_key(addr: str | None) -> None:
     with connection.connect(addr) as client:
         progress = client.write("POST", path_of("keyring", "rotate"), {}).body
-        output.say("the leader does the work, also when this command is stopped")
-        told = None
+        output.say("the leader continues the rotation even if this command is interrupted")
+        last_remaining = None
         while not progress["done"]:
-            if progress["left"] != told:
-                told = progress["left"]
-                output.say(_told(progress))
+            if progress["left"] != last_remaining:
+                last_remaining = progress["left"]
+                output.say(_describe_rotation_progress(progress))
             time.sleep(_POLL_S)
             progress = client.get(path_of("keyring")).body
     output.emit(
         progress,
-        text=lambda: output.line(f"{counted(progress['secrets'], 'secret')} sealed by a new key"),
+        text=lambda: output.line(
+            f"{counted(progress['secrets'], 'secret')} re-encrypted with a new key"
+        ),
     )
 
 
 command = click.Group(
     "key",
-    help="Keys that encrypt snapshots, and the key that seals secrets.",
-    commands=[_generate, _id, _confirm, _recipient, _rotate],
+    help="Manage backup keys and rotate the key that encrypts secrets.",
+    commands=[
+        _generate_key,
+        _print_key_id,
+        _confirm_key_copy,
+        _print_recipient,
+        _rotate_secrets_key,
+    ],
 )

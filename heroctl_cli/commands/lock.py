@@ -1,4 +1,4 @@
-"""`heroctl lock`: a command that runs on one machine at a time; who holds locks."""
+"""`heroctl lock`: run a command under a distributed lock, and list or break locks."""
 
 from __future__ import annotations
 
@@ -22,30 +22,30 @@ from ..cluster.pages import pages
 from ..resource import watch
 from ..terminal import output, signals, under_lock
 
-_PASSED_ON: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_FORWARDED_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-class _Group(click.Group):
-    """`heroctl lock NAME -- COMMAND` beside the commands: what is none of them is a name."""
+class _LockCommandGroup(click.Group):
+    """A group that treats an unknown subcommand as NAME in `heroctl lock NAME -- COMMAND`."""
 
     def make_context(self, info_name: str | None, args: list[str], *more: Any, **extra: Any) -> Any:
-        """As click does it, or that of `_run`."""
-        is_own = not args or args[0] in (*self.commands, "-h", "--help")
-        make = super().make_context if is_own else _run.make_context
+        """Create the context for a subcommand, or for running a command under a lock."""
+        is_subcommand = not args or args[0] in (*self.commands, "-h", "--help")
+        make = super().make_context if is_subcommand else _run_with_lock.make_context
         return make(info_name, args, *more, **extra)
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
-        """Those of `_run` are for people; the commands have their own."""
-        return [each for each in super().get_params(ctx) if each not in self.params]
+        """Return the group's parameters, except those that exist only for its help text."""
+        return [param for param in super().get_params(ctx) if param not in self.params]
 
     def format_usage(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """The form that people need, and then the commands."""
+        """Write the usage of `lock NAME -- COMMAND`, followed by the subcommands."""
         formatter.write_usage(ctx.command_path, "NAME [OPTIONS] -- COMMAND...")
         formatter.write_usage(ctx.command_path, " | ".join(self.commands), prefix=" " * 7)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Those of the form above, too."""
-        _run.format_options(ctx, formatter)
+        """Write the options of `lock NAME -- COMMAND`, followed by the subcommands."""
+        _run_with_lock.format_options(ctx, formatter)
         self.format_commands(ctx, formatter)
 
 
@@ -54,18 +54,18 @@ class _Group(click.Group):
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @click.option(
     "--wait", type=click.FloatRange(min=0), metavar="SECONDS",
-    help="How long to wait for it; 0: not at all. Without it: as long as it takes.",
+    help="Maximum time to wait for the lock; 0 does not wait (default: no limit).",
 )  # fmt: skip
 @click.option(
     "--ttl", type=click.FloatRange(5, 120), default=15.0, metavar="SECONDS", show_default=True,
-    help="When this machine is gone, others have it after so long.",
+    help="Time after which the lock is released if this process stops renewing it.",
 )  # fmt: skip
 @click.option(
     "--conflict-exit-code", type=click.IntRange(0, 255), metavar="CODE", default=14,
-    show_default=True, help="The exit code when another one holds it.",
+    show_default=True, help="Exit code to use if another process holds the lock.",
 )  # fmt: skip
 @connection.online
-def _run(
+def _run_with_lock(
     addr: str | None,
     name: str,
     command: tuple[str, ...],
@@ -77,8 +77,8 @@ def _run(
     locks = RemoteLocks(client.calls, ttl / RENEWALS)
     session = Session(locks, connection.process_name())
     try:
-        with _taken(session, name, ttl, wait) as lock:
-            return _held(lock, command)
+        with _acquire_lock(session, name, ttl, wait) as lock:
+            return _run_child_process(lock, command)
     except CommandRejected as error:
         if error.reason == "conflict":
             error.exit_code = conflict_exit_code
@@ -89,8 +89,8 @@ def _run(
         client.close()
 
 
-def _taken(session: Session, name: str, ttl_s: float, wait_s: float | None) -> Lock:
-    """The lock; whoever has to wait hears for whom."""
+def _acquire_lock(session: Session, name: str, ttl_s: float, wait_s: float | None) -> Lock:
+    """Acquire the lock, printing the reason if the caller has to wait."""
     try:
         return session.take(name, ttl_s=ttl_s, wait_s=0)
     except (CommandRejected, NotApplied, OutcomeUnknown) as error:
@@ -101,63 +101,70 @@ def _taken(session: Session, name: str, ttl_s: float, wait_s: float | None) -> L
     return session.take(name, ttl_s=ttl_s, wait_s=wait_s)
 
 
-def _held(lock: Lock, command: Sequence[str]) -> int:
-    """The exit code of the command. On a terminal it stays in our process group, or it could not
-    read what people type."""
-    is_alone = not sys.stdin.isatty()
-    came = signals.queue_of(signal.SIGCHLD, *_PASSED_ON)
-    child = under_lock.begin(lock, command, is_alone=is_alone)
+def _run_child_process(lock: Lock, command: Sequence[str]) -> int:
+    """Run `command` under `lock`, forwarding signals, and return its exit code.
 
-    def send(number: int) -> None:
-        (os.killpg if is_alone else os.kill)(child.pid, number)
+    On a terminal, the command stays in our process group so that it can read input.
+    """
+    own_process_group = not sys.stdin.isatty()
+    signal_queue = signals.queue_of(signal.SIGCHLD, *_FORWARDED_SIGNALS)
+    child = under_lock.begin(lock, command, own_process_group=own_process_group)
 
-    def wait(seconds: float) -> None:
-        number = signals.next_of(came, seconds)
-        if number in _PASSED_ON and (is_alone or number != signal.SIGINT):
-            send(number)
+    def send_signal(number: int) -> None:
+        (os.killpg if own_process_group else os.kill)(child.pid, number)
 
-    return under_lock.code_of(child, lock, send, wait)
+    def wait_and_forward_signal(seconds: float) -> None:
+        number = signals.next_of(signal_queue, seconds)
+        if number in _FORWARDED_SIGNALS and (own_process_group or number != signal.SIGINT):
+            send_signal(number)
+
+    return under_lock.code_of(child, lock, send_signal, wait_and_forward_signal)
 
 
-@click.command("list", help="Who holds locks, and who waits for them.")
-@click.option("--prefix", default="", help="Only names that begin with this.")
+@click.command("list", help="List locks with their holders and waiters.")
+@click.option("--prefix", default="", help="List only names with this prefix.")
 @connection.online
-def _list(addr: str | None, prefix: str) -> None:
+def _list_locks(addr: str | None, prefix: str) -> None:
     columns = ["NAME", "HOLDER", "SINCE", "NOTE", "FENCE", "WAITING"]
 
-    def row(lock: dict[str, Any]) -> list[object]:
+    def build_row(lock: dict[str, Any]) -> list[object]:
         return [
             *(lock["name"], lock["holder"], lock["meta"]["created_at"], lock["note"]),
             *(lock["meta"]["revision"], "; ".join(lock["waiting"])),
         ]
 
     with connection.connect(addr) as client:
-        found = pages(client, "lock", prefix=prefix)
-        output.emit_pages(found, columns, row, none="no lock is held")
+        lock_pages = pages(client, "lock", prefix=prefix)
+        output.emit_pages(lock_pages, columns, build_row, empty_message="no lock is held")
 
 
-@click.command("break", help="Take a lock from its holder: it is free after its ttl.")
+@click.command(
+    "break", help="Revoke a lock from its holder. The lock is released when its TTL expires."
+)
 @name_argument("lock")
 @click.option(
-    "--now", is_flag=True, help="Free it at once: the holder is certainly gone, or both may work."
+    "--now",
+    is_flag=True,
+    help="Release the lock immediately. If the holder is still running, two processes may work at "
+    "the same time.",
 )
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @connection.online
-def _break(addr: str | None, name: str, *, now: bool, yes: bool) -> None:
-    output.confirm(f"take lock {name} from its holder?", yes=yes)
+def _break_lock(addr: str | None, name: str, *, now: bool, yes: bool) -> None:
+    output.confirm(f"revoke lock {name} from its holder?", yes=yes)
     with connection.connect(addr) as client:
-        place = with_query(path_of("locks", name), {"now": now or None})
-        answer = client.write("DELETE", place).body
-    word = "free" if now else "free after its ttl"
-    result = {"kind": "lock", "name": name, **answer}
-    output.emit(result, text=lambda: output.line(f"lock {name}: {word}"))
+        path = with_query(path_of("locks", name), {"now": now or None})
+        response = client.write("DELETE", path).body
+    outcome = "released" if now else "will be released when its TTL expires"
+    result = {"kind": "lock", "name": name, **response}
+    output.emit(result, text=lambda: output.line(f"lock {name}: {outcome}"))
 
 
-command = _Group(
+command = _LockCommandGroup(
     "lock",
-    help="Run a command while this machine, of all, holds a lock: HEROCTL_LOCK_FENCE in its "
-    "environment rises with each holder. It ends with the code of the command, and ends the "
-    "command when the lock cannot be renewed.",
-    commands=[_list, watch("lock"), _break],
-    params=_run.params,
+    help="Run COMMAND while holding the distributed lock NAME, and exit with its exit code. The "
+    "command is stopped if the lock cannot be renewed. HEROCTL_LOCK_FENCE in its environment is a "
+    "fencing token that increases with each new holder.",
+    commands=[_list_locks, watch("lock"), _break_lock],
+    params=_run_with_lock.params,
 )

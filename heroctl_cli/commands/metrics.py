@@ -1,4 +1,4 @@
-"""`heroctl metrics`: recent metric history, seven days of it."""
+"""`heroctl metrics`: query and write the last seven days of metric history."""
 
 from __future__ import annotations
 
@@ -26,66 +26,83 @@ from ..terminal import output
 
 _BARS: Final = "▁▂▃▄▅▆▇█"
 _GRAPH_WIDTH: Final = 48
-_LARGE: Final = 1e15
+_SCIENTIFIC_NOTATION_MIN: Final = 1e15
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-@click.command("list", help="All series with their newest values.")
-@click.option("--prefix", default="", help="Only series that begin with this.")
+@click.command("list", help="List all series with their latest values.")
+@click.option("--prefix", default="", help="List only series with this prefix.")
 @connection.online
-def _list(addr: str | None, prefix: str) -> None:
+def _list_series(addr: str | None, prefix: str) -> None:
     columns = ["SERIES", "LABELS", "VALUE", "FIRST", "LAST"]
 
-    def row(item: dict[str, Any]) -> list[object]:
+    def build_row(item: dict[str, Any]) -> list[object]:
         meta = item["meta"]
-        return [item["series"], item["labels"], _plain(meta["value"]), meta["first"], meta["last"]]
+        return [
+            item["series"],
+            item["labels"],
+            _format_number(meta["value"]),
+            meta["first"],
+            meta["last"],
+        ]
 
     with connection.connect(addr) as client:
-        found = pages(client, "metrics", prefix=prefix)
-        output.emit_pages(found, columns, row, none=none("metrics", narrowed=bool(prefix)))
+        series_pages = pages(client, "metrics", prefix=prefix)
+        output.emit_pages(
+            series_pages,
+            columns,
+            build_row,
+            empty_message=none("metrics", is_filtered=bool(prefix)),
+        )
 
 
-def _plain(value: float) -> str:
-    """A number for people: three decimals, and none where there are none; three digits of what is
-    below 1 or very large."""
-    if value and not 1 <= abs(value) < _LARGE:
+def _format_number(value: float) -> str:
+    """Format a number with up to three decimals.
+
+    Values below 1 and very large values get three significant digits instead.
+    """
+    if value and not 1 <= abs(value) < _SCIENTIFIC_NOTATION_MIN:
         return f"{value:.3g}"
     return f"{value:.3f}".rstrip("0").rstrip(".")
 
 
-def _labels(function: F) -> F:
-    """Adds -l, which narrows the series of one name."""
+def _add_label_option(function: F) -> F:
+    """Add the -l option, which filters the series of a metric by label."""
     return click.option(
         "-l", "--label", "labels", multiple=True, metavar="KEY=VALUE",
-        help="Only series that have it.", callback=_label_query,
+        help="Select only series with this label.", callback=_build_label_query,
     )(function)  # fmt: skip
 
 
-def _label_query(_: click.Context, __: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
-    """The labels as the API's query has them."""
+def _build_label_query(
+    _: click.Context, __: click.Parameter, labels: tuple[str, ...]
+) -> dict[str, str]:
+    """Convert the values of -l to API query parameters."""
     query = {}
-    for label in given:
+    for label in labels:
         key, equals, value = label.partition("=")
         if not equals or key.endswith("!"):
             raise UsageError(f"--label {label!r}; allowed: KEY=VALUE")
-        value = value.removeprefix("=")  # of KEY==VALUE, as kubectl has it, too
+        value = value.removeprefix("=")  # Accept KEY==VALUE too, as kubectl does.
         query[f"label.{key}"] = value
     return query
 
 
-def _range(function: F) -> F:
-    """Adds --since and --until, which are told in the API's query."""
+def _add_time_range_options(function: F) -> F:
+    """Add the --since and --until options to a command."""
     for name, text in (("until", "before"), ("since", "from")):
         function = click.option(
-            f"--{name}", metavar="TIME", callback=_moment,
-            help=f"Only samples {text} this time: RFC 3339, or as in 30m, 6h, 2d ago.",
+            f"--{name}", metavar="TIME", callback=_parse_time_option,
+            help=f"Show only samples {text} this time (RFC 3339, or an age: 30m, 6h, 2d).",
         )(function)  # fmt: skip
     return function
 
 
-def _moment(_: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
-    """A time as it was given, an age as the time that it means."""
+def _parse_time_option(
+    _: click.Context, parameter: click.Parameter, text: str | None
+) -> str | None:
+    """Validate a time option, converting an age such as `6h` to a timestamp."""
     if text is None:
         return text
     if (span := span_s(text)) is not None:
@@ -93,30 +110,39 @@ def _moment(_: click.Context, parameter: click.Parameter, text: str | None) -> s
     try:
         datetime.fromisoformat(text)
     except ValueError as error:
-        allowed = "an age, as in 30m, 6h, 2d, or a time, as in 2027-01-01T00:00:00Z"
+        allowed = "an age such as 30m, 6h or 2d, or a time such as 2027-01-01T00:00:00Z"
         raise UsageError(f"--{parameter.name} {text!r}; allowed: {allowed}") from error
     return text
 
 
-def _step(_: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
+def _parse_duration_option(
+    _: click.Context, parameter: click.Parameter, text: str | None
+) -> int | None:
     span = None if text is None else span_s(text)
     if text is not None and span is None:
-        raise UsageError(f"--{parameter.name} {text!r}; allowed: a span, as in 60s, 5m, 1h, 1d")
+        raise UsageError(
+            f"--{parameter.name} {text!r}; allowed: a duration such as 60s, 5m, 1h or 1d"
+        )
     return span
 
 
-@click.command("get", help="The samples of a series, oldest first.")
+@click.command("get", help="Show the samples of a series, oldest first.")
 @name_argument("metrics", "series")
-@_labels
-@_range
-@click.option("--step", metavar="SPAN", callback=_step, help="One value for each 5m, 1h, 1d.")
+@_add_label_option
+@_add_time_range_options
+@click.option(
+    "--step",
+    metavar="SPAN",
+    callback=_parse_duration_option,
+    help="Show one value per interval, such as 5m, 1h or 1d.",
+)
 @click.option(
     "--aggregate",
     type=click.Choice(["mean", "min", "max", "last"]),
-    help="Which value that is: mean unless told.",
+    help="How to combine the samples in each interval (default: mean).",
 )
 @connection.online
-def _get(
+def _show_samples(
     addr: str | None,
     series: str,
     labels: dict[str, str],
@@ -125,77 +151,94 @@ def _get(
     step: int | None,
     aggregate: str | None,
 ) -> None:
-    if since and until and _seconds_of(since) > _seconds_of(until):
-        raise UsageError(f"--since {since} is after --until {until}: no sample is there")
+    if since and until and _parse_unix_seconds(since) > _parse_unix_seconds(until):
+        raise UsageError(f"--since {since} is after --until {until}: the time range is empty")
     query = {"since": since, "until": until, "step_s": step, "aggregate": aggregate}
-    found = _read(addr, series, {**query, **labels}, known=bool(labels or since or until))
+    response = _fetch_samples(
+        addr, series, {**query, **labels}, allow_empty=bool(labels or since or until)
+    )
     rows = [
-        [output.cell(item["labels"]), at, _plain(value)]
-        for item in found["items"]
+        [output.cell(item["labels"]), at, _format_number(value)]
+        for item in response["items"]
         for at, value in item["samples"]
     ]
     columns = ["LABELS", "TIME", "VALUE"]
-    output.emit(found, text=lambda: output.table(columns, rows, none="no samples fit"))
+    output.emit(
+        response, text=lambda: output.table(columns, rows, empty_message="no matching samples")
+    )
 
 
-def _read(addr: str | None, series: str, query: dict[str, Any], *, known: bool) -> dict[str, Any]:
-    """The API's answer. None at all is an error unless the series is `known` to be narrowed."""
+def _fetch_samples(
+    addr: str | None, series: str, query: dict[str, Any], *, allow_empty: bool
+) -> dict[str, Any]:
+    """Fetch a metric's samples. An empty result is an error unless `allow_empty` is set."""
     with connection.connect(addr) as client:
-        found: dict[str, Any] = connection.read(
+        response: dict[str, Any] = connection.read(
             client, reading.place("metrics", series), query
         ).body
-    if not found["items"] and not known:
+    if not response["items"] and not allow_empty:
         raise CommandRejected("not_found", f"metrics {series} does not exist")
-    return found
+    return response
 
 
-@click.command("graph", help="A line for each series of one name: how it went since yesterday.")
+@click.command("graph", help="Draw a sparkline for each series of a metric.")
 @name_argument("metrics", "series")
-@_labels
-@click.option("--since", default="1d", metavar="SPAN", callback=_step, help="As in 30m, 6h, 7d.")
+@_add_label_option
+@click.option(
+    "--since",
+    default="1d",
+    metavar="SPAN",
+    callback=_parse_duration_option,
+    help="Time range to draw, such as 30m, 6h or 7d (default: 1d).",
+)
 @connection.online
-def _graph(addr: str | None, series: str, labels: dict[str, str], since: int) -> None:
+def _graph_series(addr: str | None, series: str, labels: dict[str, str], since: int) -> None:
     step_s = max(60, since // _GRAPH_WIDTH)
     first = int(time.time() - since) // step_s
     query = {"since": rfc3339(first * step_s * 1000), "step_s": step_s, **labels}
-    items = _read(addr, series, {**query, "aggregate": "last"}, known=False)["items"]
+    items = _fetch_samples(addr, series, {**query, "aggregate": "last"}, allow_empty=False)["items"]
     if "min" not in items[0]["meta"]:
-        items = _with_ranges(addr, series, query, items)
+        items = _add_value_ranges(addr, series, query, items)
     rows = []
     for item in items:
-        values = {_seconds_of(at) // step_s - first: value for at, value in item["samples"]}
-        told = (_plain(item["meta"][name]) for name in ("min", "max", "value"))
-        rows.append([item["labels"], _line(values), *told])
+        values = {_parse_unix_seconds(at) // step_s - first: value for at, value in item["samples"]}
+        statistics = (_format_number(item["meta"][name]) for name in ("min", "max", "value"))
+        rows.append([item["labels"], _draw_sparkline(values), *statistics])
     columns = ["LABELS", f"SINCE {query['since']}", "MIN", "MAX", "LAST"]
     output.emit({"items": items}, text=lambda: output.table(columns, rows))
 
 
-def _with_ranges(
+def _add_value_ranges(
     addr: str | None, series: str, query: dict[str, Any], items: list[dict[str, Any]]
 ) -> list[dict[str, Any]]:
-    """The items with their lowest and highest values, which a node of an older release tells only
-    when it is asked for them; without series that came since."""
-    for name, least_or_most in (("min", min), ("max", max)):
-        found = {
+    """Add each series' minimum and maximum, which older nodes report only on request.
+
+    Series that disappear between the requests are omitted.
+    """
+    for name, extreme in (("min", min), ("max", max)):
+        samples_by_labels = {
             tuple(item["labels"].items()): item["samples"]
-            for item in _read(addr, series, {**query, "aggregate": name}, known=False)["items"]
+            for item in _fetch_samples(
+                addr, series, {**query, "aggregate": name}, allow_empty=False
+            )["items"]
         }
-        items = [item for item in items if tuple(item["labels"].items()) in found]
+        items = [item for item in items if tuple(item["labels"].items()) in samples_by_labels]
         for item in items:
-            samples = found[tuple(item["labels"].items())]
-            item["meta"][name] = least_or_most(value for _, value in samples)
+            samples = samples_by_labels[tuple(item["labels"].items())]
+            item["meta"][name] = extreme(value for _, value in samples)
     return items
 
 
-@lru_cache(maxsize=4096)  # a thousand series have samples of the same times
-def _seconds_of(moment: str) -> int:
-    return int(datetime.fromisoformat(moment).timestamp())
+@lru_cache(maxsize=4096)  # Many series share the same timestamps.
+def _parse_unix_seconds(timestamp: str) -> int:
+    return int(datetime.fromisoformat(timestamp).timestamp())
 
 
-def _line(values: dict[int, float]) -> str:
-    """A character for each step, the higher the fuller, and a space where nothing was told."""
+def _draw_sparkline(values: dict[int, float]) -> str:
+    """Draw a sparkline with one character per step, and a space for a step without data."""
     low, high = min(values.values()), max(values.values())
-    span = high / 2 - low / 2  # halved, because the difference of two floats can overflow
+    # The values are halved because the difference of two floats can overflow.
+    span = high / 2 - low / 2
     top = len(_BARS) - 1
     levels = {i: round((v / 2 - low / 2) / span * top) if span else 0 for i, v in values.items()}
     steps = range(max(values) + 1)
@@ -203,41 +246,45 @@ def _line(values: dict[int, float]) -> str:
 
 
 @click.command(
-    "put", help="Add samples from a file; - is stdin.", epilog=resource.epilog("metrics")
+    "put", help="Add samples from a file. Use - for stdin.", epilog=resource.epilog("metrics")
 )
 @reading.source_option(metavar="FILE|-")
 @connection.online
-def _put(addr: str | None, sources: tuple[str, ...]) -> None:
-    found = reading.read(sources, kind="metrics").documents
+def _put_samples(addr: str | None, sources: tuple[str, ...]) -> None:
+    documents = reading.read(sources, kind="metrics").documents
     with connection.connect(addr) as client:
-        put_all(client, found, _tell)
+        put_all(client, documents, _print_written_samples)
 
 
-def _tell(written: list[dict[str, Any]]) -> None:
-    def text() -> None:
+def _print_written_samples(written: list[dict[str, Any]]) -> None:
+    def print_text() -> None:
         for item in written:
             output.line(
                 f"{item['name']}: {counted(item['samples'], 'sample')}, revision {item['revision']}"
             )
 
-    output.emit(written, text=text)
+    output.emit(written, text=print_text)
 
 
-@click.command("delete", help="Delete the series of one name, all of them or those with labels.")
+@click.command("delete", help="Delete all series of a metric, or those with the given labels.")
 @name_argument("metrics", "series")
-@_labels
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@_add_label_option
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @connection.online
-def _delete(addr: str | None, series: str, labels: dict[str, str], *, yes: bool) -> None:
-    shown = " ".join([series, *(key.removeprefix("label.") + f"={labels[key]}" for key in labels)])
-    output.confirm(f"delete metrics {shown}?", yes=yes)
+def _delete_series(addr: str | None, series: str, labels: dict[str, str], *, yes: bool) -> None:
+    description = " ".join(
+        [series, *(key.removeprefix("label.") + f"={labels[key]}" for key in labels)]
+    )
+    output.confirm(f"delete metrics {description}?", yes=yes)
     with connection.connect(addr) as client:
         path = with_query(reading.place("metrics", series), labels)
-        answer = client.write("DELETE", path)
-    result = {"kind": "metrics", "name": series, **answer.body}
-    output.emit(result, text=lambda: output.line(f"metrics {shown}: deleted"))
+        response = client.write("DELETE", path)
+    result = {"kind": "metrics", "name": series, **response.body}
+    output.emit(result, text=lambda: output.line(f"metrics {description}: deleted"))
 
 
 command = click.Group(
-    "metrics", help="Recent metric history.", commands=[_list, _get, _graph, _put, _delete]
+    "metrics",
+    help="Query and write recent metric history.",
+    commands=[_list_series, _show_samples, _graph_series, _put_samples, _delete_series],
 )

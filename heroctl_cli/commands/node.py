@@ -1,4 +1,4 @@
-"""`heroctl node`: the machines that the catalogue knows, not the members of the cluster."""
+"""`heroctl node`: manage the machines in the catalog, which are not the Raft members."""
 
 from __future__ import annotations
 
@@ -15,34 +15,46 @@ from ..resource import group
 from ..terminal import output
 
 
-@click.command("heartbeat", help="Say that a machine lives; its agent or a service runs this.")
+@click.command(
+    "heartbeat",
+    help="Report that a machine is alive. Run this from an agent or a service on that machine.",
+)
 @name_argument("node")
-@click.option("--every", type=click.IntRange(1), metavar="SECONDS", help="Go on until stopped.")
 @click.option(
-    "--ttl", type=click.IntRange(1), metavar="SECONDS", help="Drop it when it is lost for so long."
+    "--every",
+    type=click.IntRange(1),
+    metavar="SECONDS",
+    help="Repeat at this interval until stopped.",
+)
+@click.option(
+    "--ttl",
+    type=click.IntRange(1),
+    metavar="SECONDS",
+    help="Remove the machine from the catalog after it has been lost for this long.",
 )
 @connection.online
-def _heartbeat(addr: str | None, name: str, every: int | None, ttl: int | None) -> None:
+def _run_heartbeat(addr: str | None, name: str, every: int | None, ttl: int | None) -> None:
     body = {} if ttl is None else {"ttl_s": ttl}
     while every is not None:
         try:
-            _beat(addr, name, body)
+            _send_heartbeat(addr, name, body)
         except (NotApplied, OutcomeUnknown, Unreachable) as error:
-            output.warn(error.message)  # the next one may get through
+            output.warn(error.message)  # The next heartbeat may succeed.
         time.sleep(every)
-    _beat(addr, name, body)
+    _send_heartbeat(addr, name, body)
     result = {"kind": "node", "name": name, "state": "ready"}
     output.emit(result, text=lambda: output.line(f"node {name}: ready"))
 
 
-def _beat(addr: str | None, name: str, body: dict[str, int]) -> None:
+def _send_heartbeat(addr: str | None, name: str, body: dict[str, int]) -> None:
     with connection.connect(addr) as client:
         client.write("PUT", path_of("node-heartbeat", name), body)
 
 
 command = group(
     "node",
-    "The machines that the catalogue knows (the cluster's own members: heroctl cluster members).",
+    "Manage the machines registered in the catalog. For the cluster's own members, see heroctl "
+    "cluster members.",
     {
         "ADDRESS": "address",
         "STATE": "meta.state",
@@ -51,4 +63,4 @@ command = group(
         "RESOURCES": "resources",
     },
 )
-command.add_command(_heartbeat)
+command.add_command(_run_heartbeat)

@@ -1,7 +1,9 @@
-"""`heroctl snapshot restore`: into a stopped folder, or by a running node without a quorum.
+"""`heroctl snapshot restore` and `undo-restore`.
 
-Plan first: it is shown, refused or confirmed before anything changes. `heroctl snapshot
-undo-restore` goes back to what a stopped node held before its newest restore."""
+A restore runs offline on a stopped node's data directory, or through a running node. Its plan is
+checked and confirmed before anything changes. `undo-restore` returns a stopped node to the state
+that it had before its last restore.
+"""
 
 from __future__ import annotations
 
@@ -32,26 +34,36 @@ if TYPE_CHECKING:
     from heroctl_core.recovery.repository import RecoveryRequest
 
 
-@click.command("restore", help=f"Bring the state in FILE back. {archives.FILE}")
+@click.command("restore", help=f"Restore the cluster's state from a backup. {archives.FILE}")
 @click.argument("file", type=stored_names.File(allow_dash=True), required=False)
 @states.options
 @click.option(
     "--force-bootstrap",
     is_flag=True,
-    help="The cluster has lost its quorum for good: this node goes on alone, the others follow.",
+    help="Recover from a permanent loss of quorum: this node continues alone, and the others then "
+    "rejoin it.",
 )
-@click.option("--online", is_flag=True, help="Into the running cluster, on all nodes at once.")
-@restores.dry_run_option
-@click.option("--yes", is_flag=True, help="Do not ask; needs --confirm-cluster.")
 @click.option(
-    "--confirm-cluster", metavar="NAME", help="The cluster's name, or the archive's cluster id."
+    "--online", is_flag=True, help="Restore into the running cluster, on all nodes at once."
 )
-@click.option("--expect-sha256", metavar="HEX", help="Refuse any other file.")
+@restores.dry_run_option
+@click.option(
+    "--yes", is_flag=True, help="Do not ask for confirmation. Requires --confirm-cluster."
+)
+@click.option(
+    "--confirm-cluster",
+    metavar="NAME",
+    help="Confirm by giving the cluster's name, or the cluster id of an archive from another "
+    "cluster.",
+)
+@click.option(
+    "--expect-sha256", metavar="HEX", help="Restore only if the archive has this SHA-256 digest."
+)
 @restores.revoke_tokens_option
 @click.option(
     "--paused",
     is_flag=True,
-    help="No backups, retention, alerts or expiry until: heroctl cluster resume.",
+    help="Pause backups, retention, alerts and expiry until you run heroctl cluster resume.",
 )
 @click.option(
     "--rehearsal",
@@ -62,7 +74,7 @@ if TYPE_CHECKING:
     "--without",
     metavar="SECTION",
     multiple=True,
-    help="Leave these rows out: metrics or ext-NAME; may be given several times.",
+    help="Exclude a section: metrics or ext-NAME. Can be repeated.",
 )
 @restores.report_option
 @restores.verbose_option
@@ -91,26 +103,28 @@ def restore(
     rehearsal: bool,
     unencrypted: bool,
 ) -> None:
-    from heroctl_core.recovery.facts import RestoreOptions  # loads half of the library
+    from heroctl_core.recovery.facts import RestoreOptions  # This import is slow.
 
     if online and force_bootstrap:
         raise UsageError(
-            "--online and --force-bootstrap exclude each other",
-            hint="--online while the cluster has a quorum, --force-bootstrap when it is lost",
+            "--online and --force-bootstrap cannot be used together",
+            hint="use --online if the cluster has a quorum, and --force-bootstrap if it does not",
         )
     if not online:
-        connection.refuse_typed_cluster("to restore into that cluster while it runs: --online")
-    here = local.resolve(data_dir, key_files)
+        connection.refuse_typed_cluster(
+            "to restore into that cluster while it is running, add --online"
+        )
+    machine = local.resolve(data_dir, key_files)
     states.refuse_both(file, moment)
     connect = partial(connection.connect, addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S)
-    wanted: str | RecoveryRequest
+    requested: str | RecoveryRequest
     if file is None:
-        wanted = states.build_request(
-            moment, here, confirm_cluster, pinned=expect_sha256 is not None
+        requested = states.build_request(
+            moment, machine, confirm_cluster, pinned=expect_sha256 is not None
         )
-        wanted = replace(wanted, prefer_running=not moment.latest)
+        requested = replace(requested, prefer_running=not moment.latest)
     else:
-        wanted = file
+        requested = file
     options = RestoreOptions(
         force_bootstrap=force_bootstrap,
         newest=moment.latest,
@@ -125,65 +139,78 @@ def restore(
         without=without,
     )
     with ExitStack() as stack:
-        source = _choose(stack, wanted, here, connect if online else None)
+        source = _select_source(stack, requested, machine, connect if online else None)
         if isinstance(source, str):
             with connect() as node:
-                ask = online_restore.fetching(node, source)
-                done = online_restore.restore(node, ask, options, dry_run=dry_run, yes=yes)
+                send_request = online_restore.fetching(node, source)
+                result = online_restore.restore(
+                    node, send_request, options, dry_run=dry_run, yes=yes
+                )
         else:
             options, archive = replace(options, archive_name=source.name), source.path
-            client = _running_node(here) if force_bootstrap else None
+            client = _connect_to_running_node(machine) if force_bootstrap else None
             if online:
                 client = connection.connect(addr, data_dir=data_dir)
             if client is not None:
                 with client:
-                    key = _key_of(archive, here)
-                    ask = online_restore.uploading(client, archive, key, online=online)
-                    done = online_restore.restore(client, ask, options, dry_run=dry_run, yes=yes)
+                    key_headers = _build_file_key_header(archive, machine)
+                    send_request = online_restore.uploading(
+                        client, archive, key_headers, online=online
+                    )
+                    result = online_restore.restore(
+                        client, send_request, options, dry_run=dry_run, yes=yes
+                    )
             else:
-                done = _offline(archive, here, options, dry_run=dry_run, yes=yes)
-    restores.emit(done, report, dry_run=dry_run, yes=yes)
+                result = _restore_offline(archive, machine, options, dry_run=dry_run, yes=yes)
+    restores.emit(result, report, dry_run=dry_run, yes=yes)
 
 
-def _choose(
+def _select_source(
     stack: ExitStack,
-    wanted: str | RecoveryRequest,
-    here: local.Here,
+    requested: str | RecoveryRequest,
+    machine: local.Here,
     connect: running.Connect | None,
 ) -> states.Chosen | str:
     """Return the archive to restore, or the name of a snapshot that the node fetches itself."""
-    if isinstance(wanted, str) and connect is not None and stored_names.is_stored(wanted):
-        return wanted
+    if isinstance(requested, str) and connect is not None and stored_names.is_stored(requested):
+        return requested
     try:
-        return stack.enter_context(states.choose(wanted, here, connect))
+        return stack.enter_context(states.choose(requested, machine, connect))
     except UsageError as error:
-        if not running.is_export_unsupported(error) or isinstance(wanted, str) or connect is None:
+        if (
+            not running.is_export_unsupported(error)
+            or isinstance(requested, str)
+            or connect is None
+        ):
             raise
         with connect() as node:
-            return running.find_snapshot_on_old_node(node, wanted)
+            return running.find_snapshot_on_old_node(node, requested)
 
 
 @without_collections()
-def _offline(
+def _restore_offline(
     archive: Path,
-    here: local.Here,
+    machine: local.Here,
     options: RestoreOptions,
     *,
     dry_run: bool,
     yes: bool,
 ) -> PlanJson:
-    """The report of a restore into a stopped folder, or of its dry run the plan."""
+    """Restore into a stopped node's data directory and return the report.
+
+    For a dry run, return the plan instead.
+    """
     from heroctl_core.node.offline import open_restore
     from heroctl_core.recovery.plan_json import shown_plan
     from heroctl_core.recovery.preflight import STOP
 
-    stopped = here.stopped()
+    stopped = machine.stopped()
     try:
         with open_restore(
             archive,
             stopped,
             options,
-            probe=here.probe(stopped),
+            probe=machine.probe(stopped),
             thorough=dry_run,
         ) as opened:
             plan = shown_plan(opened.plan)
@@ -192,47 +219,58 @@ def _offline(
     except Busy as error:
         hint = f"stop it first: {STOP[options.has_unit]}; "
         if options.force_bootstrap:
-            hint += "or let the running node do it, which needs its server.yaml: HEROCTL_CONFIG"
+            hint += "or set HEROCTL_CONFIG to its server.yaml to restore through the running node"
         else:
             hint += (
-                "or let the running cluster do it: --online; or, when its quorum is lost for good,"
-                " the running node: --force-bootstrap"
+                "or restore into the running cluster with --online; or, if its quorum is "
+                "permanently lost, use --force-bootstrap"
             )
         raise Busy(error.message, hint=hint) from error
 
 
-def _key_of(archive: Path, here: local.Here) -> dict[str, str]:
-    """The header with what opens this archive alone, when key files were named for it: a running
-    node has those of its server.yaml only, and never gets these."""
-    own = () if here.config is None else here.config.backup.encryption_key_file
-    if here.key_files == own:
+def _build_file_key_header(archive: Path, machine: local.Here) -> dict[str, str]:
+    """Return the HTTP header with this archive's file key, if other key files were given.
+
+    A running node has only the backup keys in its server.yaml. It receives the key for this one
+    archive, but never the given backup keys themselves.
+    """
+    configured_keys = () if machine.config is None else machine.config.backup.encryption_key_file
+    if machine.key_files == configured_keys:
         return {}
     try:
-        with open_archive(archive, here.keys(), allow_unencrypted=True) as opened:
-            found = opened.file_keys
+        with open_archive(archive, machine.keys(), allow_unencrypted=True) as opened:
+            file_keys = opened.file_keys
     except (NoKey, WrongKey) as error:
-        output.warn(f"{error.message}; the node tries its own")
+        output.warn(f"{error.message}; the node will try its own keys")
         return {}
-    return {} if found is None else {FILE_KEY_HEADER: b64encode(found.file_key).decode()}
+    return {} if file_keys is None else {FILE_KEY_HEADER: b64encode(file_keys.file_key).decode()}
 
 
-def _running_node(here: local.Here) -> Client | None:
-    """A client of the node that holds the data folder, None when none answers there."""
-    path = here.data_dir / SOCKET_NAME
-    if here.config is not None and here.config.node.data_dir == here.data_dir:
-        path = here.config.socket_path()
+def _connect_to_running_node(machine: local.Here) -> Client | None:
+    """Return a client for the node that uses the data directory, or None if unreachable."""
+    path = machine.data_dir / SOCKET_NAME
+    if machine.config is not None and machine.config.node.data_dir == machine.data_dir:
+        path = machine.config.socket_path()
     try:
         return first_reachable([f"unix:{path}"])
     except Unreachable:
         return None
 
 
-@click.command("undo-restore", help="Bring back what this node held before its newest restore.")
-@click.option("--force", is_flag=True, help="Also when others have joined since, or are up.")
-@restores.dry_run_option
-@click.option("--yes", is_flag=True, help="Do not ask; needs --confirm-cluster.")
+@click.command("undo-restore", help="Return this node to its state before the last restore.")
 @click.option(
-    "--confirm-cluster", metavar="NAME", help="The cluster's name, or the former cluster's id."
+    "--force",
+    is_flag=True,
+    help="Undo even if other nodes are running or have joined since the restore.",
+)
+@restores.dry_run_option
+@click.option(
+    "--yes", is_flag=True, help="Do not ask for confirmation. Requires --confirm-cluster."
+)
+@click.option(
+    "--confirm-cluster",
+    metavar="NAME",
+    help="Confirm by giving the cluster's name, or the previous cluster's id.",
 )
 @restores.revoke_tokens_option
 @restores.report_option
@@ -252,13 +290,13 @@ def undo_restore(
     yes: bool,
     revoke_tokens: bool,
 ) -> None:
-    from heroctl_core.node.offline import open_undo  # loads half of the library
+    from heroctl_core.node.offline import open_undo  # This import is slow.
     from heroctl_core.recovery.facts import RestoreOptions
     from heroctl_core.recovery.plan_json import shown_plan
     from heroctl_core.recovery.preflight import STOP
 
-    here = local.resolve(data_dir, key_files)
-    stopped = here.stopped()
+    machine = local.resolve(data_dir, key_files)
+    stopped = machine.stopped()
     options = RestoreOptions(
         force_bootstrap=force,
         confirm_cluster=confirm_cluster,
@@ -266,14 +304,15 @@ def undo_restore(
         has_unit=has_unit(),
     )
     try:
-        with open_undo(stopped, options, probe=here.probe(stopped)) as opened:
+        with open_undo(stopped, options, probe=machine.probe(stopped)) as opened:
             plan = shown_plan(opened.plan)
             restores.decide(plan, options, dry_run=dry_run, yes=yes)
-            done = plan if dry_run else opened.execute(progress.step).to_json()
+            result = plan if dry_run else opened.execute(progress.step).to_json()
     except Busy as error:
         hint = (
-            f"stop it first: {STOP[options.has_unit]}; or, while it runs, restore the safety copy: "
+            f"stop it first: {STOP[options.has_unit]}; or restore the safety copy while it is "
+            "running: "
             "heroctl snapshot restore FILE --online"
         )
         raise Busy(error.message, hint=hint) from error
-    restores.emit(done, report, dry_run=dry_run, yes=yes)
+    restores.emit(result, report, dry_run=dry_run, yes=yes)

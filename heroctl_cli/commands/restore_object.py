@@ -1,4 +1,4 @@
-"""`heroctl snapshot restore-object`: some objects of an archive back, as an ordinary write."""
+"""`heroctl snapshot restore-object`: restore selected objects with ordinary writes."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
 @click.command(
     "restore-object",
-    help="Bring objects of FILE back, as in job/web or 'job/shop-*'. The rest stays. "
-    f"{archives.FILE}",
+    help="Restore individual objects from a backup. Select them as job/web or 'job/shop-*'. "
+    f"All other objects are left unchanged. {archives.FILE}",
 )
 @click.argument("file", type=stored_names.File(allow_dash=True), required=False)
 @click.argument("object_", metavar="KIND/NAME", required=False)
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     help="Restore only objects that no longer exist; without KIND/NAME, those of every kind.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask before restoring a pattern or --deleted.")
-@click.option("--dry-run", is_flag=True, help="Show what would change, write nothing.")
+@click.option("--dry-run", is_flag=True, help="Print the plan without changing anything.")
 @local.key_file_option
 @local.unencrypted_option
 @progress.option
@@ -54,15 +54,17 @@ def restore_object(
     dry_run: bool,
     unencrypted: bool,
 ) -> None:
-    # not for the other commands of the group: a restore is in a hurry
+    # Imported here so that the group's other commands, especially restore, start faster.
     from heroctl_core.recovery.objects import ObjectSelector
 
     from ..documents import applying
 
-    file, objects = _named(moment, (file, object_, *more), deleted=deleted)
-    selectors = [ObjectSelector.parse(each) for each in objects]
-    documents = _found(addr, file, moment, selectors, key_files, unencrypted=unencrypted)
-    is_bulk = deleted or {f"{each.kind}/{each.name}" for each in documents} != set(objects)
+    file, objects = _split_arguments(moment, (file, object_, *more), deleted=deleted)
+    selectors = [ObjectSelector.parse(item) for item in objects]
+    documents = _load_selected_documents(
+        addr, file, moment, selectors, key_files, unencrypted=unencrypted
+    )
+    is_bulk = deleted or {f"{item.kind}/{item.name}" for item in documents} != set(objects)
     with connection.connect(addr) as client:
         plan = applying.plan_missing if deleted else applying.plan_steps
         steps = plan(client, documents)
@@ -72,48 +74,51 @@ def restore_object(
         if is_bulk and writes:
             applying.check(client, steps)
             output.confirm(f"restore {counted(len(writes), 'object')}?", yes=yes or dry_run)
-        done = applying.Done()
+        applied = applying.Done()
         try:
             if not dry_run:
-                applying.execute(client, steps, done)
+                applying.execute(client, steps, applied)
         except HeroctlError:
-            if done.rows:
-                output.warn(f"{len(done.rows)} of {len(writes)} objects were restored")
+            if applied.rows:
+                output.warn(f"{len(applied.rows)} of {len(writes)} objects were restored")
             raise
-    revisions = [done.rows.get((step.kind, step.name)) for step in steps]
-    told = [
+    revisions = [applied.rows.get((step.kind, step.name)) for step in steps]
+    results = [
         {**step.to_json(), "revision": revision, "dry_run": dry_run}
         for step, revision in zip(steps, revisions, strict=True)
     ]
 
-    def text() -> None:
+    def print_text() -> None:
         if not steps:
             output.line("nothing to restore: none of these objects has been deleted")
         for step, revision in zip(steps, revisions, strict=True):
-            word = f"restored, revision {revision}" if revision else "nothing was changed"
-            output.line(f"{step.kind} {step.name}: {word}")
+            outcome = f"restored, revision {revision}" if revision else "nothing was changed"
+            output.line(f"{step.kind} {step.name}: {outcome}")
 
-    output.emit(told if is_bulk or len(told) > 1 else told[0], text=text)
+    output.emit(results if is_bulk or len(results) > 1 else results[0], text=print_text)
 
 
-def _named(
-    moment: states.Moment, words: Iterable[str | None], *, deleted: bool
+def _split_arguments(
+    moment: states.Moment, arguments: Iterable[str | None], *, deleted: bool
 ) -> tuple[str | None, Sequence[str]]:
-    """The FILE, None where a moment stands in its place, and the objects."""
-    given = [word for word in words if word is not None]
-    if not given and not deleted:
-        raise UsageError("an argument is missing", hint="--help shows which")
+    """Split the arguments into FILE and object selectors.
+
+    FILE is None if --latest, --at or --before is used instead.
+    """
+    positional = [argument for argument in arguments if argument is not None]
+    if not positional and not deleted:
+        raise UsageError("KIND/NAME is missing", hint="see: heroctl snapshot restore-object --help")
     if moment.latest or moment.at is not None or moment.before is not None:
         # A FILE is followed by an object, so a single word is an object even if it is mistyped.
-        has_file = len(given) > 1 and given[0].partition("/")[0] not in KINDS
+        has_file = len(positional) > 1 and positional[0].partition("/")[0] not in KINDS
     else:
-        has_file = len(given) > (0 if deleted else 1)
-    file = given.pop(0) if has_file else None
+        has_file = len(positional) > (0 if deleted else 1)
+    file = positional.pop(0) if has_file else None
     states.refuse_both(file, moment)
-    return file, list(dict.fromkeys(given))
+    return file, list(dict.fromkeys(positional))
 
 
-def _found(
+def _load_selected_documents(
     addr: str | None,
     file: str | None,
     moment: states.Moment,
@@ -126,13 +131,13 @@ def _found(
 
     Raises CommandRejected not_found for a selector that matches nothing.
     """
-    from heroctl_core.recovery.content import side_of  # loads half of the library
+    from heroctl_core.recovery.content import side_of  # This import is slow.
     from heroctl_core.recovery.objects import EVERY_OBJECT, select_documents
 
-    here = local.resolve(None, key_files)
-    keys = here.keys()
+    machine = local.resolve(None, key_files)
+    keys = machine.keys()
     with (
-        states.as_file(file, moment, here, addr) as chosen,
+        states.as_file(file, moment, machine, addr) as chosen,
         open_archive(
             chosen.path, keys, allow_unencrypted=unencrypted, file_keys=chosen.file_keys
         ) as archive,
@@ -144,10 +149,13 @@ def _found(
             raise CommandRejected(
                 "not_found",
                 f"{source} has no {selector.kind} {selector.name}",
-                hint="what it has and the cluster has not: "
+                hint="to compare it with the cluster: "
                 f"heroctl snapshot diff live {as_last_argument(file)}"
                 if file
-                else "heroctl snapshot diff shows what it has, with the same options and live",
+                else "to compare it with the cluster, run heroctl snapshot diff live with the same "
+                "options",
             )
-    bodies = {(body["kind"], body["name"]): body for each in selected.values() for body in each}
+    bodies = {
+        (body["kind"], body["name"]): body for matches in selected.values() for body in matches
+    }
     return [Document(source, kind, name, body) for (kind, name), body in bodies.items()]

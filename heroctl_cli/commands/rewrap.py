@@ -1,7 +1,7 @@
-"""`heroctl snapshot rewrap`: other keys for archives that exist, as files or at a destination.
+"""`heroctl snapshot rewrap`: change the keys of archives in files or at destinations.
 
-The work is done on this machine, with the keys that its server.yaml names: the nodes may not have
-the key that opens an archive, which is the point of recipients.
+The work is done locally, with the keys in this machine's server.yaml, because nodes that encrypt
+for public-key recipients may not have the key that opens an archive.
 """
 
 from __future__ import annotations
@@ -26,79 +26,90 @@ if TYPE_CHECKING:
     from heroctl_core.backup.storage.base import Storage
 
 
-@click.command("rewrap", help="Let the present key open FILE, in place of the old one.")
+@click.command(
+    "rewrap",
+    help="Switch existing archives to the current backup key. The first key file is the new key, "
+    "and all key files are tried for decryption.",
+)
 @click.argument("file", type=click.Path(path_type=Path), required=False)
 @click.option(
-    "--dest", metavar="NAME|all", help="All archives of this cluster at destinations.",
+    "--dest", metavar="NAME|all", help="Rewrap all of this cluster's archives at a destination.",
     shell_complete=stored_names.destinations,
 )  # fmt: skip
 @local.key_file_option
 @progress.option
 @output.output_option
 def rewrap(file: Path | None, dest: str | None, key_files: tuple[Path, ...]) -> None:
-    """The first key file encrypts, all decrypt: as everywhere."""
+    """Rewrap archives for the first key file, using all key files to decrypt them."""
     if (file is None) == (dest is None):
         raise UsageError("give a FILE or --dest NAME")
-    here = local.resolve(None, key_files)
-    key_ids = list(dict.fromkeys(wrapper.key_id for wrapper in here.wrappers()))
+    machine = local.resolve(None, key_files)
+    key_ids = list(dict.fromkeys(wrapper.key_id for wrapper in machine.wrappers()))
     key = f"key {', '.join(key_ids)}"
     if file is not None:
-        changed = _one(here, file)
-        told = [f"{file}: {'opens' if changed else 'opened already'} with {key}"]
+        changed = _rewrap_local_file(machine, file)
+        lines = [f"{file}: {'rewrapped' if changed else 'already encrypted'} for {key}"]
         result: dict[str, Any] = {"file": str(file), "changed": changed}
     else:
-        renamed = _all(here, dest or "")
-        told = [
-            f"{place}: {counted(len(names), 'archive')} rewrapped for {key}"
-            for place, names in renamed.items()
+        renamed = _rewrap_destinations(machine, dest or "")
+        lines = [
+            f"{destination}: {counted(len(names), 'archive')} rewrapped for {key}"
+            for destination, names in renamed.items()
         ]
         result = {"rewrapped": renamed}
-    output.emit({**result, "key_ids": key_ids}, text=lambda: output.line("\n".join(told)))
+    output.emit({**result, "key_ids": key_ids}, text=lambda: output.line("\n".join(lines)))
 
 
-def _one(here: local.Here, file: Path) -> bool:
+def _rewrap_local_file(machine: local.Here, file: Path) -> bool:
     from heroctl_core.backup.storage.directory import METADATA_DIR
 
-    if (beside := file.parent / METADATA_DIR / f"{file.name}.json").exists():
+    if (metadata_file := file.parent / METADATA_DIR / f"{file.name}.json").exists():
         raise UsageError(
-            f"{file} is at a destination: {beside} has its digest",
-            hint="heroctl snapshot rewrap --dest NAME, as backup.storage calls it",
+            f"{file} belongs to a backup destination, which records its digest in {metadata_file}",
+            hint="use the destination's name from backup.storage: heroctl snapshot rewrap --dest "
+            "NAME",
         )
     progress.step(f"rewrap {file}")
-    return rewrap_file(file, here.keys(), here.wrappers()) is not None
+    return rewrap_file(file, machine.keys(), machine.wrappers()) is not None
 
 
-def _all(here: local.Here, dest: str) -> dict[str, dict[str, str]]:
-    """For each destination the old and the new name of every archive that got the keys. One that
-    cannot be opened does not keep the others from it: it is told, and an error in the end."""
-    from heroctl_core.backup.catalog import filter_locations, open_locations  # a slow import
+def _rewrap_destinations(machine: local.Here, dest: str) -> dict[str, dict[str, str]]:
+    """Rewrap the archives at `dest`, and map old names to new names for each destination.
+
+    An archive that cannot be opened does not stop the others. It is reported, and an error is
+    raised at the end.
+    """
+    from heroctl_core.backup.catalog import filter_locations, open_locations  # This import is slow.
 
     errors: list[ArchiveError | StorageDenied] = []
-    if here.config is None:
-        raise UsageError("no server.yaml names a destination", hint="name it in HEROCTL_CONFIG")
-    locations = filter_locations(open_locations(here.config), dest)
-    renamed = {each.name: _at(each.snapshots, here, errors) for each in locations}
+    if machine.config is None:
+        raise UsageError(
+            "no local server.yaml defines a backup destination",
+            hint="set HEROCTL_CONFIG to the path of server.yaml",
+        )
+    locations = filter_locations(open_locations(machine.config), dest)
+    renamed = {each.name: _rewrap_storage(each.snapshots, machine, errors) for each in locations}
     if any(renamed.values()):
-        _tell_cluster()
+        _request_archive_rescan()
     for location in locations:
-        _warn_of_former_key(location, here, Policy.of(here.config.backup).changes_days)
+        _warn_if_former_key_needed(location, machine, Policy.of(machine.config.backup).changes_days)
     for error in errors:
         output.warn(error.message)
     if errors:
-        message = f"{counted(len(errors), 'archive')} kept the old key: {errors[0].message}"
+        message = f"{counted(len(errors), 'archive')} could not be rewrapped: {errors[0].message}"
         raise type(errors[0])(message, hint=errors[0].hint)
     return renamed
 
 
-def _warn_of_former_key(location: Location, here: local.Here, keep_days: int) -> None:
+def _warn_if_former_key_needed(location: Location, machine: local.Here, keep_days: int) -> None:
     from heroctl_core.backup.former_keys import find_former_key_use
 
-    key_ids = [wrapper.key_id for wrapper in here.wrappers()]
+    key_ids = [wrapper.key_id for wrapper in machine.wrappers()]
     if location.segments is None or not key_ids:
         return
     try:
         use = find_former_key_use(
-            location.snapshots, location.segments, lambda a: a.cluster == here.cluster, key_ids
+            location.snapshots, location.segments, lambda a: a.cluster == machine.cluster, key_ids
         )
     except StorageError as error:
         output.warn(f"stored changes may still need the former key: {error}")
@@ -107,39 +118,44 @@ def _warn_of_former_key(location: Location, here: local.Here, keep_days: int) ->
         output.warn(f"{location.name}: {use.describe(keep_days)}")
 
 
-def _tell_cluster() -> None:
-    """Lets the cluster see the new names now; by itself it looks after each backup."""
+def _request_archive_rescan() -> None:
+    """Ask the cluster to rescan its archives now instead of after the next backup."""
     try:
         with connection.connect(None) as client:
             warnings = client.write("POST", path_of("backup", "archives"), {}).body["warnings"]
     except HeroctlError as error:
         warnings = [error.message]
     for warning in warnings:
-        output.warn(f"the cluster sees the new names after its next backup: {warning}")
+        output.warn(
+            f"the cluster will see the new archive names only after its next backup: {warning}"
+        )
 
 
-def _at(
-    storage: Storage, here: local.Here, errors: list[ArchiveError | StorageDenied]
+def _rewrap_storage(
+    storage: Storage, machine: local.Here, errors: list[ArchiveError | StorageDenied]
 ) -> dict[str, str]:
     from heroctl_core.backup.names import parse_name
     from heroctl_core.backup.run import rewrap_object
 
     renamed: dict[str, str] = {}
-    named = [(listed, parse_name(listed.name)) for listed in storage.list()]
-    found = [listed for listed, says in named if says and says.cluster == here.cluster]
-    total = sum(2 * listed.size_bytes for listed in found)
+    parsed_objects = [(listed, parse_name(listed.name)) for listed in storage.list()]
+    archives = [
+        listed for listed, parsed in parsed_objects if parsed and parsed.cluster == machine.cluster
+    ]
+    total = sum(2 * listed.size_bytes for listed in archives)
     with progress.shown(f"rewrap at {storage.name}", total) as bar:
-        for listed in found:
+        for listed in archives:
             before = bar.done
             try:
-                new = rewrap_object(storage, listed.name, here.keys(), here.wrappers(), bar)
+                new = rewrap_object(storage, listed.name, machine.keys(), machine.wrappers(), bar)
                 renamed |= {listed.name: new} if new else {}
             except (ArchiveError, StorageDenied) as error:
                 errors.append(error)
-            bar(2 * listed.size_bytes - (bar.done - before))  # there and back, or neither
+            # Count both the download and the upload, even if they were skipped.
+            bar(2 * listed.size_bytes - (bar.done - before))
     if any(storage.head(name).version for name in [*renamed.values()][:1]):
         output.warn(
-            f"{storage.name} keeps the former versions, which the old key opens; to delete them: "
-            f"heroctl snapshot prune --versions --yes --dest {in_command(storage.name)}"
+            f"{storage.name} keeps old object versions, which the old key can decrypt; to delete "
+            f"them: heroctl snapshot prune --versions --yes --dest {in_command(storage.name)}"
         )
     return renamed

@@ -1,7 +1,7 @@
-"""`heroctl secret`: stored secrets. `list` never shows a value, `get` does.
+"""`heroctl secret`: manage secrets. `get` shows a secret's value, but `list` never does.
 
-`get --value` prints the value alone. A pipe does not ask for that by itself: `secret get NAME |
-secret put -f -` copies a secret with its metadata.
+`get --value` prints only the value. This is not the default in a pipe, so that `secret get NAME |
+secret put -f -` copies a secret together with its metadata.
 """
 
 from __future__ import annotations
@@ -10,6 +10,6 @@ from ..resource import group
 
 command = group(
     "secret",
-    "Stored secrets; a value is sealed before it leaves the node that takes it.",
+    "Manage secrets. The node that receives a value encrypts it before replicating it.",
     {"METADATA": "metadata"},
 )

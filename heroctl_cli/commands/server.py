@@ -1,4 +1,4 @@
-"""`heroctl server`: runs one node of a cluster until SIGTERM."""
+"""`heroctl server`: run one node of a cluster until it receives SIGTERM."""
 
 from __future__ import annotations
 
@@ -31,29 +31,36 @@ from heroctl_core.version import __version__
 from ..terminal import logs, output, signals
 from .config import config_option
 
-_NOTIFY_TIMEOUT_S: Final = 2.0  # a service manager that does not read must not delay SIGTERM
-_POLL_S: Final = 0.5  # a node that stopped itself ends the program so soon
+_NOTIFY_TIMEOUT_S: Final = 2.0  # An unresponsive service manager must not delay shutdown.
+_POLL_S: Final = 0.5  # The process exits within this time after the node has stopped itself.
 
 _log = logging.getLogger("heroctl.server")
 
 
-@click.command("server", help="Run one node of a cluster, until SIGTERM or Ctrl-C.")
+@click.command(
+    "server",
+    help="Run one node of a cluster until SIGTERM or Ctrl-C. SIGHUP reloads the configuration.",
+)
 @config_option
-@click.option("--bootstrap", is_flag=True, help="A lone node with an empty folder: a new cluster.")
+@click.option(
+    "--bootstrap",
+    is_flag=True,
+    help="Create a new single-node cluster if the data directory is empty.",
+)
 @click.pass_obj
 def command(settings: output.Settings, path: Path, *, bootstrap: bool) -> None:
-    """SIGHUP reads the configuration again."""
-    came = signals.queue_of(signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+    """Run a node, reloading its configuration on SIGHUP."""
+    signal_queue = signals.queue_of(signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
     with logs.server_logging():
-        _serve(path, settings, came, bootstrap=bootstrap)
+        _run_node(path, settings, signal_queue, bootstrap=bootstrap)
 
 
-def _serve(
-    path: Path, settings: output.Settings, came: SimpleQueue[int], *, bootstrap: bool
+def _run_node(
+    path: Path, settings: output.Settings, signal_queue: SimpleQueue[int], *, bootstrap: bool
 ) -> None:
-    """Run the node until a signal in `came` stops it."""
+    """Run the node until a signal in `signal_queue` stops it."""
     with without_collections():
-        plane = _open(path, settings, bootstrap=bootstrap)
+        plane = _open_node(path, settings, bootstrap=bootstrap)
         leave_out_of_collections()
     with plane:
         plane.serve()
@@ -63,41 +70,49 @@ def _serve(
             *(__version__, config.node.name, config.cluster.name, config.api.listen),
             *(config.socket_path(), config.raft.listen, config.node.data_dir),
         )
-        # Ready means that clients and peers are answered. A quorum may need nodes that are
-        # started after this one, so waiting for it here would never end.
+        # Ready means that the node responds to clients and peers. A quorum may need nodes that are
+        # started after this one, so waiting for it here could block forever.
         notify("READY=1")
         watchdog = Watchdog(os.environ, SystemClock())
-        while _next_signal(plane, watchdog, came) == signal.SIGHUP:
+        while _wait_for_signal(plane, watchdog, signal_queue) == signal.SIGHUP:
             reload(path, plane)
         notify("STOPPING=1")
         _log.info("stopping")
 
 
-def _open(path: Path, settings: output.Settings, *, bootstrap: bool) -> ControlPlane:
-    """The node of that server.yaml, in a process that is set up for it."""
+def _open_node(path: Path, settings: output.Settings, *, bootstrap: bool) -> ControlPlane:
+    """Load server.yaml, set up the process, and open the node."""
     loaded = load_with_origins(path)
     config = loaded.config
     logs.use(config.log, node=config.node.name)
     if config.log.format == "json":
-        settings.choose("json")  # the error with which it may end
+        settings.choose("json")  # A fatal error must be printed as JSON too.
     for warning in loaded.warnings:
         _log.warning("%s: %s", path, warning)
-    _allow_connections(config.limits.api_connections)
+    _raise_open_file_limit(config.limits.api_connections)
     let_threads_alternate()
-    _refuse_root(config.node.data_dir)
+    _reject_root_user(config.node.data_dir)
     return ControlPlane.open(config, socket=True, bootstrap=bootstrap, wait_s=0)
 
 
-def _allow_connections(count: int) -> None:
-    """Each is an open file; shells and systemd begin with 1024, for programs that are old."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    if most < count + RESERVED_FILES:
-        _log.warning("%d open files are allowed: limits.api_connections is %d", most, count)
+def _raise_open_file_limit(count: int) -> None:
+    """Raise the open file limit, and warn if it is too low for `count` connections.
+
+    Shells and systemd default to a soft limit of 1024, for compatibility with old programs.
+    """
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    if hard_limit < count + RESERVED_FILES:
+        _log.warning(
+            "the open file limit of %d is too low: limits.api_connections is %d", hard_limit, count
+        )
 
 
-def _refuse_root(data_dir: Path) -> None:
-    """UsageError for root on the folder of a service, which could not read what root writes."""
+def _reject_root_user(data_dir: Path) -> None:
+    """Raise UsageError if running as root on another user's data directory.
+
+    The service user could not read the files that root would create.
+    """
     if os.geteuid() == 0 and data_dir.exists() and (owner := data_dir.stat().st_uid) != 0:
         raise UsageError(
             f"{data_dir} belongs to user {owner}, not to root",
@@ -105,9 +120,11 @@ def _refuse_root(data_dir: Path) -> None:
         )
 
 
-def _next_signal(plane: ControlPlane, watchdog: Watchdog, came: SimpleQueue[int]) -> int:
-    """Waits for one. Raises what made the node stop itself."""
-    while (number := signals.next_of(came, _POLL_S)) is None:
+def _wait_for_signal(
+    plane: ControlPlane, watchdog: Watchdog, signal_queue: SimpleQueue[int]
+) -> int:
+    """Wait for the next signal. Raise the node's fatal error if it stops itself first."""
+    while (number := signals.next_of(signal_queue, _POLL_S)) is None:
         if plane.fault is not None:
             raise plane.fault
         watchdog.report(plane.status().raft.tick_age_s)
@@ -115,42 +132,48 @@ def _next_signal(plane: ControlPlane, watchdog: Watchdog, came: SimpleQueue[int]
 
 
 def reload(path: Path, plane: ControlPlane) -> None:
-    """Logs each key that changed, and whether its value counts now or after a restart. A file with
-    a mistake changes nothing."""
+    """Reload server.yaml, logging each changed key and whether it requires a restart.
+
+    An invalid file changes nothing.
+    """
     running = plane.config
     notify(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
     try:
-        _reload(path, plane)
+        _apply_config_file(path, plane)
     except HeroctlError as error:
         for line in error.message.splitlines():
             _log.error("%s", line)
         if plane.config is running:
-            _log.error("%s is not used: nothing has changed", path)
-        else:  # backups could not begin
-            _log.error("%s counts, but for that: mend it, and reload once more", path)
+            _log.error("%s was not reloaded: the configuration is unchanged", path)
+        else:  # The configuration was applied, but backups could not start.
+            _log.error("%s was applied except for the error above: fix it and reload again", path)
     finally:
         notify("READY=1")
 
 
-def _reload(path: Path, plane: ControlPlane) -> None:
+def _apply_config_file(path: Path, plane: ControlPlane) -> None:
     running, loaded = plane.config, load_with_origins(path)
     config = reloaded(running, loaded.config)
     plane.reload(config)
     logs.use(config.log, node=config.node.name)
-    found = changes(running, loaded.config)
-    for change in found:
-        told = f"{change.key}: {change.after}, was {change.before}"
+    config_changes = changes(running, loaded.config)
+    for change in config_changes:
+        message = f"{change.key}: {change.after}, was {change.before}"
         if change.is_taken:
-            _log.info("%s", told)
+            _log.info("%s", message)
         else:
-            _log.warning("%s; restart this server for it", told)
-    _log.info("%s was read again: %s", path, f"{len(found)} changed" if found else "no change")
+            _log.warning("%s; restart this server to apply the change", message)
+    _log.info(
+        "%s was reloaded: %s",
+        path,
+        f"{len(config_changes)} changed" if config_changes else "no change",
+    )
 
 
 def notify(state: str) -> bool:
-    """Sends `state`, as in READY=1 or STOPPING=1; False when nobody listens.
+    """Send `state`, such as READY=1, to systemd. Return whether it was sent.
 
-    A service manager that went away is no reason for a node to stop: errors count as nobody.
+    Errors are ignored, because a node must keep running if the service manager goes away.
     """
     address = os.environ.get("NOTIFY_SOCKET", "")
     if address[:1] not in ("/", "@"):
@@ -166,20 +189,24 @@ def notify(state: str) -> bool:
 
 
 class Watchdog:
-    """Tells systemd that this process works, about three times as often as it wants to hear it."""
+    """A sender of systemd watchdog keep-alives, about three per watchdog interval."""
 
     def __init__(self, environ: Mapping[str, str], clock: Clock) -> None:
         interval_us = environ.get("WATCHDOG_USEC", "")
-        is_meant = environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
-        self._interval_s = int(interval_us) / 1e6 if interval_us.isdigit() and is_meant else None
+        is_for_this_process = environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
+        self._interval_s = (
+            int(interval_us) / 1e6 if interval_us.isdigit() and is_for_this_process else None
+        )
         self._clock = clock
-        self._due_s = 0.0
+        self._next_keepalive_s = 0.0
 
     def report(self, tick_age_s: float) -> None:
-        """Says so when it is time, and when the engine's last turn is not too long ago: a node
-        whose engine hangs is started again."""
+        """Send a keep-alive if one is due and the Raft event loop has run recently.
+
+        If the event loop hangs, the keep-alives stop and systemd restarts the node.
+        """
         interval_s, now_s = self._interval_s, self._clock.monotonic_s()
-        if interval_s is None or now_s < self._due_s or tick_age_s > interval_s / 2:
+        if interval_s is None or now_s < self._next_keepalive_s or tick_age_s > interval_s / 2:
             return
         notify("WATCHDOG=1")
-        self._due_s = now_s + interval_s / 3
+        self._next_keepalive_s = now_s + interval_s / 3

@@ -1,4 +1,4 @@
-"""`heroctl setting`: the configuration of services."""
+"""`heroctl setting`: manage configuration values for services."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from ..resource import group
 
 command = group(
     "setting",
-    "Settings of services: a JSON value under a name. For what must stay secret: heroctl secret.",
+    "Manage configuration values for your services. A setting is a named JSON value. Use heroctl "
+    "secret for confidential values.",
     {"VALUE": "value"},
 )

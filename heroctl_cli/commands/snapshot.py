@@ -1,7 +1,7 @@
-"""`heroctl snapshot`: save, look into, verify and restore the cluster's state.
+"""`heroctl snapshot`: save, inspect, verify and restore snapshots.
 
-`verify` always reads every record. A quick check would be taken for the whole one, and `inspect` is
-there for who wants only what an archive says of itself.
+`verify` always reads every record, because a quick check could be mistaken for a full one.
+`inspect` shows only an archive's metadata.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from .restore_object import restore_object
 from .rewrap import rewrap
 
 
-@click.command("save", help="Save the cluster's state to FILE; - is stdout.")
+@click.command("save", help="Save a snapshot of the cluster's state to FILE. Use - for stdout.")
 @click.argument("file", type=click.Path(allow_dash=True))
-@click.option("--upload", is_flag=True, help="Store it at all destinations, too, as a backup.")
+@click.option("--upload", is_flag=True, help="Also upload the snapshot to all backup destinations.")
 @click.option("--overwrite", is_flag=True, help="Replace an existing file.")
 @local.unencrypted_option
 @local.data_dir_option
@@ -38,11 +38,11 @@ from .rewrap import rewrap
 @click.option(
     "--include-uncommitted",
     is_flag=True,
-    help="Offline: also take entries of the log that no quorum has confirmed.",
+    help="When saving offline, include log entries that are not known to be committed.",
 )
 @progress.option
 @connection.online
-def _save(
+def _save_snapshot(
     addr: str | None,
     file: str,
     data_dir: Path | None,
@@ -55,7 +55,7 @@ def _save(
 ) -> None:
     started = time.monotonic()
     if file == "-" and sys.stdout.isatty():
-        raise UsageError("stdout is a terminal", hint="give a FILE, or a pipe behind it")
+        raise UsageError("stdout is a terminal", hint="give a FILE, or redirect the output")
     summary = saves.save(
         addr,
         file,
@@ -66,67 +66,81 @@ def _save(
         upload=upload,
         include_uncommitted=include_uncommitted,
     )
-    _tell(file, summary, time.monotonic() - started)
+    _print_save_result(file, summary, time.monotonic() - started)
     if upload:
         saves.check_run(summary)
 
 
-def _tell(file: str, summary: Mapping[str, Any], duration_s: float) -> None:
+def _print_save_result(file: str, summary: Mapping[str, Any], duration_s: float) -> None:
     result = {"file": file, **summary, "duration_s": round(duration_s, 3)}
-    if file == "-":  # stdout has the archive
+    if file == "-":  # Stdout carries the archive.
         output.say(f"snapshot saved: {size(summary['size_bytes'])}")
         return
 
-    def text() -> None:
+    def print_text() -> None:
         output.line(f"snapshot saved: {size(summary['size_bytes'])}")
         output.line(f"included: {restores.included(summary['counts'])}")
         output.line(f"duration: {duration_s:.1f}s")
         if summary.get("copies"):
             saves.tell_copies(summary["copies"])
 
-    output.emit(result, text=text)
+    output.emit(result, text=print_text)
 
 
-@click.command("inspect", help=f"What FILE says about itself; needs no key. {archives.FILE}")
+@click.command("inspect", help=f"Show an archive's metadata. No key is needed. {archives.FILE}")
 @click.argument("file", type=stored_names.File(allow_dash=True))
 @local.key_file_option
 @progress.option
 @output.output_option
-def _inspect(file: str, key_files: tuple[Path, ...]) -> None:
+def _inspect_archive(file: str, key_files: tuple[Path, ...]) -> None:
     with archives.as_file(file) as archive:
-        seen = outline(archive)
-    keys = local.readable_keys(key_files) if seen.key_ids else []
-    found = archives.shown(seen, keys)
-    output.emit(found, text=lambda: archives.tell(found))
+        archive_outline = outline(archive)
+    keys = local.readable_keys(key_files) if archive_outline.key_ids else []
+    metadata = archives.shown(archive_outline, keys)
+    output.emit(metadata, text=lambda: archives.tell(metadata))
 
 
-@click.command("verify", help=f"Read all of FILE: every sum, tag, record, count. {archives.FILE}")
+@click.command(
+    "verify",
+    help="Verify the integrity of an entire archive. Checks every checksum, authentication tag, "
+    f"record and count. {archives.FILE}",
+)
 @click.argument("file", type=stored_names.File(allow_dash=True))
 @local.key_file_option
 @local.unencrypted_option
 @progress.option
 @output.output_option
-def _verify(file: str, key_files: tuple[Path, ...], *, unencrypted: bool) -> None:
+def _verify_archive(file: str, key_files: tuple[Path, ...], *, unencrypted: bool) -> None:
     keys = local.resolve(None, key_files).keys()
     with (
         archives.as_file(file) as path,
         open_archive(path, keys, allow_unencrypted=unencrypted) as archive,
     ):
         archive.verify()
-        found = archives.shown(archive.outline, keys)
+        metadata = archives.shown(archive.outline, keys)
 
-    def text() -> None:
-        counts, name = found["sections"].values(), "stdin" if file == "-" else file
+    def print_text() -> None:
+        counts, name = metadata["sections"].values(), "stdin" if file == "-" else file
         output.line(f"{name}: ok, {sum(counts)} records in {len(counts)} sections")
 
-    output.emit({**found, "verified": True}, text=text)
+    output.emit({**metadata, "verified": True}, text=print_text)
 
 
 command = click.Group(
     "snapshot",
-    help="Save, look into, verify and restore the cluster's state.",
+    help="Save, inspect, verify and restore snapshots.",
     commands=[
-        *(_save, _inspect, _verify, diff, export, rewrap, restore, restore_object, undo_restore),
+        *(
+            _save_snapshot,
+            _inspect_archive,
+            _verify_archive,
+            diff,
+            export,
+            rewrap,
+            restore,
+            restore_object,
+            undo_restore,
+        ),
         *(stored_commands.list_, stored_commands.prune, stored_commands.delete),
     ],
 )

@@ -1,4 +1,4 @@
-"""`heroctl status`: how the cluster is, seen from one node."""
+"""`heroctl status`: show the cluster's health as seen by one node."""
 
 from __future__ import annotations
 
@@ -27,40 +27,46 @@ _FACTS = (
 )
 
 
-@click.command("status", help="How the cluster is, seen from one node.")
-@click.option("--exit-code", is_flag=True, help="Exit with 4 when writes are not taken.")
+@click.command(
+    "status", help="Show the cluster's health, members and recovery point, as seen by one node."
+)
+@click.option(
+    "--exit-code", is_flag=True, help="Exit with code 4 if the node does not accept writes."
+)
 @connection.online
 def command(addr: str | None, *, exit_code: bool) -> int:
     with connection.connect(addr) as client:
         status = client.get(path_of("status")).body
-    for warning in status["warnings"]:  # first: a full disk, say, is why there is no quorum
+    # Print these first, because they may explain a missing quorum, as a full disk does.
+    for warning in status["warnings"]:
         output.warn(warning)
     if not status["has_quorum"]:
         age = "" if status["age_s"] is None else f", {status['age_s']:.1f} s old"
-        why = "this node takes no part yet" if status["mode"] == "STARTING" else "no quorum"
+        reason = "this node is still starting" if status["mode"] == "STARTING" else "no quorum"
         output.warn(
-            f"{why}: mode is {status['mode']} since {status['mode_since']},"
-            f" this is the copy of {status['node']}{age}"
+            f"{reason}: mode is {status['mode']} since {status['mode_since']};"
+            f" showing the local state of {status['node']}{age}"
         )
-    output.emit(status, text=lambda: _text(status))
+    output.emit(status, text=lambda: _print_status(status))
     return ReadOnly.exit_code if exit_code and not status["is_ready"] else 0
 
 
-def _text(status: dict[str, Any]) -> None:
+def _print_status(status: dict[str, Any]) -> None:
     width = max(len(fact) for fact in _FACTS)
     for fact in _FACTS:
         output.line(f"{fact:<{width}}  {output.cell(status[fact])}")
     output.line()
-    if told := status.get("exposure") or status.get("recovery_point"):  # maybe neither yet
-        output.line(f"{told['text']}\n")
+    # Older nodes may send neither.
+    if recovery_point := status.get("exposure") or status.get("recovery_point"):
+        output.line(f"{recovery_point['text']}\n")
     members(status)
-    if status.get("alerts"):  # an older node has none
+    if status.get("alerts"):  # Older nodes do not send this field.
         output.line()
     alert.tell(status.get("alerts", []))
 
 
 def members(status: dict[str, Any]) -> None:
-    """The table of members."""
+    """Print the table of cluster members."""
     output.table(
         ["MEMBER", "ADDRESS", "ROLE", "CONNECTED", "ID"],
         [

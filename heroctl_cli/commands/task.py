@@ -1,4 +1,4 @@
-"""`heroctl task`: scheduled tasks, each once in the cluster."""
+"""`heroctl task`: manage scheduled tasks, each of which runs on one machine at a time."""
 
 from __future__ import annotations
 
@@ -28,18 +28,18 @@ from ..cluster.pages import pages
 from ..terminal import output, signals, under_lock
 
 _POLL_S: Final = 0.25
-_LONG_S: Final = 3600.0
+_SIGNAL_WAIT_S: Final = 3600.0
 _NO_FENCE: Final = 2**62
 _NO_LEASE: Final = bytes(16)
-_BEGIN_TIMEOUT_S: Final = 30.0  # the process that had it may have died just now
+_START_TIMEOUT_S: Final = 30.0  # The process that served the task may have just died.
 
 
-@click.command("list", help="All tasks: when each is due, how the last run went, who has it.")
+@click.command("list", help="List tasks with their next run, last result and serving process.")
 @connection.online
-def _list(addr: str | None) -> None:
+def _list_tasks(addr: str | None) -> None:
     columns = ["NAME", "CRON", "ZONE", "NEXT", "LAST", "PROCESS"]
 
-    def row(task: dict[str, Any]) -> list[object]:
+    def build_row(task: dict[str, Any]) -> list[object]:
         output.warn_of_problem(task)
         return [
             task["name"],
@@ -50,23 +50,23 @@ def _list(addr: str | None) -> None:
             task["process"],
         ]
 
-    none = "no tasks yet: a service has some with cp.task, and heroctl task serve makes one"
+    empty_message = "no tasks yet; create one with heroctl task serve, or with cp.task in Python"
     with connection.connect(addr) as client:
-        output.emit_pages(pages(client, "task"), columns, row, none=none)
+        output.emit_pages(pages(client, "task"), columns, build_row, empty_message=empty_message)
 
 
-@click.command("history", help="The last ten runs of a task, and the times that had none.")
+@click.command("history", help="Show a task's last ten runs, including missed ones.")
 @name_argument("task")
 @connection.online
-def _history(addr: str | None, name: str) -> None:
+def _show_task_history(addr: str | None, name: str) -> None:
     with connection.connect(addr) as client:
         task = connection.read(client, path_of("tasks", name)).body
     output.warn_of_problem(task)
     runs = task["runs"]
-    columns = ["DUE", "STATE", "BEGAN", "ENDED", "PROCESS", "BY", "ERROR"]
+    columns = ["DUE", "STATE", "STARTED", "ENDED", "PROCESS", "BY", "ERROR"]
     rows = [
         [
-            _span(run),
+            _format_due_times(run),
             run["state"],
             run["noted_at"] if run["fence"] else None,
             run["ended_at"],
@@ -76,82 +76,86 @@ def _history(addr: str | None, name: str) -> None:
         ]
         for run in runs
     ]
-    output.emit(runs, text=lambda: output.table(columns, rows, none=f"task {name} did not run yet"))
+    output.emit(
+        runs, text=lambda: output.table(columns, rows, empty_message=f"task {name} has not run yet")
+    )
 
 
-def _span(run: Mapping[str, Any]) -> str:
-    """The due time, or the first and the last of those for which it stands."""
+def _format_due_times(run: Mapping[str, Any]) -> str:
+    """Format a run's due time, or the range of due times that the entry covers."""
     first, last = run["first_at"], run["due_at"]
     return str(last) if first == last else f"{first} to {last}"
 
 
-@click.command("run", help="Run a task now, in the process that has it, and wait for the end.")
+@click.command(
+    "run", help="Run a task now and wait for it to finish. It runs in the process that serves it."
+)
 @name_argument("task")
 @connection.online
-def _run(addr: str | None, name: str) -> None:
+def _run_task_now(addr: str | None, name: str) -> None:
     with connection.connect(addr) as client:
         try:
-            asked = client.write("POST", path_of("task-run", name), {}, retry=False).body
-            run = _ended(client, name, asked["due_at"])
-        except KeyboardInterrupt as stop:
+            requested = client.write("POST", path_of("task-run", name), {}, retry=False).body
+            run = _wait_for_manual_run(client, name, requested["due_at"])
+        except KeyboardInterrupt as interrupt:
             command = f"heroctl task history {as_last_argument(name)}"
-            hint = f"what was asked for runs all the same: {command}"
-            raise Interrupted("interrupted", hint=hint) from stop
+            hint = f"the requested run is not canceled; see: {command}"
+            raise Interrupted("interrupted", hint=hint) from interrupt
         except OutcomeUnknown as error:
             error.hint = (
-                f"heroctl task history {as_last_argument(name)} shows whether it was asked for"
+                f"heroctl task history {as_last_argument(name)} shows whether the run was requested"
             )
             raise
     output.emit(run, text=lambda: output.line(f"task {name}: {run['state']}"))
     if run["state"] != "done":
-        raise HeroctlError(f"the run of task {name} is {run['state']}: {run['error']}")
+        raise HeroctlError(f"the run of task {name} ended in state {run['state']}: {run['error']}")
 
 
-def _ended(client: Client, name: str, due_at: str) -> dict[str, Any]:
-    """The run by hand that was asked for then, when it is over."""
-    until_s = time.monotonic() + _BEGIN_TIMEOUT_S
+def _wait_for_manual_run(client: Client, name: str, due_at: str) -> dict[str, Any]:
+    """Wait for the manual run requested at `due_at` to finish, and return it."""
+    deadline_s = time.monotonic() + _START_TIMEOUT_S
     while True:
         task = client.get(path_of("tasks", name)).body
         run = next((r for r in task["runs"] if r["by"] and r["due_at"] == due_at), None)
         if run is None:
-            raise HeroctlError(f"nobody knows any more what became of the run of {due_at}")
+            raise HeroctlError(f"the run requested at {due_at} is no longer in the task's history")
         if run["state"] not in ("requested", "running"):
             return dict(run)
-        if run["state"] == "requested" and not task["process"] and time.monotonic() > until_s:
+        if run["state"] == "requested" and not task["process"] and time.monotonic() > deadline_s:
             raise NotApplied(
-                f"no process has task {name}: it runs as soon as one does",
-                hint="start the service that has it, or heroctl task serve",
+                f"no process serves task {name}: it will run as soon as one does",
+                hint="start the service that defines it, or run heroctl task serve",
             )
         time.sleep(_POLL_S)
 
 
-@click.command("pause", help="Keep a task from running by its schedule, until task resume.")
+@click.command("pause", help="Pause a task's scheduled runs until it is resumed.")
 @name_argument("task")
 @connection.online
-def _pause(addr: str | None, name: str) -> None:
+def _pause_task(addr: str | None, name: str) -> None:
     _set_paused(addr, name, is_paused=True)
 
 
-@click.command("resume", help="Let a paused task run again, from its next due time on.")
+@click.command("resume", help="Resume a paused task, starting at its next due time.")
 @name_argument("task")
 @connection.online
-def _resume(addr: str | None, name: str) -> None:
+def _resume_task(addr: str | None, name: str) -> None:
     _set_paused(addr, name, is_paused=False)
 
 
 def _set_paused(addr: str | None, name: str, *, is_paused: bool) -> None:
     with connection.connect(addr) as client:
         client.write("PUT", path_of("task-pause", name), {"paused": is_paused})
-    state = "paused; heroctl task resume lets it run again" if is_paused else "runs again"
+    state = "paused; use heroctl task resume to resume it" if is_paused else "resumed"
     result = {"kind": "task", "name": name, "paused": is_paused}
     output.emit(result, text=lambda: output.line(f"task {name}: {state}"))
 
 
-@click.command("delete", help="Forget a task that no process has any more.")
+@click.command("delete", help="Delete a task that is no longer served by any process.")
 @name_argument("task")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @connection.online
-def _delete(addr: str | None, name: str, *, yes: bool) -> None:
+def _delete_task(addr: str | None, name: str, *, yes: bool) -> None:
     output.confirm(f"delete task {name} and its history?", yes=yes)
     with connection.connect(addr) as client:
         client.write("DELETE", path_of("tasks", name))
@@ -159,25 +163,30 @@ def _delete(addr: str | None, name: str, *, yes: bool) -> None:
     output.emit(result, text=lambda: output.line(f"task {name}: deleted"))
 
 
-@click.command("serve", help="Run a command whenever CRON says so, on one machine of all.")
+@click.command(
+    "serve",
+    help="Run a command on a cron schedule, on one machine at a time. In the command's "
+    "environment, HEROCTL_TASK_DUE is the scheduled time and HEROCTL_LOCK_FENCE is a fencing "
+    "token.",
+)
 @click.argument("name")
 @click.argument("cron")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @click.option("--zone", default="UTC", show_default=True, help="The time zone of CRON.")
 @click.option(
     "--late", type=click.IntRange(min=0), metavar="SECONDS",
-    help="How late a missed run may still begin. Without it: however late.",
+    help="Maximum delay with which a missed run still starts (default: no limit).",
 )  # fmt: skip
 @click.option(
     "--on-lost", type=click.Choice(["leave", "again"]), default="leave", show_default=True,
-    help="What becomes of a run whose machine was lost.",
+    help="Whether to leave a run unfinished or run it again if its machine is lost.",
 )  # fmt: skip
 @click.option(
     "--max", "max_s", type=click.FloatRange(min=1), metavar="SECONDS",
-    help="End a run that takes longer.",
+    help="Stop a run that takes longer than this.",
 )  # fmt: skip
 @connection.online
-def _serve(
+def _serve_task(
     addr: str | None,
     name: str,
     cron: str,
@@ -187,47 +196,59 @@ def _serve(
     on_lost: str,
     max_s: float | None,
 ) -> None:
-    """Until a signal comes. HEROCTL_TASK_DUE in the command's environment is the time for which it
-    runs, HEROCTL_LOCK_FENCE rises with each machine that has the task."""
+    """Serve a scheduled task until a signal arrives.
+
+    In the command's environment, HEROCTL_TASK_DUE is the scheduled time of the run, and
+    HEROCTL_LOCK_FENCE increases with each machine that takes over the task.
+    """
     context, process = click.get_current_context(), connection.process_name()
     plan, calls = plan_of(cron, zone, late, on_lost), connection.connect(addr).calls
 
-    def work(run: ActiveRun) -> None:
+    def execute_run(run: ActiveRun) -> None:
         with context.scope(cleanup=False):
-            if code := _code_of(run, command):
-                raise HeroctlError(f"{command[0]} ended with code {code}")
+            if code := _run_task_command(run, command):
+                raise HeroctlError(f"{command[0]} exited with code {code}")
 
     locks = RemoteLocks(calls)
-    runner = TaskRunner(name, work, plan, max_s, RemoteTasks(calls), process)
-    # What is mistyped, and a right that is missing, is told at once. Neither has any effect.
+    runner = TaskRunner(name, execute_run, plan, max_s, RemoteTasks(calls), process)
+    # These two calls change nothing. They report invalid arguments and missing permissions
+    # immediately.
     locks.renew({_NO_LEASE: runner.lock}, ()).result()
     RemoteTasks(calls).claim(name, plan, Holder(process, _NO_FENCE))
 
-    came = signals.queue_of(signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    signal_queue = signals.queue_of(signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     session = Session(locks, process)
     election = Election(session, runner.lock, runner.hold)
-    output.say(f"task {name}: {plan.schedule.words()}; Ctrl-C stops it here")
-    while signals.next_of(came, _LONG_S) is None:
+    output.say(f"task {name}: {plan.schedule.words()}; press Ctrl-C to stop serving it")
+    while signals.next_of(signal_queue, _SIGNAL_WAIT_S) is None:
         pass
     election.close()
     session.close()
     locks.close()
 
 
-def _code_of(run: ActiveRun, command: Sequence[str]) -> int:
-    """The exit code of the command; LockLost when it had to end."""
+def _run_task_command(run: ActiveRun, command: Sequence[str]) -> int:
+    """Run the task's command and return its exit code. Raise LockLost if it was stopped."""
     due = run.due.isoformat(timespec="seconds")
-    child = under_lock.begin(run.lock, command, is_alone=True, HEROCTL_TASK_DUE=due)
+    child = under_lock.begin(run.lock, command, own_process_group=True, HEROCTL_TASK_DUE=due)
 
-    def wait(seconds: float) -> None:
+    def wait_for_child(seconds: float) -> None:
         with suppress(subprocess.TimeoutExpired):
             child.wait(seconds)
 
-    return under_lock.code_of(child, run.lock, partial(os.killpg, child.pid), wait)
+    return under_lock.code_of(child, run.lock, partial(os.killpg, child.pid), wait_for_child)
 
 
 command = click.Group(
     name="task",
-    help="Scheduled tasks, each once in the cluster.",
-    commands=[_list, _history, _run, _pause, _resume, _delete, _serve],
+    help="Manage scheduled tasks (cluster-wide cron).",
+    commands=[
+        _list_tasks,
+        _show_task_history,
+        _run_task_now,
+        _pause_task,
+        _resume_task,
+        _delete_task,
+        _serve_task,
+    ],
 )

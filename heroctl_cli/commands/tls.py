@@ -1,4 +1,4 @@
-"""`heroctl tls`: makes the certificates by which the nodes of a cluster know each other."""
+"""`heroctl tls`: create the CA and the certificates with which nodes authenticate."""
 
 from __future__ import annotations
 
@@ -10,56 +10,73 @@ from heroctl_core.crypto.pki import CA_CERTIFICATE, CA_KEY, Issued, issue, make_
 
 from ..terminal import output
 
-_FOLDER = click.Path(path_type=Path, file_okay=False)
+_DIRECTORY = click.Path(path_type=Path, file_okay=False)
 
 
-@click.command("init", help="Make a certificate authority for a cluster; nothing is overwritten.")
-@click.option("--cluster", required=True, metavar="NAME", help="As cluster.name in server.yaml.")
+@click.command(
+    "init",
+    help="Create a certificate authority (CA) for a cluster. Existing files are never overwritten.",
+)
+@click.option(
+    "--cluster", required=True, metavar="NAME", help="Cluster name (cluster.name in server.yaml)."
+)
 @click.option(
     "--out",
-    type=_FOLDER,
+    type=_DIRECTORY,
     default=".",
-    help=f"Folder for {CA_CERTIFICATE} and {CA_KEY}.",
+    help=f"Directory for {CA_CERTIFICATE} and {CA_KEY}.",
 )
 @output.output_option
-def _init(cluster: str, out: Path) -> None:
-    made = make_authority(out, cluster)
-    output.say(f"keep {made.key_file} off the nodes: who has it can make a node of the cluster")
-    _tell({"cluster": cluster}, made)
+def _create_ca(cluster: str, out: Path) -> None:
+    issued = make_authority(out, cluster)
+    output.say(
+        f"keep {issued.key_file} off the nodes: anyone who has it can add a node to the cluster"
+    )
+    _print_certificate({"cluster": cluster}, issued)
 
 
-@click.command("issue", help="Make the certificate of a node; nothing is overwritten.")
-@click.option("--node", required=True, metavar="NAME", help="As node.name in its server.yaml.")
+@click.command(
+    "issue", help="Issue a certificate for a node. Existing files are never overwritten."
+)
+@click.option(
+    "--node", required=True, metavar="NAME", help="Node name (node.name in its server.yaml)."
+)
 @click.option(
     "--address",
     "addresses",
     multiple=True,
     metavar="HOST|IP",
-    help="A name or address under which clients reach it; may be given several times.",
+    help="Host name or IP address that clients use to reach the node. Can be repeated.",
 )
-@click.option("--ca", type=_FOLDER, default=".", show_default=True, help="Folder of the authority.")
+@click.option("--ca", type=_DIRECTORY, default=".", show_default=True, help="Directory of the CA.")
 @click.option(
-    "--out", type=_FOLDER, help="Folder for NODE.crt and NODE.key; without it that of --ca."
+    "--out",
+    type=_DIRECTORY,
+    help="Directory for NODE.crt and NODE.key (default: the CA directory).",
 )
 @output.output_option
-def _issue(node: str, addresses: tuple[str, ...], ca: Path, out: Path | None) -> None:
-    made = issue(ca, node, addresses=addresses, out=out)
+def _issue_certificate(node: str, addresses: tuple[str, ...], ca: Path, out: Path | None) -> None:
+    issued = issue(ca, node, addresses=addresses, out=out)
     output.say(
-        f"put {made.cert_file}, {made.key_file} and {ca / CA_CERTIFICATE} on {node}, for its "
-        "server's user"
+        f"copy {issued.cert_file}, {issued.key_file} and {ca / CA_CERTIFICATE} to {node}, and make "
+        "them readable by the user that runs the server"
     )
-    _tell({"node": node}, made)
+    _print_certificate({"node": node}, issued)
 
 
-def _tell(subject: dict[str, str], made: Issued) -> None:
-    end = f"{made.not_after:%Y-%m-%dT%H:%M:%SZ}"
-    paths = {"cert_file": str(made.cert_file), "key_file": str(made.key_file)}
+def _print_certificate(subject: dict[str, str], issued: Issued) -> None:
+    expires_at = f"{issued.not_after:%Y-%m-%dT%H:%M:%SZ}"
+    paths = {"cert_file": str(issued.cert_file), "key_file": str(issued.key_file)}
     output.emit(
-        {**subject, **paths, "not_after": end},
-        text=lambda: click.echo(f"{made.cert_file} and {made.key_file}, valid until {end}"),
+        {**subject, **paths, "not_after": expires_at},
+        text=lambda: click.echo(
+            f"{issued.cert_file} and {issued.key_file}, valid until {expires_at}"
+        ),
     )
 
 
 command = click.Group(
-    "tls", help="Certificates of a cluster and its nodes.", commands=[_init, _issue]
+    "tls",
+    help="Create a certificate authority and node certificates.",
+    commands=[_create_ca, _issue_certificate],
 )

@@ -1,4 +1,4 @@
-"""`heroctl ui`: the console, in the browser of who types it."""
+"""`heroctl ui`: serve the web console locally and open it in the user's browser."""
 
 from __future__ import annotations
 
@@ -19,44 +19,51 @@ from heroctl_core.errors import HeroctlError
 from ..cluster import connection
 from ..terminal import output, signals, streams
 
-_LOOK_S: Final = 1.0
-_LEADS_ON: Final = (
+_POLL_INTERVAL_S: Final = 1.0
+_REDIRECT_PAGE: Final = (
     '<!doctype html><title>HeroCtl</title><meta http-equiv="refresh" content="0; url={}">'
 )
 
 
-@click.command("ui", help="Show the cluster in the browser, with your rights, until Ctrl-C.")
-@click.option("--port", type=click.IntRange(1, 65_535), help="Of 127.0.0.1; without it a free one.")
+@click.command("ui", help="Open the web console, with your permissions, until Ctrl-C is pressed.")
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65_535),
+    help="Port to listen on at 127.0.0.1 (default: a free port).",
+)
 @connection.online
 def command(addr: str | None, port: int | None) -> None:
-    from ..console import web  # loads what other commands do not need
+    from ..console import web  # Imported here so that other commands start faster.
 
-    came = signals.queue_of(signal.SIGTERM, signal.SIGINT)
+    signal_queue = signals.queue_of(signal.SIGTERM, signal.SIGINT)
     with web.serve_console(connection.connects(addr), port or 0) as link:
         output.emit({"link": link}, text=lambda: output.line(link))
-        with _browser(link):
-            output.say("Ctrl-C ends it")
-            while signals.next_of(came, _LOOK_S) is None and streams.has_reader():
-                pass  # a terminal that is gone, as that of ssh, ends it too
+        with _open_in_browser(link):
+            output.say("press Ctrl-C to stop the console")
+            while signals.next_of(signal_queue, _POLL_INTERVAL_S) is None and streams.has_reader():
+                pass  # Also stop when the terminal goes away, as when an SSH session ends.
 
 
 @contextmanager
-def _browser(link: str) -> Iterator[None]:
-    """Opens the link where there is a screen, by a file that leads on to it and is gone behind the
-    block: everybody on the machine sees with which address a browser is started."""
+def _open_in_browser(link: str) -> Iterator[None]:
+    """Open `link` in a browser if a graphical display is available.
+
+    The browser is given a temporary redirect page, which is deleted after the block. Passing the
+    link itself would expose it to every local user through the browser's command line.
+    """
     with ExitStack() as stack:
-        if _has_screen():
+        if _has_display():
             try:
-                # In the home folder: a browser in a sandbox sees no other, and nothing hidden.
-                made = TemporaryDirectory(prefix="heroctl-", dir=Path.home())
-                page = Path(stack.enter_context(made), "console.html")
-                write_atomic(page, _LEADS_ON.format(link).encode())
+                # A sandboxed browser can read only the home directory, and no hidden files in it.
+                directory = TemporaryDirectory(prefix="heroctl-", dir=Path.home())
+                page = Path(stack.enter_context(directory), "console.html")
+                write_atomic(page, _REDIRECT_PAGE.format(link).encode())
                 webbrowser.open(page.as_uri())
-            except (OSError, HeroctlError) as error:  # the link is on the terminal, too
-                output.say(f"no browser was opened: {error}")
+            except (OSError, HeroctlError) as error:  # The link is also printed on the terminal.
+                output.say(f"could not open a browser: {error}")
         yield
 
 
-def _has_screen() -> bool:
-    """Whether a browser has a window to open; one in the terminal would take this command's."""
+def _has_display() -> bool:
+    """Check for a graphical display. A text browser would take over this terminal."""
     return any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY"))

@@ -1,4 +1,4 @@
-"""`heroctl version`: the version of this program, and of what decides whom it works with."""
+"""`heroctl version`: show the program version and those that determine compatibility."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from heroctl_core.node.release_info import about
 
 from ..terminal import output
 
-_TOLD = ("python", "pysyncobj", "protocol", "command_schema", "state_machine")
+_COMPONENTS = ("python", "pysyncobj", "protocol", "command_schema", "state_machine")
 
 
-@click.command("version", help="The version of this program.")
+@click.command("version", help="Show version information.")
 @output.output_option
 def command() -> None:
-    facts = about()
-    output.emit(facts, text=lambda: _text(facts))
+    versions = about()
+    output.emit(versions, text=lambda: _print_versions(versions))
 
 
-def _text(facts: dict[str, str | int]) -> None:
-    output.line(f"heroctl {facts['version']}")
-    for name in _TOLD:
-        output.line(f"{name.replace('_', ' '):<14}  {facts[name]}")
+def _print_versions(versions: dict[str, str | int]) -> None:
+    output.line(f"heroctl {versions['version']}")
+    for name in _COMPONENTS:
+        output.line(f"{name.replace('_', ' '):<14}  {versions[name]}")

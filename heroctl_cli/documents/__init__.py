@@ -1,1 +1,1 @@
-"""Documents that `heroctl apply` reads, compares, checks and writes."""
+"""Read, compare, validate and write the resource documents used by `heroctl apply`."""

@@ -1,8 +1,8 @@
-"""Looks what documents would change, and does it: as one write where the API can, else in order.
+"""Plan and apply the changes that documents describe, atomically where the API allows it.
 
-Jobs, secrets, nodes and routes are one transaction, each row at the revision that the plan saw.
-Policies and tokens come before it one by one: a transaction cannot hold them, and a new token's
-text is in its own answer only.
+Jobs, secrets, settings, nodes and routes are written in a transaction, conditional on the revisions
+that the plan saw. Policies, roles and tokens are written first, one at a time, because a
+transaction cannot contain them and a new token's secret appears only in its own response.
 """
 
 from __future__ import annotations
@@ -24,37 +24,41 @@ from .plan import Step, in_order, step_for
 from .reading import Document
 from .records import Owned, Record
 
-_TRANSACTED: Final = frozenset({"node", "job", "secret", "setting", "ingress"})
-_PARTS_OF_RECORD: Final = 2  # of its record tell of as many rows as one transaction writes
-_PART: Final = re.compile(r"operation (\d+): ")
+_TRANSACTIONAL_KINDS: Final = frozenset({"node", "job", "secret", "setting", "ingress"})
+# The rows of one transaction span at most this many parts of the set's record.
+_RECORD_PARTS_PER_TRANSACTION: Final = 2
+_OPERATION_PREFIX: Final = re.compile(r"operation (\d+): ")
 
 
 @dataclass(slots=True)
 class Done:
-    """What was written so far, in this order: row → revision, and the text of each new token."""
+    """The writes completed so far: each row's revision in write order, and new token secrets."""
 
     rows: dict[Row, int] = field(default_factory=dict)
     tokens: dict[str, str] = field(default_factory=dict)
 
-    def add(self, step: Step, answer: dict[str, Any]) -> None:
-        """One more row; `answer` is that of the API."""
-        self.rows[step.kind, step.name] = answer["revision"]
-        if "token" in answer:
-            self.tokens[step.name] = answer["token"]
+    def add(self, step: Step, response: dict[str, Any]) -> None:
+        """Record a completed step, given the API's response to it."""
+        self.rows[step.kind, step.name] = response["revision"]
+        if "token" in response:
+            self.tokens[step.name] = response["token"]
 
 
 def plan_steps(
     client: Client,
-    found: Sequence[Document],
+    documents: Sequence[Document],
     record: Owned | None = None,
     unread: Sequence[str] = (),
-    told: Told = silent,
+    on_progress: Told = silent,
 ) -> list[Step]:
-    """What each document changes, and with the record of a set what is to be deleted: nothing while
-    there are `unread` files."""
-    named = [(document.kind, document.name) for document in found if document.kind != "metrics"]
-    rows = read_rows(client, named, told)
-    steps = [_step(rows, document) for document in found]
+    """Compare `documents` with the cluster and return the ordered steps to apply them.
+
+    If the `record` of a set is given, also plan to delete its rows that no longer have a document.
+    Nothing is deleted while there are `unread` files.
+    """
+    keys = [(document.kind, document.name) for document in documents if document.kind != "metrics"]
+    rows = read_rows(client, keys, on_progress)
+    steps = [_plan_document(rows, document) for document in documents]
     if record is not None:
         steps = list(owned.with_prune(client, record, steps, unread))
     return in_order(steps)
@@ -74,130 +78,144 @@ def plan_missing(client: Client, documents: Sequence[Document]) -> list[Step]:
     return in_order(steps)
 
 
-def _step(rows: Rows, document: Document) -> Step:
-    place = document.kind, document.name
+def _plan_document(rows: Rows, document: Document) -> Step:
+    key = document.kind, document.name
     if document.kind == "metrics":
-        return Step("create", *place, document=document, why="samples are added")
+        return Step("create", *key, document=document, why="samples are added")
     try:
-        return step_for(document, rows.get(place))
+        return step_for(document, rows.get(key))
     except ArchiveError:
-        return Step("change", *place, document=document, why="its stored value cannot be decrypted")
+        return Step("change", *key, document=document, why="its stored value cannot be decrypted")
     except CommandRejected as error:
         if error.reason != "denied":
             raise
-        return Step("change", *place, document=document, why="you may not read it: always written")
+        return Step(
+            "change", *key, document=document, why="no read permission, so it is always written"
+        )
 
 
 def to_do(steps: Sequence[Step]) -> list[Step]:
-    """Those that write something."""
+    """Return the steps that write to the cluster."""
     return [step for step in steps if step.action not in ("unchanged", "keep")]
 
 
 def check(
-    client: Client, steps: Sequence[Step], record: Owned | None = None, told: Told = silent
+    client: Client, steps: Sequence[Step], record: Owned | None = None, on_progress: Told = silent
 ) -> None:
-    """Nothing when the cluster would take what the steps write, and the record of the set; else the
-    error that names all that it would refuse."""
+    """Check that the cluster would accept the steps and the update of the set's record.
+
+    Raise an error that lists the rejected steps otherwise.
+    """
     writes = to_do(steps)
-    kept = Record(record, steps).probes(writes) if record else []
-    checks.check(client, [*writes, *kept], told)
+    record_steps = Record(record, steps).probes(writes) if record else []
+    checks.check(client, [*writes, *record_steps], on_progress)
 
 
 def execute(
     client: Client,
     steps: Sequence[Step],
-    done: Done,
+    result: Done,
     record: Owned | None = None,
-    told: Told = silent,
+    on_progress: Told = silent,
 ) -> None:
-    """Writes what the steps say into the cluster, and into `done` what became of it, also when an
-    error ends it halfway: that says which row it was."""
+    """Apply the steps to the cluster, recording each completed write in `result`.
+
+    If a step fails, the error identifies its resource, and `result` holds the earlier writes.
+    """
     writes = to_do(steps)
-    kept = Record(record, steps) if record else None
-    together = [step for step in writes if step.kind in _TRANSACTED]
-    most = limits.TRANSACTION_OPERATIONS - _PARTS_OF_RECORD * bool(kept)
+    updater = Record(record, steps) if record else None
+    transactional = [step for step in writes if step.kind in _TRANSACTIONAL_KINDS]
+    batch_size = limits.TRANSACTION_OPERATIONS - _RECORD_PARTS_PER_TRANSACTION * bool(updater)
     try:
         for step in writes:
-            if step.kind not in _TRANSACTED:
-                _write(client, step, done)
-                if kept:
-                    kept.was_written([step], done.rows[step.kind, step.name])
-                told(1)
-        for first in range(0, len(together), most):
-            part = together[first : first + most]
-            _transact(client, part, done, kept)
-            told(len(part))
+            if step.kind not in _TRANSACTIONAL_KINDS:
+                _write_step(client, step, result)
+                if updater:
+                    updater.was_written([step], result.rows[step.kind, step.name])
+                on_progress(1)
+        for first in range(0, len(transactional), batch_size):
+            batch = transactional[first : first + batch_size]
+            _write_batch(client, batch, result, updater)
+            on_progress(len(batch))
     except BaseException:
-        with suppress(HeroctlError):  # what ended it matters more
-            _finish(client, kept)
+        with suppress(HeroctlError):  # The original error is more important.
+            _flush_set_record(client, updater)
         raise
-    _finish(client, kept)
+    _flush_set_record(client, updater)
 
 
-def _write(client: Client, step: Step, done: Done) -> None:
-    """One row by itself."""
+def _write_step(client: Client, step: Step, result: Done) -> None:
+    """Apply one step outside a transaction."""
     try:
         if step.document is None:
             path = reading.place(step.kind, step.name)
-            done.add(step, client.write("DELETE", path, expect=step.expect).body)
+            result.add(step, client.write("DELETE", path, expect=step.expect).body)
         else:
-            done.add(step, write_one(client, step.document, expect=step.expect))
+            result.add(step, write_one(client, step.document, expect=step.expect))
     except HeroctlError as error:
-        raise _at(step, error) from error
+        raise _add_error_location(step, error) from error
 
 
-def _transact(client: Client, steps: Sequence[Step], done: Done, kept: Record | None) -> None:
-    """All of the steps or none, with what the record of the set says of them; in parts where they
-    are too large for one entry of the log."""
-    record = kept.steps_with(steps) if kept else []
+def _write_batch(
+    client: Client, steps: Sequence[Step], result: Done, updater: Record | None
+) -> None:
+    """Apply the steps and the matching update of the set's record in one transaction.
+
+    If the transaction is too large for one Raft log entry, it is split.
+    """
+    record_steps = updater.steps_with(steps) if updater else []
     try:
-        answer = _written(client, [*steps, *record])
+        response = _commit_transaction(client, [*steps, *record_steps])
     except HeroctlError as error:
-        if error.reason != "too_large" or len(steps) + len(record) < 2:
+        if error.reason != "too_large" or len(steps) + len(record_steps) < 2:
             raise
         if len(steps) > 1:
             half = len(steps) // 2
-            _transact(client, steps[:half], done, kept)
-            _transact(client, steps[half:], done, kept)
+            _write_batch(client, steps[:half], result, updater)
+            _write_batch(client, steps[half:], result, updater)
             return
-        record = []  # the row has no room beside the record, which follows
-        answer = _written(client, steps)
+        # The row and the record do not fit in one entry, so the record is written later.
+        record_steps = []
+        response = _commit_transaction(client, steps)
     for step in steps:
-        done.add(step, answer)
-    if kept:
-        kept.was_written([*steps, *record], answer["revision"])
+        result.add(step, response)
+    if updater:
+        updater.was_written([*steps, *record_steps], response["revision"])
 
 
-def _finish(client: Client, kept: Record | None) -> None:
-    """Writes what the record does not say yet: of rows that no transaction took along."""
-    if kept:
-        for step in kept.rest():
-            kept.was_written([step], _written(client, [step])["revision"])
+def _flush_set_record(client: Client, updater: Record | None) -> None:
+    """Update the set's record for rows that were written without it."""
+    if updater:
+        for step in updater.rest():
+            updater.was_written([step], _commit_transaction(client, [step])["revision"])
 
 
-def _written(client: Client, steps: Sequence[Step]) -> dict[str, Any]:
-    """The answer to one transaction of these steps. An error says which of them it was."""
+def _commit_transaction(client: Client, steps: Sequence[Step]) -> dict[str, Any]:
+    """Commit the steps as one transaction and return the response.
+
+    An error identifies the step that caused it.
+    """
     try:
-        body = {"operations": [_operation(step) for step in steps]}
-        answer: dict[str, Any] = client.write("POST", path_of("transaction"), body).body
+        body = {"operations": [_build_operation(step) for step in steps]}
+        response: dict[str, Any] = client.write("POST", path_of("transaction"), body).body
     except HeroctlError as error:
-        place = _PART.match(error.message)
-        if len(steps) > 1 and (place is None or error.reason == "too_large"):
+        match = _OPERATION_PREFIX.match(error.message)
+        if len(steps) > 1 and (match is None or error.reason == "too_large"):
             raise
-        error.message = error.message[place.end() if place else 0 :]
-        raise _at(steps[int(place[1]) - 1 if place else 0], error) from error
-    return answer
+        error.message = error.message[match.end() if match else 0 :]
+        raise _add_error_location(steps[int(match[1]) - 1 if match else 0], error) from error
+    return response
 
 
-def _operation(step: Step) -> dict[str, Any]:
+def _build_operation(step: Step) -> dict[str, Any]:
     action = "put" if step.document else "delete"
     body = step.document.body if step.document else {}
     return {**body, "action": action, "kind": step.kind, "name": step.name, "expect": step.expect}
 
 
-def _at(step: Step, error: HeroctlError) -> HeroctlError:
-    """The error, which now says where it was."""
+def _add_error_location(step: Step, error: HeroctlError) -> HeroctlError:
+    """Prefix the error's message with the step's location, and return the error."""
     error.message = f"{step.place}: {error.message}"
     if error.reason == "conflict":
-        error.hint = "somebody wrote it meanwhile: apply again"
+        error.hint = "it was modified concurrently: run apply again"
     return error

@@ -1,7 +1,8 @@
-"""Writes documents one by one, and asks the cluster before what it would refuse.
+"""Ask the cluster to validate documents, and write documents one at a time.
 
-Rules in the command line would be a second set of them, and refuse what a newer node takes. Whether
-a name exists, a place is taken or a right is lacking is known to the cluster only.
+Validation rules in the CLI would duplicate the server's and reject documents that a newer node
+accepts. Also, only the cluster knows whether a name exists, whether two resources conflict, and
+whether the caller has permission.
 """
 
 from __future__ import annotations
@@ -21,136 +22,147 @@ from ..terminal import output
 from . import reading
 from .plan import Step
 
-_MISTAKES_SHOWN: Final = 20
+_MAX_ERRORS_SHOWN: Final = 20
 _REQUEST_BYTES: Final = limits.API_BODY_BYTES - limits.KIB
-# What a document names, by its kind and field, and the least that stands for such a row.
-_NAMES: Final = {
+# The fields through which each kind refers to other kinds. _PLACEHOLDER_BODIES has a minimal valid
+# body for each kind that can be referred to.
+_REFERENCE_FIELDS: Final = {
     "role": {"policies": "policy"},
     "token": {"policies": "policy", "roles": "role"},
     "ingress": {"job": "job"},
 }
-_LEAST: Final[dict[str, dict[str, Any]]] = {
+_PLACEHOLDER_BODIES: Final[dict[str, dict[str, Any]]] = {
     "policy": {"rules": []},
     "role": {"policies": []},
     "job": {"spec": {}},
 }
 
 
-def check(client: Client, steps: Sequence[Step], told: Told = silent) -> None:
-    """Nothing when the cluster would take all steps, in this order; else the error of the first
-    that it would refuse, which names all of them."""
+def check(client: Client, steps: Sequence[Step], on_progress: Told = silent) -> None:
+    """Check that the cluster would accept all steps in this order.
+
+    Otherwise raise the first rejected step's error, with a message that lists the rejected steps.
+    """
     if not steps:
         return
     try:
-        refused = list(_refused(client, steps, told))
+        rejected = list(_find_rejected_steps(client, steps, on_progress))
     except CommandRejected as error:
         if error.reason != "not_found":
             raise
-        output.warn("this node is of an older release: what is wrong shows when it is written")
+        output.warn(
+            "this node runs an older release that cannot validate documents in advance: errors are "
+            "reported when writing"
+        )
         return
-    if refused:
-        lines = [f"{step.place}: {_bare(step, error)}" for step, error in refused]
-        left = len(lines) - _MISTAKES_SHOWN
-        more = [f"... and {left} more"] if left > 0 else []
-        first = refused[0][1]
-        first.message = "\n".join([*lines[:_MISTAKES_SHOWN], *more])
+    if rejected:
+        lines = [f"{step.place}: {_strip_resource_prefix(step, error)}" for step, error in rejected]
+        omitted = len(lines) - _MAX_ERRORS_SHOWN
+        more = [f"... and {omitted} more"] if omitted > 0 else []
+        first = rejected[0][1]
+        first.message = "\n".join([*lines[:_MAX_ERRORS_SHOWN], *more])
         raise first
 
 
-def _bare(step: Step, error: HeroctlError) -> str:
-    """What is wrong, without the row, which stands before it."""
+def _strip_resource_prefix(step: Step, error: HeroctlError) -> str:
+    """Return the error's message without its leading resource kind and name."""
     return error.message.removeprefix(f"{step.kind} {step.name}: ").removeprefix(f"{step.kind}: ")
 
 
-def _refused(
-    client: Client, steps: Sequence[Step], told: Told
+def _find_rejected_steps(
+    client: Client, steps: Sequence[Step], on_progress: Told
 ) -> Iterator[tuple[Step, HeroctlError]]:
-    """The steps that would be refused. What is too large for one request goes in several."""
-    put = {(step.kind, step.name) for step in steps if step.document}
-    for part in _parts(steps):
-        yield from _refused_of(client, part, put, is_whole=len(part) == len(steps))
-        told(len(part))
+    """Yield each step that the cluster would reject, using several requests if needed."""
+    planned_rows = {(step.kind, step.name) for step in steps if step.document}
+    for batch in _split_into_batches(steps):
+        yield from _validate_batch(
+            client, batch, planned_rows, is_whole_plan=len(batch) == len(steps)
+        )
+        on_progress(len(batch))
 
 
-def _parts(steps: Sequence[Step]) -> Iterator[Sequence[Step]]:
-    """What goes together into one request. Of several each has room for as much again, for the rows
-    that its documents name."""
-    sizes = [len(json.dumps(_operation(step))) + len(", ") for step in steps]
-    most = _REQUEST_BYTES if sum(sizes) <= _REQUEST_BYTES else _REQUEST_BYTES // 2
-    begin = size = 0
-    for number, more in enumerate(sizes):
-        if size + more > most and number > begin:
-            yield steps[begin:number]
-            begin, size = number, 0
-        size += more
-    yield steps[begin:]
+def _split_into_batches(steps: Sequence[Step]) -> Iterator[Sequence[Step]]:
+    """Split the steps into batches that each fit in one request.
+
+    If there are several batches, each uses at most half of the size limit, which leaves room for
+    placeholders of the resources that it refers to.
+    """
+    sizes = [len(json.dumps(_build_operation(step))) + len(", ") for step in steps]
+    max_bytes = _REQUEST_BYTES if sum(sizes) <= _REQUEST_BYTES else _REQUEST_BYTES // 2
+    start = size = 0
+    for number, step_bytes in enumerate(sizes):
+        if size + step_bytes > max_bytes and number > start:
+            yield steps[start:number]
+            start, size = number, 0
+        size += step_bytes
+    yield steps[start:]
 
 
-def _refused_of(
-    client: Client, steps: Sequence[Step], put: Set[Row], *, is_whole: bool
+def _validate_batch(
+    client: Client, steps: Sequence[Step], planned_rows: Set[Row], *, is_whole_plan: bool
 ) -> Iterator[tuple[Step, HeroctlError]]:
-    """Those of some steps of a plan that would be refused, when the rows `put` are there."""
-    named = [] if is_whole else list(_named(steps, put))
-    operations = [*named, *map(_operation, steps)]
+    """Yield the rejected steps of one batch, assuming that the `planned_rows` exist."""
+    placeholders = [] if is_whole_plan else list(_build_placeholders(steps, planned_rows))
+    operations = [*placeholders, *map(_build_operation, steps)]
     try:
-        found = client.write("POST", path_of("check"), {"operations": operations}).body["items"]
+        problems = client.write("POST", path_of("check"), {"operations": operations}).body["items"]
     except CommandRejected as error:
         if error.reason != "too_large" or len(steps) < 2:
             raise
-        half = len(steps) // 2  # the node takes less than most do
-        yield from _refused_of(client, steps[:half], put, is_whole=False)
-        yield from _refused_of(client, steps[half:], put, is_whole=False)
+        half = len(steps) // 2  # This node's request size limit is below the default.
+        yield from _validate_batch(client, steps[:half], planned_rows, is_whole_plan=False)
+        yield from _validate_batch(client, steps[half:], planned_rows, is_whole_plan=False)
         return
-    for each in found:
-        number = each["operation"] - len(named) - 1
-        # Who sees a part only cannot know whether rows will be in each other's way.
-        if number >= 0 and (is_whole or each["reason"] != "conflict"):
-            yield steps[number], error_of(each)
+    for problem in problems:
+        number = problem["operation"] - len(placeholders) - 1
+        # A conflict is meaningful only if the node has seen the whole plan.
+        if number >= 0 and (is_whole_plan or problem["reason"] != "conflict"):
+            yield steps[number], error_of(problem)
 
 
-def _operation(step: Step) -> dict[str, Any]:
+def _build_operation(step: Step) -> dict[str, Any]:
     if step.document is None:
         return {"action": "delete", "kind": step.kind, "name": step.name}
     return {**step.document.body, "action": "put"}
 
 
-def _named(steps: Sequence[Step], put: Set[Row]) -> Iterator[dict[str, Any]]:
-    """What stands for the rows that these documents name, and that are `put` by any step."""
-    wanted = {
+def _build_placeholders(steps: Sequence[Step], planned_rows: Set[Row]) -> Iterator[dict[str, Any]]:
+    """Yield placeholder operations for the `planned_rows` that these steps refer to."""
+    referenced = {
         (kind, str(name))
         for step in steps
         if step.document
-        for field, kind in _NAMES.get(step.kind, {}).items()
-        for name in _listed(step.document.body.get(field))
+        for field, kind in _REFERENCE_FIELDS.get(step.kind, {}).items()
+        for name in _ensure_list(step.document.body.get(field))
     }
-    for kind, name in wanted & put:
-        yield {"action": "put", "kind": kind, "name": name, **_LEAST[kind]}
+    for kind, name in referenced & planned_rows:
+        yield {"action": "put", "kind": kind, "name": name, **_PLACEHOLDER_BODIES[kind]}
 
 
-def _listed(value: object) -> list[Any]:
+def _ensure_list(value: object) -> list[Any]:
     return value if isinstance(value, list) else [value]
 
 
 def put_all(
     client: Client,
-    found: Sequence[reading.Document],
-    tell: Callable[[list[dict[str, Any]]], None],
+    documents: Sequence[reading.Document],
+    on_written: Callable[[list[dict[str, Any]]], None],
     *,
     expect: int | None = None,
 ) -> None:
-    """Writes documents, once the cluster has looked at all of them. Should one be refused after
-    that, its error says which it was.
+    """Validate all documents with the cluster, then write them one at a time.
 
-    `tell` gets what was written also then: it may be a new token, which is never shown again.
+    If a write still fails, the error identifies its document. `on_written` receives the completed
+    writes even then, because they may include a new token's secret, which is never shown again.
     """
-    if len(found) > 1:
-        check(client, [Step("create", d.kind, d.name, document=d) for d in found])
+    if len(documents) > 1:
+        check(client, [Step("create", d.kind, d.name, document=d) for d in documents])
     written: list[dict[str, Any]] = []
     try:
-        for document in found:
+        for document in documents:
             written.append(write_one(client, document, expect=expect))
     except HeroctlError as error:
-        if len(found) > 1:
+        if len(documents) > 1:
             error.message = (
                 f"{document}: {error.message} ({counted(len(written), 'document')} written)"
             )
@@ -159,18 +171,18 @@ def put_all(
         raise
     finally:
         if written:
-            tell(written)
+            on_written(written)
 
 
 def write_one(client: Client, document: reading.Document, *, expect: int | None) -> dict[str, Any]:
-    """Writes one document: its kind, name and revision; a new token also has its secret."""
+    """Write a document and return its kind, name, revision and, for a new token, secret."""
     if document.kind == "metrics":
         path, method = reading.collection(document.kind), "POST"
     else:
         path, method = reading.place(document.kind, document.name), "PUT"
-    # Only the first answer to a new token has its secret.
+    # Only the first response for a new token contains its secret, so do not retry.
     retry = document.kind != "token"
-    answer = client.write(method, path, document.body, expect=expect, retry=retry)
-    for warning in answer.body.pop("warnings", ()):
+    response = client.write(method, path, document.body, expect=expect, retry=retry)
+    for warning in response.body.pop("warnings", ()):
         output.warn(warning)
-    return {"kind": document.kind, "name": document.name, **answer.body}
+    return {"kind": document.kind, "name": document.name, **response.body}

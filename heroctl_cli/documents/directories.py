@@ -1,6 +1,6 @@
-"""The files of a folder: which may have documents, and which were not read.
+"""Find the document files in a directory, and track the files that were skipped.
 
-Hidden files and what editors leave beside a file (`web.yaml~`, `#web.yaml#`) are not looked at.
+Hidden files and editor backups (`web.yaml~`, `#web.yaml#`) are ignored.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from heroctl_core.base.formatting import counted
 from heroctl_core.errors import ConfigError
 
 _SUFFIXES: Final = (".yaml", ".yml", ".json")
-_NAME: Final = re.compile(r"\.(ya?ml|json)", re.IGNORECASE)
-_KIND: Final = re.compile(rb"(?m)(^[\s-]*|[{,]\s*)[\"']?kind[\"']?\s*:")
-_SKIPPED_SHOWN: Final = 5
+_SUFFIX_PATTERN: Final = re.compile(r"\.(ya?ml|json)", re.IGNORECASE)
+_KIND_KEY_PATTERN: Final = re.compile(rb"(?m)(^[\s-]*|[{,]\s*)[\"']?kind[\"']?\s*:")
+_MAX_SKIPPED_SHOWN: Final = 5
 
-Identity = tuple[int, int]  # device and inode
+Identity = tuple[int, int]  # A file's device and inode numbers.
 
 
 @dataclass(frozen=True, slots=True)
 class Skipped:
-    """A file or folder that was not read. `may_hold`: perhaps there are documents in it."""
+    """A file or directory that was not read, with the reason."""
 
     file: str
     why: str
@@ -39,30 +39,34 @@ class Skipped:
 
 
 def summary(files: int, skipped: Sequence[Skipped]) -> str:
-    """How many files were read, and which were not: first those that matter to --prune."""
-    told = f"{counted(files, 'file')} read"
+    """Summarize the files read and skipped, listing those that affect --prune first."""
+    text = f"{counted(files, 'file')} read"
     if not skipped:
-        return told
-    names = [str(each) for each in sorted(skipped, key=lambda each: not each.may_hold)]
-    more = f" and {len(names) - _SKIPPED_SHOWN} more" if len(names) > _SKIPPED_SHOWN else ""
-    return f"{told}, {len(names)} skipped: {', '.join(names[:_SKIPPED_SHOWN])}{more}"
+        return text
+    names = [str(entry) for entry in sorted(skipped, key=lambda entry: not entry.may_hold)]
+    more = f" and {len(names) - _MAX_SKIPPED_SHOWN} more" if len(names) > _MAX_SKIPPED_SHOWN else ""
+    return f"{text}, {len(names)} skipped: {', '.join(names[:_MAX_SKIPPED_SHOWN])}{more}"
 
 
-def files_of(top: Path) -> Iterator[Path | Skipped]:
-    """Every file below `top`, also behind links, each once. ConfigError for links in a loop."""
-    return _walk(top, {_identity(top.stat()): top}, set())
+def files_of(root: Path) -> Iterator[Path | Skipped]:
+    """Yield each file under `root` once, following symbolic links.
+
+    Raises:
+        ConfigError: The symbolic links form a loop.
+    """
+    return _walk_directory(root, {_get_file_identity(root.stat()): root}, set())
 
 
-def _walk(
-    folder: Path, above: Mapping[Identity, Path], seen: set[Identity]
+def _walk_directory(
+    directory: Path, ancestors: Mapping[Identity, Path], seen: set[Identity]
 ) -> Iterator[Path | Skipped]:
     try:
-        paths = sorted(folder.iterdir())
+        paths = sorted(directory.iterdir())
     except OSError as error:
-        yield Skipped(str(folder), _reason(error))
+        yield Skipped(str(directory), _describe_os_error(error))
         return
-    if not paths:  # as a submodule or a mount is before it is there
-        yield Skipped(str(folder), "an empty folder")
+    if not paths:  # This may be an uninitialized submodule or an unmounted file system.
+        yield Skipped(str(directory), "empty directory")
     for path in paths:
         if path.name.startswith((".", "#")) or path.name.endswith("~"):
             continue
@@ -70,46 +74,48 @@ def _walk(
             status = path.stat()
         except OSError as error:
             if error.errno == errno.ELOOP:
-                raise ConfigError(f"{path}: is a link that leads back to itself") from error
-            yield Skipped(str(path), _reason(error))
+                raise ConfigError(f"{path}: symbolic link loop") from error
+            yield Skipped(str(path), _describe_os_error(error))
             continue
-        identity = _identity(status)
-        if identity in above:
-            raise ConfigError(f"{path}: leads back to {above[identity]}, where it is in")
+        identity = _get_file_identity(status)
+        if identity in ancestors:
+            raise ConfigError(f"{path}: links to its own ancestor directory {ancestors[identity]}")
         if identity in seen:
             continue
         seen.add(identity)
         if stat.S_ISDIR(status.st_mode):
-            yield from _walk(path, {**above, identity: path}, seen)
+            yield from _walk_directory(path, {**ancestors, identity: path}, seen)
         else:
-            yield _judged(path, status)
+            yield _classify_file(path, status)
 
 
-def _judged(path: Path, status: os.stat_result) -> Path | Skipped:
+def _classify_file(path: Path, status: os.stat_result) -> Path | Skipped:
     if not stat.S_ISREG(status.st_mode):
-        return Skipped(str(path), "no file")
+        return Skipped(str(path), "not a regular file")
     if path.suffix.lower() in _SUFFIXES:
         return path
-    return Skipped(str(path), "not .yaml, .yml or .json", may_hold=_may_hold(path))
+    return Skipped(str(path), "not .yaml, .yml or .json", may_hold=_may_contain_documents(path))
 
 
-def _may_hold(path: Path) -> bool:
-    """True for a copy, a template, or a document whose suffix has a typing error."""
-    if _NAME.search(path.name):
+def _may_contain_documents(path: Path) -> bool:
+    """Check whether a file looks like a copy, a template or a misnamed document."""
+    if _SUFFIX_PATTERN.search(path.name):
         return True
     if path.suffix.lower() == ".md" or path.stem.lower() == "readme":
         return False
     try:
         with path.open("rb") as file:
-            begin = file.read(limits.MIB)
+            head = file.read(limits.MIB)
     except OSError:
         return True
-    return bool(_KIND.search(begin.replace(b"\0", b"")))  # UTF-16 has one beside each letter
+    return bool(
+        _KIND_KEY_PATTERN.search(head.replace(b"\0", b""))
+    )  # Removing NUL bytes also matches UTF-16.
 
 
-def _identity(status: os.stat_result) -> Identity:
+def _get_file_identity(status: os.stat_result) -> Identity:
     return status.st_dev, status.st_ino
 
 
-def _reason(error: OSError) -> str:
+def _describe_os_error(error: OSError) -> str:
     return (error.strerror or str(error)).lower()

@@ -1,7 +1,7 @@
-"""A document as a file in the user's editor.
+"""Edit a resource document in the user's editor.
 
-It may be a secret's: it is in a folder that only the user can open, and gone afterwards. Only what
-was changed and could not be written is kept, and the error says where.
+The document may contain a secret, so its file is in a private directory that is deleted afterward.
+The file is kept only if it was changed and could not be written, and the error then gives its path.
 """
 
 from __future__ import annotations
@@ -25,35 +25,41 @@ from heroctl_core.errors import HeroctlError, UsageError
 from ..terminal import output
 from . import reading
 
-_AT_ONCE_S: Final = 1  # nobody reads a text and closes it in less
+_MIN_EDIT_DURATION_S: Final = (
+    1  # An editor that exits faster than this has not waited for the user.
+)
 
 
 class Text:
-    """The document as a file, for as long as it is needed."""
+    """A temporary file that holds a document while the user edits it."""
 
-    def __init__(self, found: dict[str, Any]) -> None:
-        self._kind, self._name = found["kind"], found["name"]
-        self._revision = found["meta"]["revision"]
-        self._folder = Path(tempfile.mkdtemp(prefix="heroctl-"))  # mode 700
-        self._path = self._folder / f"{self._kind}.yaml"
-        self._before = dump({key: value for key, value in found.items() if key != "meta"})
-        self._path.write_text(self._before, encoding="utf-8")
+    def __init__(self, resource: dict[str, Any]) -> None:
+        self._kind, self._name = resource["kind"], resource["name"]
+        self._revision = resource["meta"]["revision"]
+        self._directory = Path(tempfile.mkdtemp(prefix="heroctl-"))  # The directory has mode 700.
+        self._path = self._directory / f"{self._kind}.yaml"
+        self._original_text = dump({key: value for key, value in resource.items() if key != "meta"})
+        self._path.write_text(self._original_text, encoding="utf-8")
 
     def edited(self) -> reading.Document:
-        """What the user made of it."""
+        """Open the file in the user's editor and return the edited document."""
         editor = os.environ.get("VISUAL") or os.environ.get("EDITOR") or "vi"
-        begin_s = time.monotonic()
+        started_s = time.monotonic()
         try:
             code = subprocess.run([*shlex.split(editor), self._path], check=False).returncode
         except (OSError, ValueError) as error:
-            raise UsageError(f"the editor {editor!r} does not start", hint="set EDITOR") from error
+            raise UsageError(
+                f"cannot start the editor {editor!r}", hint="set VISUAL or EDITOR"
+            ) from error
         if code:
-            raise HeroctlError(f"{editor} ended with {code}: nothing was written")
-        if not self._is_changed() and time.monotonic() - begin_s < _AT_ONCE_S:
-            _wait_for_window(editor)
+            raise HeroctlError(f"{editor} exited with code {code}: nothing was written")
+        if not self._is_changed() and time.monotonic() - started_s < _MIN_EDIT_DURATION_S:
+            _wait_for_graphical_editor(editor)
         edited = reading.read([str(self._path)], kind=self._kind).documents
         if [document.name for document in edited] != [self._name]:
-            raise UsageError(f"the text must be one document, of {self._kind} {self._name}")
+            raise UsageError(
+                f"the file must contain exactly one document, for {self._kind} {self._name}"
+            )
         return edited[0]
 
     def __enter__(self) -> Text:
@@ -61,30 +67,41 @@ class Text:
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         if error is None or not self._is_changed():
-            shutil.rmtree(self._folder)
+            shutil.rmtree(self._directory)
         elif isinstance(error, HeroctlError):
-            error.hint = self._way_on(is_late=error.reason == "conflict")
+            error.hint = self._build_retry_hint(is_conflict=error.reason == "conflict")
         else:
-            output.say(f"your text is kept in {self._path}")
+            output.say(f"your edits are saved in {self._path}")
 
     def _is_changed(self) -> bool:
-        return self._path.exists() and self._path.read_text("utf-8", "replace") != self._before
+        return (
+            self._path.exists() and self._path.read_text("utf-8", "replace") != self._original_text
+        )
 
-    def _way_on(self, *, is_late: bool) -> str:
-        """What to do with the text. Neither command can undo what somebody else has written."""
+    def _build_retry_hint(self, *, is_conflict: bool) -> str:
+        """Return a hint on how to apply the saved edits.
+
+        Neither of the suggested commands can overwrite a concurrent change.
+        """
         group = click.get_current_context().parent
         command = group.command_path if group else "heroctl"
-        if is_late:
-            newest = f"{command} edit {as_last_argument(self._name)}"
-            return f"your text is kept in {self._path}: take it over into the newest: {newest}"
-        put = f"{command} put -f {in_command(self._path)} --expect {self._revision:d}"
-        return f"your text is kept; when it is right: {put}"
+        if is_conflict:
+            edit_command = f"{command} edit {as_last_argument(self._name)}"
+            return (
+                f"your edits are saved in {self._path}; reapply them to the latest version: "
+                f"{edit_command}"
+            )
+        put_command = f"{command} put -f {in_command(self._path)} --expect {self._revision:d}"
+        return f"your edits are saved; correct the file, then run: {put_command}"
 
 
-def _wait_for_window(editor: str) -> None:
-    """Until the user has saved the text, where an editor only opens a window and returns."""
+def _wait_for_graphical_editor(editor: str) -> None:
+    """Wait for the user to save the file if the editor opened a window and exited."""
     if sys.stdin.isatty():
-        output.say(f"{editor} returned at once: press Enter when the text is saved")
+        output.say(f"{editor} exited immediately: press Enter after saving the file")
         sys.stdin.readline()
     else:
-        output.say(f"{editor} returned at once; one with a window must wait: EDITOR='code --wait'")
+        output.say(
+            f"{editor} exited immediately; make a graphical editor wait, for example with "
+            "EDITOR='code --wait'"
+        )

@@ -1,14 +1,16 @@
-"""What `apply --prune SET` may delete: rows that it wrote itself and that nobody has written since.
+"""Decide what `apply --prune SET` may delete: rows that it wrote and that are unchanged since.
 
-The cluster keeps the record (records.py): row → the revision that it got. Each deletion expects
-that revision, so the cluster itself refuses to delete what somebody else made. The record is part
-of the transaction that it tells of: whatever stops an apply, that much is true. What no transaction
-can hold comes on record with the next one, or at the end.
+The cluster stores a record of each set (records.py), which maps each row to the revision at which
+it was written. Each deletion is conditional on that revision, so the cluster itself refuses to
+delete another writer's change. The record is updated in the same transaction as the rows, so it
+stays correct if an apply is interrupted. Rows that cannot be part of a transaction are recorded
+with the next transaction, or at the end.
 
-A label would not do: only jobs and nodes have labels, and one can be copied along with a document.
-Helm keeps its releases in the same way. The name of the set is never taken from the folder: two
-repositories that both have a `deploy/` would delete each other's rows. A row out of reach stays on
-record and in each plan: told once, it would outlive its document for ever.
+A label would not work, because only jobs and nodes have labels, and a label can be copied along
+with a document. Helm tracks its releases with a similar record. The set's name is never derived
+from the directory, because two repositories that both have a `deploy/` would delete each other's
+rows. A row that cannot be pruned stays in the record and appears in every plan. If it were reported
+only once, it could outlive its document forever.
 """
 
 from __future__ import annotations
@@ -26,46 +28,51 @@ from .records import Owned, others
 
 
 def with_prune(
-    client: Client, owned: Owned, steps: Sequence[Step], unread: Sequence[str] = ()
+    client: Client, record: Owned, steps: Sequence[Step], unread: Sequence[str] = ()
 ) -> Iterator[Step]:
-    """The steps of a folder, and those of the rows that it had once and has no more: they are kept
-    while there are `unread` files, which may have them."""
-    rows = owned.rows
+    """Yield `steps`, followed by steps for the set's rows that no longer have a document.
+
+    Such rows are kept while there are `unread` files, which might contain their documents.
+    """
+    rows = record.rows
     for step in steps:
-        is_ours = rows.get((step.kind, step.name)) == step.expect
-        if step.action == "unchanged" and not is_ours:
-            # Written once as it is, so that no other set counts it as its own any more.
-            step = replace(step, action="adopt", why=f"from now on of set {owned.name}")
+        is_managed = rows.get((step.kind, step.name)) == step.expect
+        if step.action == "unchanged" and not is_managed:
+            # Rewrite the row unchanged, so that no other set considers it its own any longer.
+            step = replace(step, action="adopt", why=f"now managed by set {record.name}")
         yield step
-    elsewhere = cache(lambda: others(client, owned.name))
-    gone = sorted(rows.keys() - {(step.kind, step.name) for step in steps})
-    there = read_rows(client, gone)
-    for kind, name in gone:
-        row = there.get((kind, name))
+    get_other_sets_rows = cache(lambda: others(client, record.name))
+    removed = sorted(rows.keys() - {(step.kind, step.name) for step in steps})
+    current = read_rows(client, removed)
+    for kind, name in removed:
+        row = current.get((kind, name))
         if row is None:
             continue
         revision = row["meta"]["revision"]
         if unread:
             yield Step(
-                "keep", kind, name, revision, why=f"it may be in {unread[0]}, which is not read"
+                "keep", kind, name, revision, why=f"it may be in {unread[0]}, which was not read"
             )
         elif revision == rows[kind, name]:
-            yield Step("delete", kind, name, revision, why="not in the folder any more")
-        elif ((kind, name), revision) not in elsewhere():
-            # It stays on record, and is told each time: else whoever may write a row could take it
-            # out of every later prune.
-            why = "somebody else has written it since: delete it by hand if it shall go"
+            yield Step("delete", kind, name, revision, why="no longer in the applied files")
+        elif ((kind, name), revision) not in get_other_sets_rows():
+            # The row stays in the record and is reported every time. Otherwise anyone who can write
+            # a row could exempt it from all later pruning.
+            why = "modified outside this set: delete it manually if it is no longer needed"
             yield Step("keep", kind, name, revision, why=why)
 
 
-def refuse_other_folder(owned: Owned, steps: Sequence[Step]) -> None:
-    """UsageError when several rows would go and the folder has none of the set's: it is another
-    folder, or two folders share a name, and a `--yes` from before the plan is not enough. One row
-    alone may have got a new name."""
+def refuse_other_folder(record: Owned, steps: Sequence[Step]) -> None:
+    """Raise UsageError if the plan deletes several rows and retains none of the set's.
+
+    In that case the directory is probably the wrong one, or two directories share a set name, so a
+    `--yes` given before seeing the plan is not enough. A single row may simply have been renamed.
+    """
     deleted = sum(step.action == "delete" for step in steps)
-    if deleted > 1 and owned.rows.keys().isdisjoint((s.kind, s.name) for s in steps if s.document):
+    if deleted > 1 and record.rows.keys().isdisjoint((s.kind, s.name) for s in steps if s.document):
         raise UsageError(
-            f"nothing here is of set {owned.name}, and its {deleted} rows would be deleted",
-            hint="each folder needs a set of its own; if this is the right one, apply it without "
-            "--yes and answer the question",
+            f"none of these documents belongs to set {record.name}, and its {deleted} resources "
+            "would be deleted",
+            hint="use a separate set for each directory; if this is the right set, run apply "
+            "without --yes and confirm",
         )

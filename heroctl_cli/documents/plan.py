@@ -1,7 +1,7 @@
-"""What `apply` will do: each document beside the row that is there, as steps. Pure.
+"""Compare documents with existing resources to plan an `apply`. This module does no I/O.
 
-A document means the same as a row when they are equal with every default written out, so whoever
-applies a folder again writes nothing.
+A document matches a resource if they are equal after normalizing defaults, so applying the same
+directory twice writes nothing.
 """
 
 from __future__ import annotations
@@ -21,16 +21,26 @@ from .reading import KINDS, Document
 
 Action = Literal["create", "change", "adopt", "delete", "keep", "unchanged"]
 
-_DEFAULTS: Final = {"path": "/", "tls": True}  # the node fills these in
-_CHANGES_SHOWN: Final = 3
-_VALUE_CHARACTERS: Final = 40
-_KNOWN_BY_CLUSTER: Final = frozenset({"kind", "name", "meta", "accessor"})
+_DEFAULTS: Final = {"path": "/", "tls": True}  # The node fills in these defaults.
+_MAX_CHANGES_SHOWN: Final = 3
+_MAX_VALUE_LENGTH: Final = 40
+_IGNORED_FIELDS: Final = frozenset({"kind", "name", "meta", "accessor"})
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One row and what becomes of it. `expect` is the revision that was seen, 0: there was none;
-    None where nobody could look. `fields`: path → value before and after."""
+    """The planned action for one resource.
+
+    Attributes:
+        action: What to do with the resource.
+        kind: The resource's kind.
+        name: The resource's name.
+        expect: The revision seen when planning: 0 if the resource did not exist, and None if it
+            could not be read.
+        document: The document to write, if any.
+        fields: The old and new value of each changed field, by path.
+        reason: A human-readable explanation of the action.
+    """
 
     action: Action
     kind: str
@@ -42,41 +52,43 @@ class Step:
 
     @property
     def place(self) -> str:
-        """Which row it is, and in which file."""
+        """The resource's kind and name, preceded by its file and line if it has a document."""
         return str(self.document or f"{self.kind} {self.name}")
 
     def to_json(self) -> dict[str, Any]:
-        """As the command line shows it."""
-        told = {"action": self.action, "kind": self.kind, "name": self.name}
+        """Serialize the step for JSON or YAML output."""
+        summary = {"action": self.action, "kind": self.kind, "name": self.name}
         fields = {path: list(pair) for path, pair in self.fields.items()}
-        return {**told, "fields": fields, "why": self.why or None}
+        return {**summary, "fields": fields, "why": self.why or None}
 
     def __str__(self) -> str:
-        """One line for people."""
-        shown = list(self.fields.items())[:_CHANGES_SHOWN]
-        parts = [changed(*field, most=_VALUE_CHARACTERS) for field in shown]
-        if len(self.fields) > _CHANGES_SHOWN:
-            parts.append(f"{len(self.fields) - _CHANGES_SHOWN} more")
-        more = ", ".join(parts) or self.why
-        return f"{self.action:<7} {self.kind} {self.name}" + (f": {more}" if more else "")
+        """Format the step as one human-readable line."""
+        visible_fields = list(self.fields.items())[:_MAX_CHANGES_SHOWN]
+        parts = [changed(*field, max_length=_MAX_VALUE_LENGTH) for field in visible_fields]
+        if len(self.fields) > _MAX_CHANGES_SHOWN:
+            parts.append(f"{len(self.fields) - _MAX_CHANGES_SHOWN} more")
+        details = ", ".join(parts) or self.why
+        return f"{self.action:<7} {self.kind} {self.name}" + (f": {details}" if details else "")
 
 
-def step_for(document: Document, found: Mapping[str, Any] | None) -> Step:
-    """What makes the row `found` (None: there is none) what the document says."""
-    place = document.kind, document.name
-    if found is None:
-        return Step("create", *place, 0, document)
-    before, after = meaning(found), meaning(document.body)
-    revision = found["meta"]["revision"]
-    if is_same(before, after) and "problem" not in found["meta"]:
-        return Step("unchanged", *place, revision, document)
+def step_for(document: Document, current: Mapping[str, Any] | None) -> Step:
+    """Return the step that makes the resource `current` match `document`.
+
+    `current` is None if the resource does not exist.
+    """
+    key = document.kind, document.name
+    if current is None:
+        return Step("create", *key, 0, document)
+    before, after = meaning(current), meaning(document.body)
+    revision = current["meta"]["revision"]
+    if is_same(before, after) and "problem" not in current["meta"]:
+        return Step("unchanged", *key, revision, document)
     fields = differences(before, after, hidden=("value",) if document.kind == "secret" else ())
-    return Step("change", *place, revision, document, fields)
+    return Step("change", *key, revision, document, fields)
 
 
 def in_order(steps: list[Step]) -> list[Step]:
-    """The steps in an order in which rows can refer to each other: what is referred to is put
-    first and deleted last."""
+    """Sort steps so that referenced resources are written first and deleted last."""
     puts = [step for step in steps if step.action != "delete"]
     deletes = [step for step in steps if step.action == "delete"]
     puts.sort(key=lambda step: KINDS.index(step.kind))
@@ -85,59 +97,68 @@ def in_order(steps: list[Step]) -> list[Step]:
 
 
 def meaning(body: Mapping[str, Any]) -> dict[str, Any]:
-    """A document without what the cluster adds, without defaults, each value in one form."""
-    told = {key: value for key, value in body.items() if key not in _KNOWN_BY_CLUSTER}
-    if body.get("kind") == "setting":  # its value is whatever its owner likes
-        return told
-    if "value_base64" in told:
-        told["value"] = _decoded(told.pop("value_base64"))
-    if isinstance(told.get("rules"), list):
-        told["rules"] = [_rule(rule) for rule in told["rules"]]
+    """Normalize a document for comparison.
+
+    Server-generated fields and defaults are removed, and values are converted to a canonical form.
+    """
+    normalized = {key: value for key, value in body.items() if key not in _IGNORED_FIELDS}
+    if body.get("kind") == "setting":  # A setting's value is arbitrary, so it is not normalized.
+        return normalized
+    if "value_base64" in normalized:
+        normalized["value"] = _decode_secret_value(normalized.pop("value_base64"))
+    if isinstance(normalized.get("rules"), list):
+        normalized["rules"] = [_normalize_rule(rule) for rule in normalized["rules"]]
     for key in ("policies", "roles"):
-        if isinstance(told.get(key), list):
-            told[key] = sorted(set(map(str, told[key])))
-    if "expires" in told:
-        told["expires"] = _moment(told["expires"])
+        if isinstance(normalized.get(key), list):
+            normalized[key] = sorted(set(map(str, normalized[key])))
+    if "expires" in normalized:
+        normalized["expires"] = _normalize_timestamp(normalized["expires"])
     return {
         key: value
-        for key, value in told.items()
+        for key, value in normalized.items()
         if value not in (None, "", [], {}) and _DEFAULTS.get(key) != value
     }
 
 
-def _rule(rule: Any) -> Any:
+def _normalize_rule(rule: Any) -> Any:
     if not isinstance(rule, dict) or not isinstance(rule.get("actions"), list):
-        return rule  # the node says what is wrong with it
+        return rule  # The node reports the validation error.
     return {"effect": "allow", **rule, "actions": sorted(set(map(str, rule["actions"])))}
 
 
-def _decoded(text: Any) -> Any:
-    """A secret's bytes as text where they are text, as the API shows them."""
+def _decode_secret_value(text: Any) -> Any:
+    """Decode a base64 secret value, returning text if it is UTF-8, as the API does."""
     try:
         value = from_base64(text)
     except (AttributeError, ValueError):
-        return {"base64": text}  # the node says what is wrong with it
+        return {"base64": text}  # The node reports the validation error.
     try:
         return value.decode()
     except UnicodeDecodeError:
         return {"base64": value.hex()}
 
 
-def _moment(text: Any) -> Any:
-    """Whole seconds since 1970, whatever the time zone; what is no time stays as it is."""
+def _normalize_timestamp(text: Any) -> Any:
+    """Convert a timestamp to whole Unix seconds. Return any other value unchanged."""
     try:
         return int(datetime.fromisoformat(text).timestamp())
     except (TypeError, ValueError):
         return unix_ms(text) // 1000 if isinstance(text, int) else text
 
 
-def changed(path: str, pair: tuple[Any, Any], *, most: int | None = None) -> str:
-    """A field with its value before and after, each in at most so many characters. Of a job others
-    have chosen the path, too."""
-    arrow = HIDDEN if HIDDEN in pair else " -> ".join(_short(value, most) for value in pair)
+def changed(path: str, pair: tuple[Any, Any], *, max_length: int | None = None) -> str:
+    """Format a field's old and new values, each truncated to `max_length` characters.
+
+    The path is escaped too, because the field names of a job are user input.
+    """
+    arrow = (
+        HIDDEN
+        if HIDDEN in pair
+        else " -> ".join(_format_truncated_value(value, max_length) for value in pair)
+    )
     return f"{in_one_line(path)} {arrow}"
 
 
-def _short(value: Any, most: int | None) -> str:
+def _format_truncated_value(value: Any, max_length: int | None) -> str:
     text = "-" if value is None else json.dumps(value, ensure_ascii=False)
-    return text if most is None or len(text) <= most else text[: most - 3] + "..."
+    return text if max_length is None or len(text) <= max_length else text[: max_length - 3] + "..."

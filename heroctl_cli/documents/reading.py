@@ -1,6 +1,6 @@
-"""Documents that a user writes – YAML or JSON – checked as far as the command line can.
+"""Read YAML and JSON resource documents and perform basic validation.
 
-A document has a `kind`; what else it needs is decided by the node that takes it.
+The CLI checks a document's kind and name. The node that receives it validates the rest.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from .directories import Skipped, files_of, summary
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-# In the order in which they can be put: a token names roles and policies, an ingress route a job.
+# The kinds are in dependency order: a token refers to roles and policies, and a route to a job.
 KINDS: Final = ("node", "policy", "role", "token", "job", "secret", "setting", "ingress", "metrics")
 PLURALS: Final = {
     "node": "nodes",
@@ -53,14 +53,14 @@ _COLLECTIONS: Final = {
     "task": ("tasks",),
     "lock": ("locks",),
 }
-_NEEDED_KEYS: Final = frozenset({"kind", "name", "series"})
+_REQUIRED_KEYS: Final = frozenset({"kind", "name", "series"})
 LABELLED: Final = ("job", "node")
 VERSIONED: Final = ("job", "secret", "setting")
 
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """One document, and where it came from: a file, its text, and which of the documents there."""
+    """A resource document and its origin: the file, its text and the index within it."""
 
     file: str
     kind: str
@@ -71,8 +71,12 @@ class Document:
 
     @property
     def place(self) -> str:
-        """File and line."""
-        return f"{self.file}:{_lines(self.text)[self.number]}" if self.text else self.file
+        """The document's location, as `file:line` if the line is known."""
+        return (
+            f"{self.file}:{_find_document_lines(self.text)[self.number]}"
+            if self.text
+            else self.file
+        )
 
     def __str__(self) -> str:
         return f"{self.place}: {self.kind} {self.name}"
@@ -80,7 +84,7 @@ class Document:
 
 @dataclass(slots=True)
 class Found:
-    """What was read: documents, the number of their files, and what folders have besides."""
+    """The documents that were read, the number of files, and the entries that were skipped."""
 
     documents: list[Document] = field(default_factory=list)
     files: int = 0
@@ -88,32 +92,33 @@ class Found:
 
     @property
     def unread(self) -> list[str]:
-        """What may have documents and was not read: whoever deletes must not take them for gone."""
-        return [each.file for each in self.skipped if each.may_hold]
+        """Skipped files that may contain documents, which pruning must not treat as removed."""
+        return [entry.file for entry in self.skipped if entry.may_hold]
 
 
 def source_option(*, metavar: str) -> Callable[[F], F]:
-    """Adds -f, which says where the documents are, once or several times."""
-    help_text = "YAML or JSON: one document, a list, or several with --- between; - is stdin."
-    path = click.Path(allow_dash=True)  # for completion; what is wrong with it is told when read
+    """Add the repeatable -f option, which names the files to read documents from."""
+    help_text = "YAML or JSON with one document, a list, or several documents separated by ---."
+    # The type enables shell completion. Errors are reported when the file is read.
+    path = click.Path(allow_dash=True)
     return click.option(
         "-f", "--file", "sources", required=True, multiple=True, type=path, metavar=metavar,
-        help=f"{help_text} May be given again.",
+        help=f"{help_text} Use - for stdin. Can be repeated.",
     )  # fmt: skip
 
 
 def collection(kind: str) -> str:
-    """The API path of all resources of a kind."""
+    """Return the API path of the collection of resources of `kind`."""
     return path_of(*_COLLECTIONS[kind])
 
 
 def watched(kind: str) -> str:
-    """The name under which all resources of a kind are watched."""
+    """Return the name that identifies resources of `kind` in a watch prefix."""
     return _COLLECTIONS[kind][-1]
 
 
 def place(kind: str, name: str) -> str:
-    """The API path of one resource."""
+    """Return the API path of one resource."""
     return path_of(*_COLLECTIONS[kind], name)
 
 
@@ -123,165 +128,191 @@ def read(
     kind: str | None = None,
     progress: AbstractContextManager[Callable[[int], None]] | None = None,
 ) -> Found:
-    """The documents of files, of every YAML and JSON file below folders, and of stdin (`-`). What
-    was read of a folder, and what was not, is said.
+    """Read documents from files, directories (recursively) and stdin (`-`).
 
-    With `kind`, a document may leave its kind out and must not have another. ConfigError lists
-    every mistake of every file. `progress` hears of each file how many documents it had.
+    If a source is a directory, print a summary of the files that were read and skipped.
+
+    Args:
+        sources: The paths to read.
+        kind: If set, documents may omit their kind, but must not have a different one.
+        progress: Provides a callback that receives the number of documents in each file.
+
+    Raises:
+        ConfigError: The input is invalid. The message lists all errors in all files.
     """
-    found = Found()
-    mistakes: list[str] = []
-    with progress or nullcontext(lambda _: None) as told:
+    loaded = Found()
+    errors: list[str] = []
+    with progress or nullcontext(lambda _: None) as on_progress:
         for source in sources:
-            count = len(found.documents) + len(mistakes)
-            for file in _files(source, found.skipped):
-                mistakes += _read_into(found, file, kind, told)
-            if len(found.documents) + len(mistakes) == count:
-                mistakes.append(f"{_called(source)}: no document in it")
-    mistakes += _written_twice(found.documents)
+            count = len(loaded.documents) + len(errors)
+            for file in _expand_source(source, loaded.skipped):
+                errors += _load_file(loaded, file, kind, on_progress)
+            if len(loaded.documents) + len(errors) == count:
+                errors.append(f"{_format_source_name(source)}: contains no documents")
+    errors += _find_duplicates(loaded.documents)
     if any(source != "-" and Path(source).is_dir() for source in sources):
-        output.say(summary(found.files, found.skipped))
-    if mistakes:
-        raise ConfigError("\n".join(mistakes))
-    return found
+        output.say(summary(loaded.files, loaded.skipped))
+    if errors:
+        raise ConfigError("\n".join(errors))
+    return loaded
 
 
-def _read_into(found: Found, file: str, kind: str | None, told: Callable[[int], None]) -> list[str]:
-    """Adds what is in a file; what is wrong with it."""
+def _load_file(
+    loaded: Found, file: str, kind: str | None, on_progress: Callable[[int], None]
+) -> list[str]:
+    """Add a file's documents to `loaded` and return any error messages."""
     try:
-        text = _text(file)
+        text = _read_source_text(file)
         if text.strip():
-            found.files += 1
-            documents = _documents(_called(file), text, kind)
-            found.documents += documents
-            told(len(documents))
+            loaded.files += 1
+            documents = _parse_documents(_format_source_name(file), text, kind)
+            loaded.documents += documents
+            on_progress(len(documents))
         else:
-            found.skipped.append(Skipped(file, "empty"))
+            loaded.skipped.append(Skipped(file, "empty"))
     except ConfigError as error:
         return [error.message]
     return []
 
 
-def _written_twice(documents: Sequence[Document]) -> Iterator[str]:
-    """A complaint for each row that two documents write: whichever came last would win."""
+def _find_duplicates(documents: Sequence[Document]) -> Iterator[str]:
+    """Yield an error for each resource defined twice, since the last would silently win."""
     seen: dict[tuple[str, str], Document] = {}
     for document in documents:
         first = seen.setdefault((document.kind, document.name), document)
         if first is not document and document.kind != "metrics":
-            yield f"{document} is also in {first.place}"
+            yield f"{document} is also defined in {first.place}"
 
 
 def read_map(sources: Sequence[str]) -> dict[str, Any]:
-    """The one map in a file or in stdin (`-`); ConfigError for anything else."""
+    """Read a single mapping from a file or stdin (`-`). Raise ConfigError otherwise."""
     from heroctl_core.config.documents import values_of
 
-    found = [
+    values = [
         value
         for source in sources
-        for value in values_of(_text(source), name=_called(source), warn=output.warn)
+        for value in values_of(
+            _read_source_text(source), name=_format_source_name(source), warn=output.warn
+        )
     ]
-    if len(found) != 1 or not isinstance(found[0], dict):
-        raise ConfigError(f"{', '.join(map(_called, sources))}: must be one map")
-    return found[0]
+    if len(values) != 1 or not isinstance(values[0], dict):
+        raise ConfigError(
+            f"{', '.join(map(_format_source_name, sources))}: must contain exactly one mapping"
+        )
+    return values[0]
 
 
-def _called(source: str) -> str:
+def _format_source_name(source: str) -> str:
     return "stdin" if source == "-" else source
 
 
-def _files(source: str, skipped: list[Skipped]) -> Iterator[str]:
-    """The files that a source is; what a folder has besides goes to `skipped`."""
-    top = Path(source)
-    if source == "-" or not top.is_dir():
+def _expand_source(source: str, skipped: list[Skipped]) -> Iterator[str]:
+    """Yield the files of a source, adding unusable directory entries to `skipped`."""
+    root = Path(source)
+    if source == "-" or not root.is_dir():
         yield source
         return
-    for path in files_of(top):
+    for path in files_of(root):
         if isinstance(path, Skipped):
             skipped.append(path)
         else:
             yield str(path)
 
 
-def _text(source: str) -> str:
-    """The text of a file or of stdin."""
+def _read_source_text(source: str) -> str:
+    """Return the text of a file, or of stdin if `source` is `-`."""
     from heroctl_core.config.documents import text_from, text_of
 
     if source != "-":
         return text_of(source)
     if sys.stdin.isatty():
-        output.say("type the documents; Ctrl-D on a line of its own ends them")
-    return text_from(sys.stdin.buffer, name=_called(source))
+        output.say("enter the documents, then press Ctrl-D on an empty line")
+    return text_from(sys.stdin.buffer, name=_format_source_name(source))
 
 
-def _documents(name: str, text: str, wanted: str | None) -> list[Document]:
+def _parse_documents(name: str, text: str, expected_kind: str | None) -> list[Document]:
     from heroctl_core.config.documents import values_of
 
-    found: list[Document] = []
-    mistakes: dict[str, list[int]] = {}
-    values = values_of(text, name=name, has_secrets=wanted == "secret", warn=output.warn)
+    documents: list[Document] = []
+    errors: dict[str, list[int]] = {}
+    values = values_of(text, name=name, has_secrets=expected_kind == "secret", warn=output.warn)
     for number, value in enumerate(values):
         try:
-            found.append(_document(value, wanted, name, text, number))
+            documents.append(_build_document(value, expected_kind, name, text, number))
         except ValueError as error:
-            mistakes.setdefault(str(error), []).append(number)
-    if mistakes:
+            errors.setdefault(str(error), []).append(number)
+    if errors:
         raise ConfigError(
-            "\n".join(f"{_which(name, text, where)}: {what}" for what, where in mistakes.items())
+            "\n".join(
+                f"{_format_error_location(name, text, numbers)}: {message}"
+                for message, numbers in errors.items()
+            )
         )
-    return found
+    return documents
 
 
-def _which(name: str, text: str, numbers: list[int]) -> str:
-    """The documents with one mistake: whoever gives the wrong folder has it in all of them."""
+def _format_error_location(name: str, text: str, numbers: list[int]) -> str:
+    """Format the location of the first document with an error, and count the others.
+
+    Errors are grouped because passing the wrong directory causes the same one in every document.
+    """
     more = f" and {counted(len(numbers) - 1, 'document')} more" if len(numbers) > 1 else ""
-    return f"{name}:{_lines(text)[numbers[0]]}{more}"
+    return f"{name}:{_find_document_lines(text)[numbers[0]]}{more}"
 
 
 @lru_cache(maxsize=8)
-def _lines(text: str) -> list[int]:
-    """The line of each document. Only asked for a message: it costs as much as reading them."""
+def _find_document_lines(text: str) -> list[int]:
+    """Return the first line number of each document in `text`.
+
+    This costs as much as parsing the documents, so it is called only for messages.
+    """
     from heroctl_core.config.documents import places_of
 
     return [line for line, _ in places_of(text, name="")]
 
 
-def _document(value: object, wanted: str | None, file: str, text: str, number: int) -> Document:
-    """One checked document; ValueError says what is wrong with it."""
+def _build_document(
+    value: object, expected_kind: str | None, file: str, text: str, number: int
+) -> Document:
+    """Validate a parsed value and return it as a Document. Raise ValueError if invalid."""
     if not isinstance(value, dict):
         from heroctl_core.config.yaml_hints import describe_non_mapping
 
         raise ValueError(f"must be a mapping with the key kind; {describe_non_mapping(value)}")
-    _check_keys(value)
-    kind = value.get("kind", wanted)
+    _check_key_case(value)
+    kind = value.get("kind", expected_kind)
     if kind is None:
         raise ValueError(f"kind is missing; allowed: {', '.join(KINDS)}")
     if kind not in KINDS:
-        meant = did_you_mean(kind, KINDS)
-        raise ValueError(f"kind is {_quote(kind)}{meant}; allowed: {', '.join(KINDS)}")
-    if wanted is not None and kind != wanted:
-        raise ValueError(f"kind is {kind}; this command takes {wanted} only, apply takes all")
+        suggestion = did_you_mean(kind, KINDS)
+        raise ValueError(f"kind is {_quote_safely(kind)}{suggestion}; allowed: {', '.join(KINDS)}")
+    if expected_kind is not None and kind != expected_kind:
+        raise ValueError(
+            f"kind is {kind}; this command accepts only {expected_kind}; heroctl apply accepts all "
+            "kinds"
+        )
     key = "series" if kind == "metrics" else "name"
     name = value.get(key)
     if name is None:
         raise ValueError(f"{kind}: {key} is missing")
     if not isinstance(name, str) or not name:
         hint = ": quote this" if isinstance(name, int | float) else " that is not empty"
-        raise ValueError(f"{kind}: {key} is {_quote(name)}; allowed: text{hint}")
+        raise ValueError(f"{kind}: {key} is {_quote_safely(name)}; allowed: text{hint}")
     if kind == "secret" and " " in name and not {"value", "value_base64"} & value.keys():
         # Every later message would quote the name, which has probably swallowed the value.
         raise ValueError("secret: value is missing; check the comma or line break after the name")
     return Document(file, kind, name, {**value, "kind": kind}, text, number)
 
 
-def _quote(value: object) -> str:
+def _quote_safely(value: object) -> str:
     """Quote a refused kind or name, unless a typo may have put a secret's value into it."""
     if isinstance(value, dict | list):
         return type_of(value)
     return HIDDEN if isinstance(value, str) and " " in value.strip() else repr(value)
 
 
-def _check_keys(value: dict[str, Any]) -> None:
-    """ValueError for a key that is one of ours but for its capitals: who writes Kind means kind."""
+def _check_key_case(value: dict[str, Any]) -> None:
+    """Raise ValueError if a required key has the wrong case, such as `Kind` for `kind`."""
     for key in value:
-        if key not in _NEEDED_KEYS and key.lower() in _NEEDED_KEYS:
+        if key not in _REQUIRED_KEYS and key.lower() in _REQUIRED_KEYS:
             raise ValueError(f"unknown key {key}; did you mean {key.lower()}?")

@@ -1,4 +1,4 @@
-"""Rows without a document: `secret put NAME --from-file FILE` and `setting put NAME VALUE`."""
+"""Build a document from the arguments of `secret put NAME` or `setting put NAME VALUE`."""
 
 from __future__ import annotations
 
@@ -26,56 +26,66 @@ from ..cluster import connection
 from ..terminal import output
 from .reading import Document, collection
 
-_NEGATIVE: Final = re.compile(r"-[0-9][0-9.eE+-]*")
-_CONSTANTS: Final = {"true": "true", "false": "false", "null": "null", "none": "null"}
-_QUOTED_CHARACTERS: Final = 200
+_NEGATIVE_NUMBER: Final = re.compile(r"-[0-9][0-9.eE+-]*")
+_JSON_LITERALS: Final = {"true": "true", "false": "false", "null": "null", "none": "null"}
+_MAX_QUOTED_LENGTH: Final = 200
 _JSON_WRAPPING: Final = re.compile(
     r"(?:[\s\ufeff]|(?:#|//|---|```)[^\n]*\n|/\*(?s:.*?)\*/|['`](?=[\[{]))*"
 )
 
 
 class Put(click.Command):
-    """The command `put`. A negative number is a value, though it begins as an option does."""
+    """A `put` command that treats a negative number as a value instead of an option."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Takes apart what was typed."""
-        ctx.ignore_unknown_options = any(map(_NEGATIVE.fullmatch, args))
+        """Parse the arguments, allowing unknown options if one is a negative number."""
+        ctx.ignore_unknown_options = any(map(_NEGATIVE_NUMBER.fullmatch, args))
         return super().parse_args(ctx, args)
 
 
 def add_options(put: click.Command, kind: str) -> None:
-    """Gives `put` of secrets and settings this way beside -f."""
+    """Let `put` accept a secret or setting by name, as an alternative to -f."""
     (source,) = (param for param in put.params if param.name == "sources")
     source.required = False
     put.params.insert(0, click.Argument(["name"], required=False))
     if kind == "setting":
         put.params.insert(1, click.Argument(["value"], required=False))
         put.help = (
-            "Write a setting by NAME and VALUE, or several from a file. VALUE is JSON or else a "
-            "text, which needs -- before it if it begins with a dash. As VALUE or file, - is stdin."
+            "Create or update settings. Give NAME and VALUE, or read documents with -f. VALUE is "
+            "parsed as JSON if possible, and is otherwise stored as text. Put -- before text that "
+            "starts with a dash. Use - as VALUE or FILE to read stdin."
         )
         return
-    help_text = "Store this file as it is, byte for byte, under NAME; - is stdin."
+    help_text = "Store this file's exact contents as the secret NAME. Use - for stdin."
     put.params.append(
         click.Option(["--from-file"], type=click.Path(allow_dash=True), help=help_text)
     )
 
 
-def single(kind: str, sources: Sequence[str], given: Mapping[str, str | None]) -> Document | None:
-    """The row that these words say; None when all is in documents. UsageError for half of each."""
+def single(
+    kind: str, sources: Sequence[str], arguments: Mapping[str, str | None]
+) -> Document | None:
+    """Return the document given by the arguments, or None if -f is used instead.
+
+    Raises:
+        UsageError: The arguments are incomplete, or are combined with -f.
+    """
     is_secret = kind == "secret"
-    if sources and set(given.values()) <= {None}:
+    if sources and set(arguments.values()) <= {None}:
         for source in sources if is_secret else ():
             _check_secret_source(source)
         return None
-    name, value = given["name"], given["from_file" if is_secret else "value"]
-    way = "--from-file FILE" if is_secret else "VALUE"
+    name, value = arguments["name"], arguments["from_file" if is_secret else "value"]
+    value_usage = "--from-file FILE" if is_secret else "VALUE"
     if name is None or value is None or sources:
         raise UsageError(
-            f"NAME and {way.split()[0]} belong together; a document of -f has its own name",
-            hint=f"heroctl {kind} put NAME {way}, or: heroctl {kind} put -f FILE",
+            f"NAME and {value_usage.split()[0]} must be given together, and cannot be combined "
+            "with -f",
+            hint=f"heroctl {kind} put NAME {value_usage}, or: heroctl {kind} put -f FILE",
         )
-    return _secret(name, value) if is_secret else _setting(name, value)
+    return (
+        _build_secret_document(name, value) if is_secret else _build_setting_document(name, value)
+    )
 
 
 def _check_secret_source(source: str) -> None:
@@ -83,10 +93,12 @@ def _check_secret_source(source: str) -> None:
         check_is_path(source)
 
 
-def _setting(name: str, text: str) -> Document:
+def _build_setting_document(name: str, text: str) -> Document:
     if text == "-":
         text = _read_stdin()
-    return Document("VALUE", "setting", name, {"kind": "setting", "value": _value(text)})
+    return Document(
+        "VALUE", "setting", name, {"kind": "setting", "value": _parse_setting_value(text)}
+    )
 
 
 def _read_stdin() -> str:
@@ -94,21 +106,24 @@ def _read_stdin() -> str:
     from heroctl_core.config.documents import text_from
 
     if sys.stdin.isatty():
-        output.say("type the value; Ctrl-D on a line of its own ends it")
+        output.say("enter the value, then press Ctrl-D on an empty line")
     text = text_from(sys.stdin.buffer, name="stdin")
     if not text:
         raise UsageError(
             "VALUE is -, and stdin is empty",
-            hint="""to store a dash, write '"-"'; to store an empty text, write ''""",
+            hint="""to store a dash, write '"-"'; to store an empty string, write ''""",
         )
     return text.removesuffix("\n").removesuffix("\r")
 
 
-def _value(text: str) -> Any:
-    """What stands there in JSON, else the text; UsageError for what was meant otherwise."""
-    as_text = f"a text: {in_command(json.dumps(text, ensure_ascii=False))}"
-    if len(text) > _QUOTED_CHARACTERS:
-        as_text = "a text: write it as a JSON string"
+def _parse_setting_value(text: str) -> Any:
+    """Parse a setting's value as JSON, falling back to plain text.
+
+    Raise UsageError if the stored value would probably not be what the user intended.
+    """
+    as_text = f"text: {in_command(json.dumps(text, ensure_ascii=False))}"
+    if len(text) > _MAX_QUOTED_LENGTH:
+        as_text = "text: write it as a JSON string"
     try:
         value = json_text.load(text)
     except Unreadable as error:
@@ -117,15 +132,20 @@ def _value(text: str) -> Any:
             raise UsageError(message, hint=f"or store it as {as_text}") from error
         if text.startswith("@") and (text == "@-" or os.path.lexists(text[1:])):
             hint = f"to read a file: heroctl setting put NAME - < FILE; or store it as {as_text}"
-            raise UsageError("VALUE is @FILE, which would not be read", hint=hint) from error
-        if meant := _CONSTANTS.get(text.lower()):
-            output.warn(f"{text} is stored as text; in JSON it is {meant}")
+            raise UsageError(
+                "VALUE looks like @FILE, but that syntax is not supported", hint=hint
+            ) from error
+        if json_literal := _JSON_LITERALS.get(text.lower()):
+            output.warn(f"{text} is stored as text; in JSON it is {json_literal}")
         if text.lstrip()[:1] not in ("{", "[", '"'):
             return text
-        hint = f"between single quotes a shell changes nothing; {as_text}"
-        raise UsageError(f"VALUE begins as JSON and is none: {error}", hint=hint) from error
-    if type(value) in (int, float) and repr(value) != text.strip():  # a release 3.10 is not 3.1
-        raise UsageError(f"VALUE {text} would become {value}", hint=f"write {value}, or {as_text}")
+        hint = f"use single quotes so that the shell leaves it unchanged; or store it as {as_text}"
+        raise UsageError(f"VALUE looks like JSON but is invalid: {error}", hint=hint) from error
+    # For example, the version 3.10 must not become 3.1.
+    if type(value) in (int, float) and repr(value) != text.strip():
+        raise UsageError(
+            f"VALUE {text} would become {value}", hint=f"write {value}, or store it as {as_text}"
+        )
     return value
 
 
@@ -141,9 +161,9 @@ def _is_wrapped_json(text: str) -> bool:
     return True
 
 
-def _secret(name: str, file: str) -> Document:
+def _build_secret_document(name: str, file: str) -> Document:
     _check_secret_source(file)
-    value = _content(file)
+    value = _read_secret_value(file)
     if value.count(b"\n") == 1 and value.endswith(b"\n"):
         output.say("the newline at the end of the file is part of the value")
     return Document(
@@ -151,28 +171,32 @@ def _secret(name: str, file: str) -> Document:
     )
 
 
-def _content(file: str) -> bytes:
+def _read_secret_value(file: str) -> bytes:
     if file == "-":
         value = sys.stdin.buffer.read(limits.ROW_BYTES + 1)
     else:
         with faults(file), Path(file).open("rb") as opened:
             value = opened.read(limits.ROW_BYTES + 1)
     if not value:
-        raise UsageError(f"{file} is empty", hint="a full disk leaves such files")
+        raise UsageError(
+            f"{file} is empty", hint="check whether the disk was full when the file was written"
+        )
     if len(value) > limits.ROW_BYTES:
-        raise UsageError(f"{file} has more than {limits.ROW_BYTES} bytes")
+        raise UsageError(f"{file} is larger than {limits.ROW_BYTES} bytes")
     return value
 
 
 def keep_metadata(client: Client, secret: Document) -> None:
-    """Puts the metadata that the secret has into the document, so that a new value does not drop
-    them. Who may not see them writes none."""
+    """Copy the existing secret's metadata into the document, so that it is preserved.
+
+    If the caller may not read the metadata, the secret is written without any.
+    """
     query = {"prefix": secret.name, "limit": 1}
     try:
-        found = connection.read(client, collection("secret"), query).body["items"]
+        items = connection.read(client, collection("secret"), query).body["items"]
     except CommandRejected as error:
         if error.reason != "denied":
             raise
         return
-    if found and found[0]["name"] == secret.name:
-        secret.body["metadata"] = found[0]["metadata"]
+    if items and items[0]["name"] == secret.name:
+        secret.body["metadata"] = items[0]["metadata"]

@@ -1,1 +1,1 @@
-"""What the terminal shows and sends: output, tables, progress, signals, logs."""
+"""Terminal and process support: output, tables, progress, signals and logging."""

@@ -1,7 +1,8 @@
-"""Becomes a command that ends with the process that began it: the kernel kills it then.
+"""Execute a command so that the kernel kills it when its parent process exits.
 
-`python launch.py PID COMMAND...`, where PID is that process. It is a program of its own because
-only the new process can ask for that, before it is the command. Standard library only.
+Usage: `python launch.py PID COMMAND...`, where PID is the parent. This is a separate program
+because only the child process itself can request the parent-death signal, before it executes the
+command. It uses only the standard library.
 """
 
 from __future__ import annotations
@@ -16,12 +17,13 @@ PR_SET_PDEATHSIG = 1
 if __name__ == "__main__":
     parent, *command = sys.argv[1:]
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    if os.getppid() != int(parent):  # it ended before the kernel knew
+    if os.getppid() != int(parent):  # The parent exited before the signal was requested.
         sys.exit(1)
-    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # by Python, and so by what comes after it
+    # Python ignores these signals, and the command would inherit that.
+    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(ignored, signal.SIG_DFL)
     try:
-        os.execvp(command[0], command)  # noqa: S606 – the operator's own command, word by word
+        os.execvp(command[0], command)  # noqa: S606 – runs the operator's command without a shell
     except OSError as error:
         sys.stderr.write(f"error: {command[0]}: {str(error.strerror).lower()}\n")
         sys.exit(127 if isinstance(error, FileNotFoundError) else 126)

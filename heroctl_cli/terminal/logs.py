@@ -1,7 +1,7 @@
-"""Logs of a server: one line for each record, to stderr, as text for people or JSON for programs.
+"""Server logging to stderr, with one line of text or JSON per record.
 
-What a caller passes as `extra={...}` stands in both. In systemd's journal each line begins with its
-priority, which the journal takes off, so that `journalctl -p warning` works.
+Both formats include the fields passed as `extra={...}`. Under systemd, each line starts with a
+priority prefix. The journal strips it and uses it for filters such as `journalctl -p warning`.
 """
 
 from __future__ import annotations
@@ -24,12 +24,19 @@ from heroctl_core.config.model import Log
 from .output import in_one_line
 
 _PRIORITIES: Final = {"DEBUG": 7, "INFO": 6, "WARNING": 4, "ERROR": 3, "CRITICAL": 2}
-_OWN: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
+_STANDARD_RECORD_FIELDS: Final = frozenset(vars(logging.makeLogRecord({}))) | {
+    "message",
+    "asctime",
+    "taskName",
+}
 
 
-class _Text(logging.Formatter):
-    """Time, level, logger, message, then the extra fields, in one line that a terminal can show
-    whatever callers sent. The journal has its own time."""
+class _TextLogFormatter(logging.Formatter):
+    """A formatter that writes time, level, logger, message and extra fields on one line.
+
+    Control characters are escaped, because messages can contain client input. The time is omitted
+    for the journal, which adds its own.
+    """
 
     converter = time.gmtime  # type: ignore[assignment]
     default_msec_format = "%s.%03dZ"
@@ -42,13 +49,16 @@ class _Text(logging.Formatter):
         self._journal = journal
 
     def format(self, record: logging.LogRecord) -> str:
-        fields = "".join(f" {name}={value}" for name, value in _extra(record).items())
+        fields = "".join(f" {name}={value}" for name, value in _get_extra_fields(record).items())
         line = in_one_line(redact(super().format(record) + fields))
-        return _with_priority(record, line) if self._journal else line
+        return _add_priority_prefix(record, line) if self._journal else line
 
 
-class _Json(logging.Formatter):
-    """An object with time, level, logger, message and node; an extra field cannot replace one."""
+class _JsonLogFormatter(logging.Formatter):
+    """A formatter that writes a JSON object with time, level, logger, message and node.
+
+    Extra fields are included, but cannot override the standard ones.
+    """
 
     def __init__(self, node: str, *, journal: bool) -> None:
         super().__init__()
@@ -65,14 +75,14 @@ class _Json(logging.Formatter):
         }
         if record.exc_info:
             fields["exception"] = self.formatException(record.exc_info)
-        values = {**fields, **_extra(record), **fields}
+        values = {**fields, **_get_extra_fields(record), **fields}
         values |= {key: redact(value) for key, value in values.items() if isinstance(value, str)}
         line = json.dumps(values, default=str)
-        return _with_priority(record, line) if self._journal else line
+        return _add_priority_prefix(record, line) if self._journal else line
 
 
 def to_stderr() -> None:
-    """Sends the logs of this process to stderr, in the default form."""
+    """Send this process's logs to stderr, using the default level and format."""
     logging.basicConfig(handlers=[NonBlockingLogHandler()], force=True)
     use(Log(), node="")
 
@@ -109,26 +119,35 @@ def _discard_stderr_if_blocked() -> None:
 
 
 def use(log: Log, *, node: str) -> None:
-    """Changes level and form from the next record on. Libraries never say more than `info`: what
-    they would tell beyond that has tokens and signatures in it."""
-    journal = _is_journal()
-    form = _Json(node, journal=journal) if log.format == "json" else _Text(journal=journal)
+    """Apply the configured log level and format to all subsequent records.
+
+    Third-party libraries never log below `info`, because their debug output contains tokens and
+    signatures.
+    """
+    journal = _is_stderr_journal()
+    formatter = (
+        _JsonLogFormatter(node, journal=journal)
+        if log.format == "json"
+        else _TextLogFormatter(journal=journal)
+    )
     root, level = logging.getLogger(), logging.getLevelNamesMapping()[log.level.upper()]
     for handler in root.handlers:
-        handler.setFormatter(form)
+        handler.setFormatter(formatter)
     root.setLevel(max(level, logging.INFO))
     logging.getLogger("heroctl").setLevel(level)
 
 
-def _extra(record: logging.LogRecord) -> dict[str, Any]:
-    return {name: value for name, value in vars(record).items() if name not in _OWN}
+def _get_extra_fields(record: logging.LogRecord) -> dict[str, Any]:
+    return {
+        name: value for name, value in vars(record).items() if name not in _STANDARD_RECORD_FIELDS
+    }
 
 
-def _with_priority(record: logging.LogRecord, line: str) -> str:
+def _add_priority_prefix(record: logging.LogRecord, line: str) -> str:
     return f"<{_PRIORITIES.get(record.levelname, 6)}>{line}"
 
 
-def _is_journal() -> bool:
-    """Whether stderr is what systemd connected to its journal, and not a file or a terminal."""
+def _is_stderr_journal() -> bool:
+    """Check whether stderr is connected to the systemd journal."""
     status = os.fstat(2)
     return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"

@@ -1,7 +1,7 @@
-"""What the command line prints: results to stdout, everything else to stderr.
+"""Command output: results go to stdout, and everything else goes to stderr.
 
-`-o table|json|yaml` and HEROCTL_OUTPUT choose the form; with json also errors are JSON. Loads the
-standard library and click only; YAML comes in where it is printed.
+`-o table|json|yaml` or HEROCTL_OUTPUT selects the format. With `json`, errors are JSON too. This
+module imports only click and the standard library; the YAML library is loaded on demand.
 """
 
 from __future__ import annotations
@@ -25,33 +25,37 @@ from . import streams
 from .tables import NO_VALUE, Layout
 
 FORMS: Final = ("table", "json", "yaml")
-_CONTROLS: Final = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
-_UNCHANGED: Final = "not confirmed: nothing was changed"
+_CONTROL_CATEGORIES: Final = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
+_NOT_CONFIRMED: Final = "not confirmed: nothing was changed"
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
-_MILLISECONDS: Final = re.compile(r"(?<=T\d\d:\d\d:\d\d)\.\d{3}(?=Z)")  # for programs, not people
+_MILLISECONDS: Final = re.compile(r"(?<=T\d\d:\d\d:\d\d)\.\d{3}(?=Z)")  # Tables omit milliseconds.
 
 
 @dataclass(slots=True)
 class Settings:
-    """What holds for the whole command line; click carries it as `ctx.obj`."""
+    """Options that apply to the whole invocation. Click carries them as `ctx.obj`."""
 
     form: str = "table"
-    context: str | None = None  # a cluster's name in the configuration
-    progress: str | None = None  # json: as --progress asks
+    context: str | None = None  # The name of a cluster in the client configuration file.
+    progress: str | None = None  # The value of --progress.
 
-    def choose(self, form: str | None) -> None:
-        """Takes a form of output; UsageError for a word that is none."""
-        if form is None:
+    def choose(self, output_format: str | None) -> None:
+        """Set the output format unless it is None. Raise UsageError if it is unknown."""
+        if output_format is None:
             return
-        if form not in FORMS:
-            raise UsageError(f"output {form!r} is not known; allowed: {', '.join(FORMS)}")
-        self.form = form
+        if output_format not in FORMS:
+            raise UsageError(
+                f"unknown output format {output_format!r}; allowed: {', '.join(FORMS)}"
+            )
+        self.form = output_format
 
 
 def asked_for(arguments: Sequence[str]) -> str | None:
-    """The form that the command line or HEROCTL_OUTPUT asks for, so that a mistake in the rest
-    of the command line is already told in it."""
+    """Return the output format requested by the arguments or by HEROCTL_OUTPUT.
+
+    This runs before click parses the arguments, so that usage errors use the requested format too.
+    """
     for option, value in pairwise(arguments):
         if option in ("-o", "--output") and value in FORMS:
             return value
@@ -63,10 +67,12 @@ def asked_for(arguments: Sequence[str]) -> str | None:
 
 
 def output_option(function: F) -> F:
-    """Adds `-o`, which works at every command that prints a result."""
+    """Add the `-o` option to a command that prints a result."""
 
-    def choose(context: click.Context, _: click.Parameter, form: str | None) -> None:
-        context.find_object(Settings).choose(form)  # type: ignore[union-attr]
+    def store_output_format(
+        context: click.Context, _: click.Parameter, output_format: str | None
+    ) -> None:
+        context.find_object(Settings).choose(output_format)  # type: ignore[union-attr]
 
     return click.option(
         "-o",
@@ -74,31 +80,33 @@ def output_option(function: F) -> F:
         type=click.Choice(FORMS),
         expose_value=False,
         is_eager=True,
-        callback=choose,
-        help="Form of the result (HEROCTL_OUTPUT).",
+        callback=store_output_format,
+        help="Output format (HEROCTL_OUTPUT).",
     )(function)
 
 
 def emit(value: Any, *, text: Callable[[], None] | None = None) -> None:
-    """Prints the result of a command: JSON or YAML of `value`, or what `text` prints."""
-    form = settings().form
-    if form == "json":
+    """Print a command's result as JSON or YAML, or call `text` to print it for humans."""
+    output_format = settings().form
+    if output_format == "json":
         line(json.dumps(value, ensure_ascii=False, indent=2))
-    elif form == "yaml" or text is None:
+    elif output_format == "yaml" or text is None:
         from heroctl_core.config.yaml_text import dump
 
-        click.echo(dump(value), nl=False)  # YAML quotes what a terminal would obey
+        click.echo(dump(value), nl=False)  # YAML already escapes control characters.
     else:
         text()
 
 
 def emit_one(value: Any, *, text: Callable[[Any], str]) -> None:
-    """Prints one of many results as it comes: a line, one line of JSON, or a YAML document. Ends
-    the command when nobody reads them any more."""
-    form = settings().form
-    if form == "json":
+    """Print one item of a stream as a text line, a JSON line or a YAML document.
+
+    Exit the command if the reader of stdout has gone away.
+    """
+    output_format = settings().form
+    if output_format == "json":
         line(json.dumps(value, ensure_ascii=False))
-    elif form == "yaml":
+    elif output_format == "yaml":
         from heroctl_core.config.yaml_text import dump
 
         click.echo("---\n" + dump(value), nl=False)
@@ -113,49 +121,58 @@ def emit_pages(
     columns: Sequence[str],
     row: Callable[[Any], Sequence[object]],
     *,
-    none: str,
+    empty_message: str,
 ) -> None:
-    """Prints a list whose pages come one by one as `emit` prints a whole one, each page at once:
-    `row` gives the cells of an item for the table. Takes no more pages when nobody reads them.
+    """Print a paginated list as a single result, writing each page as it arrives.
+
+    `row` returns the table cells of an item. No more pages are fetched once the reader of stdout
+    has gone away.
     """
-    form = settings().form
-    layout = Layout(columns, _terminal_width())
-    is_begun = False
+    output_format = settings().form
+    layout = Layout(columns, _get_terminal_width())
+    has_output = False
     for page in filter(None, pages):
-        if form == "json":
+        if output_format == "json":
             text = json.dumps(page, ensure_ascii=False, indent=2)
-            line(("," if is_begun else "[") + text[1:-2], nl=False)
-        elif form == "yaml":
+            line(("," if has_output else "[") + text[1:-2], nl=False)
+        elif output_format == "yaml":
             emit(page)
         else:
             click.echo("\n".join(layout.lines([[*map(cell, row(item))] for item in page])))
-        is_begun = True
+        has_output = True
         if not streams.has_reader():
             return
-    if is_begun and form == "json":
+    if has_output and output_format == "json":
         line("\n]")
-    elif not is_begun:
-        emit([], text=lambda: say(none))
+    elif not has_output:
+        emit([], text=lambda: say(empty_message))
 
 
-def table(columns: Sequence[str], rows: Sequence[Sequence[object]], *, none: str = "") -> None:
-    """Prints a plain table: fits a terminal, and in a pipe no cell is ever cut. Without rows it
-    says `none` on stderr: what there is not, and which command makes it."""
-    if none and not rows:
-        say(none)
+def table(
+    columns: Sequence[str], rows: Sequence[Sequence[object]], *, empty_message: str = ""
+) -> None:
+    """Print a table, truncating cells to fit a terminal but never in a pipe.
+
+    If there are no rows, print `empty_message` to stderr instead, provided that it is set.
+    """
+    if empty_message and not rows:
+        say(empty_message)
         return
     cells = [columns, *([cell(value) for value in row] for row in rows)]
-    click.echo("\n".join(table_lines(cells, _terminal_width())))
+    click.echo("\n".join(table_lines(cells, _get_terminal_width())))
 
 
-def _terminal_width() -> int | None:
-    import shutil  # loads every way to compress
+def _get_terminal_width() -> int | None:
+    import shutil  # Imported here because it loads all the compression modules.
 
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else None
 
 
 def cell(value: object) -> str:
-    """A value as one cell: lists joined, maps as key=value, nothing as a dash."""
+    """Format a value as a table cell.
+
+    Lists are joined with commas, mappings become key=value pairs, and empty values become a dash.
+    """
     if value is None or value in ("", [], {}):
         return NO_VALUE
     if isinstance(value, bool):
@@ -169,28 +186,34 @@ def cell(value: object) -> str:
 
 
 def line(text: str = "", *, err: bool = False, nl: bool = True) -> None:
-    """Prints text that may hold words of others: what would move the cursor, change colours or the
-    direction of reading is shown as JSON would write it, in JSON too."""
+    """Print possibly untrusted text, escaping control characters.
+
+    Characters that could move the cursor or change colors or text direction are written as JSON
+    escapes, so JSON output remains valid.
+    """
     click.echo(visible(text), err=err, nl=nl)
 
 
 def visible(text: str) -> str:
-    """The text without characters that a terminal obeys."""
-    if text.replace("\n", "").replace("\t", "").isprintable():  # a megabyte of JSON, too
+    """Replace terminal control characters, except newline and tab, with JSON escapes."""
+    # This is fast even for megabytes of JSON.
+    if text.replace("\n", "").replace("\t", "").isprintable():
         return text
     return "".join(
-        json.dumps(c)[1:-1] if c not in "\n\t" and unicodedata.category(c) in _CONTROLS else c
+        json.dumps(c)[1:-1]
+        if c not in "\n\t" and unicodedata.category(c) in _CONTROL_CATEGORIES
+        else c
         for c in text
     )
 
 
 def in_one_line(text: str) -> str:
-    """The same in one line, so that nothing in it can pretend to be another."""
+    """Escape control characters and newlines, so that the text cannot forge other lines."""
     return visible(text).replace("\n", "\\n")
 
 
 def say(message: str) -> None:
-    """Progress or a remark, on stderr."""
+    """Print a progress message or a notice to stderr."""
     line(message, err=True)
 
 
@@ -201,7 +224,7 @@ def warn_of_problem(document: Mapping[str, Any]) -> None:
 
 
 def warn(message: str) -> None:
-    """A warning on stderr; as JSON when the output is JSON."""
+    """Print a warning to stderr, as JSON if the output format is JSON."""
     message = redact(message)
     if settings().form == "json":
         line(json.dumps({"type": "warning", "message": message}), err=True)
@@ -210,28 +233,36 @@ def warn(message: str) -> None:
 
 
 def confirm(question: str, *, yes: bool) -> None:
-    """Asks on a terminal; without one, UsageError unless `--yes` was given. HeroctlError for no."""
+    """Ask the user for confirmation, unless `yes` is set.
+
+    Raises:
+        UsageError: Stdin is not a terminal.
+        HeroctlError: The user declined.
+    """
     if yes:
         return
     if not sys.stdin.isatty():
-        raise UsageError("needs --yes: there is no terminal to ask on")
+        raise UsageError("cannot ask for confirmation without a terminal: pass --yes")
     if not answer(lambda: click.confirm(question, err=True)):
-        raise HeroctlError(_UNCHANGED)
+        raise HeroctlError(_NOT_CONFIRMED)
 
 
-def answer(ask: Callable[[], T]) -> T:
-    """What `ask` gives. Ctrl-C and Ctrl-D leave the line of the question; the latter is a no."""
+def answer(prompt: Callable[[], T]) -> T:
+    """Call `prompt` and return the user's input.
+
+    Ctrl-C and Ctrl-D both end the prompt's line. Ctrl-D counts as declining.
+    """
     try:
-        return ask()
+        return prompt()
     except click.Abort as abort:
         line(err=True)
         if isinstance(abort.__context__, EOFError):
-            raise HeroctlError(_UNCHANGED) from abort
+            raise HeroctlError(_NOT_CONFIRMED) from abort
         raise
 
 
 def fail(error: HeroctlError, settings: Settings) -> int:
-    """Writes an error to stderr; its exit code."""
+    """Print an error to stderr and return its exit code."""
     if settings.form == "json":
         problem = {
             "type": "error",
@@ -249,10 +280,10 @@ def fail(error: HeroctlError, settings: Settings) -> int:
 
 
 def settings() -> Settings:
-    """Those of the command line that runs."""
+    """Return the settings of the current invocation."""
     return click.get_current_context().find_object(Settings) or Settings()
 
 
 def table_lines(rows: Sequence[Sequence[str]], width: int | None) -> list[str]:
-    """The rows of a whole table as lines, the first of them the headings; see Layout."""
+    """Format a complete table as lines. The first row holds the headings."""
     return Layout(rows[0], width).lines(rows[1:])

@@ -1,6 +1,6 @@
-"""How far long work is: a bar on a terminal, lines of JSON for programs, else nothing.
+"""Progress reporting: a bar on a terminal, JSON lines on request, and otherwise nothing.
 
-Always on stderr: stdout has the result.
+Progress always goes to stderr, because stdout carries the result.
 """
 
 from __future__ import annotations
@@ -20,122 +20,129 @@ from heroctl_core.base.formatting import size as size_in_bytes
 
 from . import output
 
-_EVERY_S: Final = 0.1
-_BAR: Final = 24
-_ERASE: Final = "\r\x1b[K"
+_REFRESH_INTERVAL_S: Final = 0.1
+_BAR_WIDTH: Final = 24
+_ERASE_LINE: Final = "\r\x1b[K"
 F = TypeVar("F", bound=Callable[..., Any])
 
 
 def option(function: F) -> F:
-    """Adds `--progress json`."""
+    """Add the `--progress json` option to a command."""
 
-    def choose(context: click.Context, _: click.Parameter, form: str | None) -> None:
-        context.find_object(output.Settings).progress = form  # type: ignore[union-attr]
+    def store_progress_format(
+        context: click.Context, _: click.Parameter, progress_format: str | None
+    ) -> None:
+        context.find_object(output.Settings).progress = progress_format  # type: ignore[union-attr]
 
     return click.option(
         "--progress",
         type=click.Choice(["json"]),
         expose_value=False,
-        callback=choose,
-        help="For programs: progress as lines of JSON on stderr.",
+        callback=store_progress_format,
+        help="Report progress as JSON lines on stderr.",
     )(function)
 
 
 @contextmanager
-def shown(what: str, total: int | None = None, *, unit: str = "bytes") -> Iterator[Progress]:
-    """Tells how far `what` is, from now until the block ends; call it with more bytes, or with more
-    of another `unit`."""
-    tell = _teller()
-    progress = Progress(what, total, tell, unit)
+def shown(label: str, total: int | None = None, *, unit: str = "bytes") -> Iterator[Progress]:
+    """Display the progress of the operation `label` until the block exits.
+
+    Call the yielded object with the amount of newly completed work, measured in `unit`.
+    """
+    renderer = _choose_renderer()
+    progress = Progress(label, total, renderer, unit)
     progress.tell()
     try:
         yield progress
     finally:
         progress.tell()
-        if tell is _draw:
-            _write(_ERASE)
+        if renderer is _draw_progress_bar:
+            _write_stderr(_ERASE_LINE)
 
 
-def step(what: str) -> None:
-    """Tells that `what` begins, for work that is not counted in bytes."""
+def step(label: str) -> None:
+    """Report the start of a step whose progress cannot be measured."""
     if output.settings().progress == "json":
-        output.line(json.dumps({"type": "progress", "what": what}), err=True)
+        output.line(json.dumps({"type": "progress", "what": label}), err=True)
     elif sys.stderr.isatty():
-        output.say(f"{what} ...")
+        output.say(f"{label} ...")
 
 
 class Counted:
-    """A stream whose bytes are counted, whichever way they go."""
+    """A stream wrapper that reports the bytes read or written as progress."""
 
     def __init__(self, stream: Any, progress: Progress) -> None:
-        self.name = getattr(stream, "name", "a stream")  # for errors
+        self.name = getattr(stream, "name", "a stream")  # Error messages use this name.
         self._stream = stream
         self._progress = progress
 
     def read(self, size: int = -1) -> bytes:
-        """The next bytes."""
+        """Read up to `size` bytes and count them as progress."""
         data: bytes = self._stream.read(size)
         self._progress(len(data))
         return data
 
     def write(self, data: bytes) -> object:
-        """Takes the next bytes."""
+        """Write `data` and count it as progress."""
         self._progress(len(data))
         return self._stream.write(data)
 
 
 class Progress:
-    """Counts bytes, or what else its unit is."""
+    """A counter of completed work, in bytes or another unit."""
 
     def __init__(
         self,
-        what: str,
+        label: str,
         total: int | None,
-        tell: Callable[[Progress], None] | None,
+        renderer: Callable[[Progress], None] | None,
         unit: str = "bytes",
     ) -> None:
-        self.what = what
+        self.what = label
         self.unit = unit
         self.total = total
         self.done = 0
-        self._tell = tell
-        self.started_s = self._flows_s = self._told_s = time.monotonic()
+        self._renderer = renderer
+        self.started_s = self._first_progress_at_s = self._rendered_at_s = time.monotonic()
 
     def __call__(self, count: int) -> None:
         if not self.done:
-            self._flows_s = time.monotonic()  # a node makes a snapshot before it sends one
+            # A node builds a snapshot before sending it, so the rate is measured from the first
+            # byte.
+            self._first_progress_at_s = time.monotonic()
         self.done += count
-        if time.monotonic() - self._told_s >= _EVERY_S:
+        if time.monotonic() - self._rendered_at_s >= _REFRESH_INTERVAL_S:
             self.tell()
 
     def expect(self, total: int) -> None:
-        """Says how many there will be, when that is only known after the beginning."""
+        """Set the total amount of work, if it becomes known only after the start."""
         self.total = total
 
     def counted(self, stream: Any) -> Counted:
-        """The stream, whose bytes count from now on."""
+        """Wrap `stream` so that its reads and writes count as progress."""
         return Counted(stream, self)
 
     @property
     def per_s(self) -> int:
-        """Since the first byte."""
-        return int(self.done / max(time.monotonic() - self._flows_s, 0.001))
+        """The average rate per second since the first unit of work was completed."""
+        return int(self.done / max(time.monotonic() - self._first_progress_at_s, 0.001))
 
     def tell(self) -> None:
-        """Shows it as it is now."""
-        self._told_s = time.monotonic()
-        if self._tell is not None:
-            self._tell(self)
+        """Display the current progress immediately."""
+        self._rendered_at_s = time.monotonic()
+        if self._renderer is not None:
+            self._renderer(self)
 
 
-def _teller() -> Callable[[Progress], None] | None:
+def _choose_renderer() -> Callable[[Progress], None] | None:
+    """Return the function that displays progress, or None if it should be hidden."""
     if output.settings().progress == "json":
-        return _log
-    is_screen = sys.stderr.isatty() and os.environ.get("TERM", "dumb") != "dumb"
-    return _draw if is_screen and output.settings().form != "json" else None
+        return _print_json_progress
+    is_terminal = sys.stderr.isatty() and os.environ.get("TERM", "dumb") != "dumb"
+    return _draw_progress_bar if is_terminal and output.settings().form != "json" else None
 
 
-def _log(progress: Progress) -> None:
+def _print_json_progress(progress: Progress) -> None:
     fields = {
         "type": "progress",
         "what": progress.what,
@@ -146,26 +153,29 @@ def _log(progress: Progress) -> None:
     output.line(json.dumps(fields, ensure_ascii=False), err=True)
 
 
-def _draw(progress: Progress) -> None:
+def _draw_progress_bar(progress: Progress) -> None:
     columns = shutil.get_terminal_size().columns - 1
-    _write(_ERASE + output.visible(line_of(progress))[:columns])
+    _write_stderr(_ERASE_LINE + output.visible(line_of(progress))[:columns])
 
 
 def line_of(progress: Progress) -> str:
-    """One line for people: `download  [######------]  50 %  13.6 MB of 27.1 MB  8.1 MB/s`."""
+    """Format progress as a line of text.
+
+    For example: `download  [######------]  50%  13.6 MB of 27.1 MB  8.1 MB/s`.
+    """
     done, total = progress.done, progress.total
     if not done:
         return f"{progress.what} ..."
-    size = size_in_bytes if progress.unit == "bytes" else "{:,}".format
-    rate = f"{size(progress.per_s)}/s"
+    format_amount = size_in_bytes if progress.unit == "bytes" else "{:,}".format
+    rate = f"{format_amount(progress.per_s)}/s"
     if not total:
-        return f"{progress.what}  {size(done)}  {rate}"
-    part = min(done / total, 1.0)
-    bar = ("#" * int(part * _BAR)).ljust(_BAR, "-")
-    of = f"{size(done)} of {size(total)}"
-    return f"{progress.what}  [{bar}]  {part:4.0%}  {of}  {rate}"
+        return f"{progress.what}  {format_amount(done)}  {rate}"
+    fraction = min(done / total, 1.0)
+    bar = ("#" * int(fraction * _BAR_WIDTH)).ljust(_BAR_WIDTH, "-")
+    amount = f"{format_amount(done)} of {format_amount(total)}"
+    return f"{progress.what}  [{bar}]  {fraction:4.0%}  {amount}  {rate}"
 
 
-def _write(text: str) -> None:
+def _write_stderr(text: str) -> None:
     sys.stderr.write(text)
     sys.stderr.flush()

@@ -1,4 +1,4 @@
-"""Signals, one after the other, for whoever waits for them."""
+"""Deliver signals through a queue, so that a command can wait for them."""
 
 from __future__ import annotations
 
@@ -7,20 +7,20 @@ from queue import Empty, SimpleQueue
 
 
 def queue_of(*signals: signal.Signals) -> SimpleQueue[int]:
-    """Where the numbers of these signals arrive, from this moment on.
+    """Install handlers for `signals` and return a queue that receives their numbers.
 
-    Not an Event: its lock is held for a moment at each look, and a handler that came then would
-    wait for its own thread.
+    An Event would not be safe here. Its lock is held briefly during each wait, and a handler that
+    ran at that moment would deadlock its own thread.
     """
-    came: SimpleQueue[int] = SimpleQueue()
+    signal_queue: SimpleQueue[int] = SimpleQueue()
     for number in signals:
-        signal.signal(number, lambda number, _: came.put(number))
-    return came
+        signal.signal(number, lambda number, _: signal_queue.put(number))
+    return signal_queue
 
 
-def next_of(came: SimpleQueue[int], within_s: float) -> int | None:
-    """The next signal, None when there is none in time."""
+def next_of(signal_queue: SimpleQueue[int], timeout_s: float) -> int | None:
+    """Return the next signal number, or None if no signal arrives within `timeout_s`."""
     try:
-        return came.get(timeout=within_s)
+        return signal_queue.get(timeout=timeout_s)
     except Empty:
         return None

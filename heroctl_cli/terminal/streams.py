@@ -1,4 +1,4 @@
-"""The three standard streams, whoever started the process and whoever reads it."""
+"""Make the standard streams safe to use when they are closed or lose their reader."""
 
 from __future__ import annotations
 
@@ -11,9 +11,11 @@ from typing import Any, Final, TextIO
 _STDOUT: Final = 1
 
 
-class _Patient(io.FileIO):
-    """Output whose reader may have had enough, as `head -1` has: the rest goes nowhere, and the
-    command does all of its work and ends with its own exit code."""
+class _BrokenPipeTolerantFile(io.FileIO):
+    """An output file that discards writes after its reader has closed the pipe.
+
+    This lets a command that is piped to `head -1` finish its work and exit with its own code.
+    """
 
     def write(self, data: Any, /) -> int:
         try:
@@ -23,34 +25,35 @@ class _Patient(io.FileIO):
 
 
 def prepare() -> None:
-    """Makes the streams of this process safe to use.
+    """Make the standard streams of this process safe to use.
 
-    What a service manager closed is /dev/null afterwards, so that no file of ours gets its number
-    and everything that others print. Only `sys.stdout` stays None: a result would be lost. Text is
-    UTF-8 in a pipe or file; a terminal that cannot show a character gets its number.
+    A stream that was closed at startup is opened on /dev/null. Otherwise one of our files could get
+    its descriptor and receive stray output. Only `sys.stdout` stays None, so that a result is not
+    lost silently. Pipes and files use UTF-8, and characters that a terminal cannot encode are
+    escaped.
     """
     for name, flags in (("stdin", os.O_RDONLY), ("stdout", os.O_WRONLY), ("stderr", os.O_WRONLY)):
         if getattr(sys, name) is None:
-            number = os.open(os.devnull, flags)
+            descriptor = os.open(os.devnull, flags)
             if name != "stdout":
-                setattr(sys, name, os.fdopen(number, "w" if flags else "r", closefd=False))
+                setattr(sys, name, os.fdopen(descriptor, "w" if flags else "r", closefd=False))
     if sys.stdout is not None:
-        sys.stdout = _patient(sys.stdout)
-    sys.stderr = _patient(sys.stderr)
+        sys.stdout = _wrap_output_stream(sys.stdout)
+    sys.stderr = _wrap_output_stream(sys.stderr)
 
 
 def has_reader() -> bool:
-    """Whether somebody may still read stdout; a pipe without a reader is in error."""
+    """Check whether stdout still has a reader. A pipe without one polls as an error."""
     poll = select.poll()
     poll.register(_STDOUT, 0)
     return not poll.poll(0)
 
 
-def _patient(stream: TextIO) -> TextIO:
-    is_screen = stream.isatty()
+def _wrap_output_stream(stream: TextIO) -> TextIO:
+    is_terminal = stream.isatty()
     return io.TextIOWrapper(
-        io.BufferedWriter(_Patient(stream.fileno(), "w", closefd=False)),
-        encoding=stream.encoding if is_screen else "utf-8",
+        io.BufferedWriter(_BrokenPipeTolerantFile(stream.fileno(), "w", closefd=False)),
+        encoding=stream.encoding if is_terminal else "utf-8",
         errors="backslashreplace",
-        line_buffering=is_screen or stream is sys.stderr,
+        line_buffering=is_terminal or stream is sys.stderr,
     )

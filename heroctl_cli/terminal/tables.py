@@ -1,4 +1,4 @@
-"""The lines of plain tables: columns below their headings, and no wider than the terminal. Pure."""
+"""Lay out plain-text tables that fit the width of a terminal. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -10,65 +10,70 @@ from typing import Final
 
 NO_VALUE: Final = "-"
 _GAP: Final = "  "
-_CUT_WIDTHS: Final = (8, 4)
-_WHOLE: Final = re.compile(r"[-+]?[0-9][0-9T:.+-]{0,24}Z?( [a-zA-Z]+)?")
-_ALIGNED_WIDTH_MAX: Final = 1000  # one huge cell must not pad every other row to its width
-_CUT: Final = "…"
+_MIN_COLUMN_WIDTHS: Final = (8, 4)
+_UNTRUNCATABLE_CELL: Final = re.compile(r"[-+]?[0-9][0-9T:.+-]{0,24}Z?( [a-zA-Z]+)?")
+_ALIGNED_WIDTH_MAX: Final = 1000  # One huge cell must not pad every other row to its width.
+_ELLIPSIS: Final = "…"
 
 Row = Sequence[str]
 
 
 class Layout:
-    """Lays out the rows of one table, also in parts: each part has the columns of the first, and
-    they get no narrower.
+    """The column layout of a table whose rows may arrive in batches.
 
-    `width`: where a line must end; None: nowhere, and no cell is ever cut. The first column, the
-    name, stays whole; where there is no room for all, columns without any value go first.
+    Later batches use the same columns as the first, and the columns never shrink to fit shorter
+    cells. `width` is the maximum line width; if it is None, no cell is truncated. The first column,
+    the name, is never truncated. If the table is too wide, columns without any value are dropped
+    first.
     """
 
     def __init__(self, headings: Row, width: int | None) -> None:
         self._headings = headings
         self._width = width
-        self._columns: Sequence[int] = ()  # which of them are shown
+        self._columns: Sequence[int] = ()  # The indexes of the visible columns.
         self._widths: Sequence[int] = ()
 
     def lines(self, rows: Sequence[Row]) -> list[str]:
-        """The next rows as lines, below the headings where they are the first."""
+        """Format a batch of rows as lines, preceded by the headings in the first batch."""
         rows = [self._headings, *rows]
         is_first = not self._columns
         if is_first:
             self._columns = range(len(self._headings))
-            if self._excess(_widths(rows)) > 0:
-                self._columns = _with_values(rows)
+            if self._measure_overflow(_widths(rows)) > 0:
+                self._columns = _find_nonempty_columns(rows)
         rows = [[row[column] for column in self._columns] for row in rows]
         widths = _widths(rows)
         self._widths = [max(pair) for pair in zip(widths, self._widths or widths, strict=True)]
-        if self._excess(self._widths) > 0:
-            self._narrow(
-                [n for n, column in enumerate(zip(*rows, strict=True)) if _is_text(column)]
+        if self._measure_overflow(self._widths) > 0:
+            self._shrink_columns(
+                [n for n, column in enumerate(zip(*rows, strict=True)) if _is_text_column(column)]
             )
-        fit = _pad if self._width is None else _fitted
+        fit = _pad_cell if self._width is None else _fit_cell
         return [
             _GAP.join(
-                fit(cell, room) for cell, room in zip(row, self._widths, strict=True)
+                fit(cell, cell_width) for cell, cell_width in zip(row, self._widths, strict=True)
             ).rstrip()
             for row in rows[not is_first :]
         ]
 
-    def _excess(self, widths: Sequence[int]) -> int:
-        """How much too long a line with columns of these widths is."""
+    def _measure_overflow(self, widths: Sequence[int]) -> int:
+        """Return by how much a line with these column widths exceeds the maximum width."""
         if self._width is None:
             return 0
         return sum(widths) + len(_GAP) * (len(widths) - 1) - self._width
 
-    def _narrow(self, texts: Sequence[int]) -> None:
-        """Takes as much from the widest of the columns `texts` as is needed, then from the next.
-        When that is not enough they get narrower still, and then the line is too long."""
+    def _shrink_columns(self, text_columns: Sequence[int]) -> None:
+        """Shrink `text_columns`, widest first, until the line fits.
+
+        A second pass uses a smaller minimum width. If that is not enough, the line stays too long.
+        """
         widths = list(self._widths)
-        for least in _CUT_WIDTHS:
-            for column in sorted(texts, key=lambda column: -self._widths[column]):
+        for min_width in _MIN_COLUMN_WIDTHS:
+            for column in sorted(text_columns, key=lambda column: -self._widths[column]):
                 if column:
-                    widths[column] -= max(0, min(self._excess(widths), widths[column] - least))
+                    widths[column] -= max(
+                        0, min(self._measure_overflow(widths), widths[column] - min_width)
+                    )
         self._widths = widths
 
 
@@ -76,7 +81,7 @@ def _widths(rows: Sequence[Row]) -> list[int]:
     return [min(max(map(_width, column)), _ALIGNED_WIDTH_MAX) for column in zip(*rows, strict=True)]
 
 
-def _with_values(rows: Sequence[Row]) -> Sequence[int]:
+def _find_nonempty_columns(rows: Sequence[Row]) -> Sequence[int]:
     return [
         number
         for number, column in enumerate(zip(*rows, strict=True))
@@ -84,27 +89,35 @@ def _with_values(rows: Sequence[Row]) -> Sequence[int]:
     ]
 
 
-def _is_text(column: Row) -> bool:
-    """False for a column of times, numbers or addresses, which are of use only when whole."""
-    return any(cell != NO_VALUE and not _WHOLE.fullmatch(cell) for cell in column[1:])
+def _is_text_column(column: Row) -> bool:
+    """Check whether a column holds text that can be truncated.
+
+    Times, numbers and addresses are useful only when they are complete.
+    """
+    return any(cell != NO_VALUE and not _UNTRUNCATABLE_CELL.fullmatch(cell) for cell in column[1:])
 
 
-def _pad(cell: str, room: int) -> str:
-    return cell + " " * (room - _width(cell))
+def _pad_cell(cell: str, cell_width: int) -> str:
+    return cell + " " * (cell_width - _width(cell))
 
 
-def _fitted(cell: str, room: int) -> str:
-    """The cell in exactly so many columns. Of a path or an image the end tells more."""
-    if _width(cell) <= room:
-        return _pad(cell, room)
+def _fit_cell(cell: str, cell_width: int) -> str:
+    """Pad or truncate a cell to exactly `cell_width` terminal columns.
+
+    Paths and image names keep their end, which is the more informative part.
+    """
+    if _width(cell) <= cell_width:
+        return _pad_cell(cell, cell_width)
     keeps_end = "/" in cell
     widths = accumulate(map(_width, reversed(cell) if keeps_end else cell))
-    count = sum(1 for _ in takewhile(lambda width: width < room, widths))
-    return _pad(_CUT + cell[len(cell) - count :] if keeps_end else cell[:count] + _CUT, room)
+    count = sum(1 for _ in takewhile(lambda width: width < cell_width, widths))
+    return _pad_cell(
+        _ELLIPSIS + cell[len(cell) - count :] if keeps_end else cell[:count] + _ELLIPSIS, cell_width
+    )
 
 
 def _width(text: str) -> int:
-    """Columns of a terminal: two for a wide character, none for one that joins the one before."""
+    """Return the display width of `text`, counting wide characters as 2 and combining as 0."""
     if text.isascii():
         return len(text)
     return sum(

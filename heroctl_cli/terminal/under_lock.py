@@ -1,4 +1,4 @@
-"""A command that runs while this process holds a lock, and is ended before another one may."""
+"""Run a command under a lock, and stop it before another process can acquire the lock."""
 
 from __future__ import annotations
 
@@ -15,21 +15,24 @@ from heroctl_core.locks.lock import RENEWALS, Lock
 
 from . import launch, output
 
-_KILL_S: Final = 0.5  # before the lock could be another's
-_LOOK_S: Final = 1.0
-# Ends a process group when whoever has the other end of its pipe is gone.
-_GUARD: Final = "import os, sys; sys.stdin.read(1); os.killpg(int(sys.argv[1]), 9)"
+_KILL_MARGIN_S: Final = 0.5  # SIGKILL is sent this long before the lease can expire.
+_POLL_INTERVAL_S: Final = 1.0
+# This program kills a process group when the other end of its stdin pipe is closed.
+_GUARD_PROGRAM: Final = "import os, sys; sys.stdin.read(1); os.killpg(int(sys.argv[1]), 9)"
 
 
 def begin(
-    lock: Lock, command: Sequence[str], *, is_alone: bool, **told: str
+    lock: Lock, command: Sequence[str], *, own_process_group: bool, **extra_env: str
 ) -> subprocess.Popen[bytes]:
-    """The command, with the fence and `told` in its environment. `is_alone`: in a process group of
-    its own. It ends with the thread that calls this."""
+    """Start `command` with the lock's fencing token and `extra_env` in its environment.
+
+    If `own_process_group` is set, the command runs in a new process group. It is killed when the
+    calling thread exits.
+    """
     return subprocess.Popen(
         [sys.executable, "-I", "-S", launch.__file__, str(os.getpid()), *command],
-        env={**os.environ, "HEROCTL_LOCK_FENCE": str(lock.fence), **told},
-        process_group=0 if is_alone else None,
+        env={**os.environ, "HEROCTL_LOCK_FENCE": str(lock.fence), **extra_env},
+        process_group=0 if own_process_group else None,
     )
 
 
@@ -39,35 +42,48 @@ def code_of(
     send: Callable[[int], None],
     wait: Callable[[float], object],
 ) -> int:
-    """The exit code of the command, when it has ended; LockLost when it had to. `send` gives it a
-    signal, `wait` returns after so many seconds, or when there may be something to do."""
-    guard = _guard_of(child)
-    ends_s, is_told = lock.ttl_s / RENEWALS, False  # before the lock does
+    """Wait for the command to exit and return its exit code, stopping it if the lock is lost.
+
+    Args:
+        child: The running command.
+        lock: The lock that the command runs under.
+        send: Sends a signal to the command.
+        wait: Blocks for at most the given number of seconds, and may return early.
+
+    Raises:
+        LockLost: The command was stopped because the lock could not be renewed.
+    """
+    guard = _start_process_group_guard(child)
+    # SIGTERM is sent this long before the lease expires.
+    terminate_margin_s, is_terminating = lock.ttl_s / RENEWALS, False
     while (code := child.poll()) is None:
-        left_s = lock.until_s - awake_s()
-        if left_s <= _KILL_S:
+        remaining_s = lock.until_s - awake_s()
+        if remaining_s <= _KILL_MARGIN_S:
             send(signal.SIGKILL)
-        elif not is_told and (left_s <= ends_s or not lock.is_held):
-            output.warn(f"lock {lock.name} is not held any more: the command is ended")
+        elif not is_terminating and (remaining_s <= terminate_margin_s or not lock.is_held):
+            output.warn(f"lock {lock.name} was lost: stopping the command")
             send(signal.SIGTERM)
-            is_told = True
-        due_s = left_s - (_KILL_S if is_told else ends_s)
-        wait(min(_LOOK_S, max(0.01, due_s)))
+            is_terminating = True
+        next_check_s = remaining_s - (_KILL_MARGIN_S if is_terminating else terminate_margin_s)
+        wait(min(_POLL_INTERVAL_S, max(0.01, next_check_s)))
     if guard is not None:
         guard.kill()
         guard.communicate()
-    if is_told:
-        raise LockLost(f"lock {lock.name} is not held any more: the command was ended")
+    if is_terminating:
+        raise LockLost(f"lock {lock.name} was lost: the command was stopped")
     return code if code >= 0 else 128 - code
 
 
-def _guard_of(child: subprocess.Popen[bytes]) -> subprocess.Popen[bytes] | None:
-    """Ends what the command has begun when this process is killed: the kernel ends the command
-    alone, and a script is at work in its children. None for one in our own group."""
+def _start_process_group_guard(child: subprocess.Popen[bytes]) -> subprocess.Popen[bytes] | None:
+    """Start a helper that kills the command's process group if this process is killed.
+
+    The kernel would kill only the command itself, but a script does its work in child processes.
+    Return None if the command shares our process group.
+    """
     if os.getpgid(child.pid) != child.pid:
         return None
     return subprocess.Popen(
-        [sys.executable, "-I", "-S", "-c", _GUARD, str(child.pid)],
+        [sys.executable, "-I", "-S", "-c", _GUARD_PROGRAM, str(child.pid)],
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,

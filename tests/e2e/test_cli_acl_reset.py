@@ -30,7 +30,7 @@ def test_all_tokens_are_revoked_by_the_operator_of_the_machine(tmp_path: Path) -
         assert [opens(token) for token in tokens] == [False, True]
         cluster.stop("node-1")
         done = heroctl("acl", "reset", "--yes", **here)
-        assert "runs for a moment" in done.stderr
+        assert "temporarily starting the node" in done.stderr
         tokens.append(done.stdout.strip())
         cluster.start("node-1")
         cluster.wait_ready()

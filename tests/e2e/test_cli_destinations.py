@@ -178,7 +178,7 @@ def test_what_a_bucket_with_versions_still_has(copies: Copies, tmp_path: Path) -
         keys = ("--key-file", new, "--key-file", copies.key_file)
         done = heroctl("snapshot", "rewrap", "--dest", "far", *keys, **here)
         assert done.returncode == 0, done.stderr
-        assert "far keeps the former versions, which the old key opens" in done.stderr
+        assert "far keeps old object versions, which the old key can decrypt" in done.stderr
 
 
 def test_the_copies_get_another_key_where_they_are(copies: Copies, tmp_path: Path) -> None:

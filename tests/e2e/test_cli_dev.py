@@ -68,7 +68,7 @@ def test_what_dev_says_to_type_works(tmp_path: Path) -> None:
     assert re.search(r"^mode +NORMAL$", done.stdout, re.MULTILINE) and "https://" in done.stdout
     assert "No jobs yet" in shown.text
     assert recovered.returncode == 0 and "app:2" in recovered.stdout, recovered.stderr
-    assert second.returncode == 13 and "runs already" in second.stderr
+    assert second.returncode == 13 and "is already running" in second.stderr
     assert dev.returncode == 0
 
 

@@ -93,7 +93,7 @@ def test_a_watch_goes_on_at_another_node_and_ends_with_130(cluster: LocalCluster
         assert watch.stdout is not None and watch.stderr is not None
         assert watch.stdout.readline().startswith("put job web: ")
         cluster.kill("node-1")
-        assert "going on from 1." in watch.stderr.readline()
+        assert "resuming from 1." in watch.stderr.readline()
         cluster.wait_leader()
         after = cluster.folder / "after.yaml"
         after.write_text("{name: after, spec: {}}")

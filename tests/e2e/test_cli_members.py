@@ -56,7 +56,18 @@ def test_every_node_shows_what_the_leader_sees(cluster: LocalCluster) -> None:
         )
     table = run(cluster.nodes["node-1"], "cluster", "members").stdout.splitlines()
     assert table[0].split() == (
-        ["MEMBER", "ADDRESS", "ROLE", "CONNECTED", "HEARD", "MATCH", "LAG", "VERSION", "ID"]
+        [
+            "MEMBER",
+            "ADDRESS",
+            "ROLE",
+            "CONNECTED",
+            "LAST",
+            "CONTACT",
+            "MATCH",
+            "LAG",
+            "VERSION",
+            "ID",
+        ]
     )
     assert len(table) == 4
 

@@ -61,7 +61,7 @@ def test_a_reload_takes_what_it_can_and_says_what_it_cannot(node: LocalNode) -> 
     """Key by key. A file with a mistake changes nothing, and neither do certificates that cannot be
     used; the node serves all the time."""
     running: dict[str, Any] = node.read_config()
-    again = f"{node.config_file} was read again"
+    again = f"{node.config_file} was reloaded"
     assert len(reload(node, json.dumps(running), f"{again}: no change")) == 1
 
     put_100_kb(node)
@@ -73,13 +73,13 @@ def test_a_reload_takes_what_it_can_and_says_what_it_cannot(node: LocalNode) -> 
     running["raft"]["election_timeout_ms"] = 1234
     said = reload(node, json.dumps(running), f"{again}: 5 changed")
     assert sum("INFO" in line for line in said) == 5, said
-    restart = [line for line in said if line.endswith("; restart this server for it")]
+    restart = [line for line in said if line.endswith("; restart this server to apply the change")]
     assert len(restart) == 1 and "raft.election_timeout_ms: 1234, was" in restart[0]
     with pytest.raises(CommandRejected, match="the limit is 65536"):
         put_100_kb(node)
 
     broken = {**running, "limits": {"api_threads": 0}, "log": {"level": "debug"}}
-    nothing = f"{node.config_file} is not used: nothing has changed"
+    nothing = f"{node.config_file} was not reloaded: the configuration is unchanged"
     said = reload(node, json.dumps(broken), nothing)
     assert "limits.api_threads: is 0; allowed: 2 or more" in said[0]
     mixed = {**running, "tls": {**running["tls"], "ca_file": str(folder / "new" / "node-1.crt")}}
@@ -91,7 +91,9 @@ def test_a_reload_takes_what_it_can_and_says_what_it_cannot(node: LocalNode) -> 
     in_the_way = node.data_dir / "backups"
     in_the_way.rename(node.data_dir / "aside")
     in_the_way.write_bytes(b"")
-    reload(node, json.dumps(running), "counts, but for that: mend it, and reload once more")
+    reload(
+        node, json.dumps(running), "was applied except for the error above: fix it and reload again"
+    )
     in_the_way.unlink()
     reload(node, json.dumps(running), f"{again}: 1 changed")  # that of the restart
     assert in_the_way.is_dir()

@@ -80,7 +80,7 @@ def test_the_guides_restore(cluster: LocalCluster, at: Callable[..., Any], archi
     assert done.returncode == 0, done.stderr
     assert "included: 3 jobs, 1 secrets, 0 acl rules, 0 nodes" in done.stdout
     assert "restored: cluster local, generation 2" in done.stdout
-    assert re.search(r"safety copy of the state before: (\S+)", done.stdout)
+    assert re.search(r"safety copy of the previous state: (\S+)", done.stdout)
     assert "next:" in done.stdout
     assert len((done.stdout + done.stderr).splitlines()) <= 12
     cluster.start("node-2")
@@ -169,7 +169,7 @@ def test_a_folder_of_a_running_node_is_not_restored(
     assert done.returncode == 13, done.stderr
     process = cluster.nodes["node-1"].process
     assert process is not None and f"pid {process.pid}" in done.stderr
-    assert f"stop it first: {STOP[has_unit()]}; or let" in done.stderr
+    assert f"stop it first: {STOP[has_unit()]}; or restore into" in done.stderr
     # Its socket is not in the folder: the hint must not send the operator in a circle.
     data_dir, key_file = cluster.nodes["node-1"].data_dir, cluster.folder / "backup.key"
     local = ("--data-dir", data_dir, "--key-file", key_file)
@@ -208,7 +208,7 @@ def test_a_restore_is_undone(
     assert done.returncode == 0, done.stderr
     assert report.read_text().startswith("restore of local\n\nverdict")
     again = at("node-1", "snapshot", "restore", archive, *yes, "--report", report)
-    assert again.returncode == 2 and "the file exists" in again.stderr
+    assert again.returncode == 2 and "the file already exists" in again.stderr
     cluster.start()
     cluster.wait_ready()
     assert jobs(cluster, "node-1") == ["a", "b", "c"]
@@ -292,10 +292,10 @@ def test_on_a_terminal_the_clusters_name_is_asked_for(cluster: LocalCluster, arc
     words = ("snapshot", "restore", archive)
     code, screen = on_terminal(*words, typed="wrong", HEROCTL_CONFIG=config)
     assert code == 2 and "nothing was changed" in screen
-    assert "brings back  3 jobs" in screen and "jobs: 1 not in the archive: lost" in screen
+    assert "restores     3 jobs" in screen and "jobs: 1 lost because not in the archive" in screen
     code, screen = on_terminal(*words, typed=CLUSTER, HEROCTL_CONFIG=config)
     assert code == 0 and "restored: cluster local, generation 2" in screen, screen
-    assert screen.count("jobs: 1 not in the archive: lost") == 1
+    assert screen.count("jobs: 1 lost because not in the archive") == 1
 
 
 @one_node

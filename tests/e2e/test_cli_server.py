@@ -73,7 +73,7 @@ def test_a_cluster_of_one_can_be_made_before_the_start(lone: LocalCluster) -> No
     assert refused.returncode == 2 and "raft.peers names other" in refused.stderr
     node.config_file.write_text(mine)
     named = heroctl("cluster", "bootstrap", "--config", node.config_file)
-    assert "cluster local is made of node node-1" in named.stdout
+    assert "created cluster local with node node-1" in named.stdout
     lone.start()
     lone.wait_ready()
     lone.stop()

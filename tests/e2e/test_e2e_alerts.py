@@ -27,7 +27,7 @@ def test_people_hear_of_a_backup_that_cannot_be_made(tmp_path: Path) -> None:
         node.write_config(config)
         assert node.process is not None
         node.process.send_signal(signal.SIGHUP)
-        wait(lambda: "was read again: " in node.log_file.read_text())
+        wait(lambda: "was reloaded: " in node.log_file.read_text())
 
         command = [
             sys.executable,

@@ -69,7 +69,7 @@ def test_a_key_that_may_only_write_is_enough(site: Site) -> None:
     site.begin()
     done = site.heroctl("backup", "run")
     assert done.returncode == 0, done.stderr
-    assert re.search(r"^far +ok, unread +-$", done.stdout, re.MULTILINE), done.stdout
+    assert re.search(r"^far +ok, not read back +-$", done.stdout, re.MULTILINE), done.stdout
     holds = "the backup that was missed before the start is stored, too"
 
     def settled() -> str | None:
@@ -78,7 +78,7 @@ def test_a_key_that_may_only_write_is_enough(site: Site) -> None:
         return status.stdout if status.returncode == 0 and status.stderr == "" else None
 
     told = site.cluster.wait(settled, holds)
-    assert "ok, unread" in told.splitlines()[1]
+    assert "ok, not read back" in told.splitlines()[1]
     doctor = site.heroctl("backup", "doctor").stdout.splitlines()
     told = [line for line in doctor if " far " in line]
     assert len(told) == 1 and told[0].startswith("ok ") and "write-only" in told[0], told
@@ -125,5 +125,5 @@ def test_a_snapshot_by_hand_goes_to_all_destinations(site: Site, tmp_path: Path)
     assert there.read_bytes() == (tmp_path / "a.tar.gz").read_bytes()
     (tmp_path / "near").rename(tmp_path / "away")
     done = site.heroctl("snapshot", "save", tmp_path / "b.tar.gz", "--upload")
-    assert done.returncode == 10 and "saved, but not at near" in done.stderr, done.stderr
+    assert done.returncode == 10 and "saved, but not stored at near" in done.stderr, done.stderr
     assert done.stdout.startswith("snapshot saved: ") and (tmp_path / "b.tar.gz").exists()

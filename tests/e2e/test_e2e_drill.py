@@ -91,7 +91,7 @@ def over_tls(node: LocalNode, token: str) -> Client:
 
 def reload(node: LocalNode, config: dict[str, Any]) -> None:
     """Lets a node take another configuration."""
-    read = "was read again"
+    read = "was reloaded"
     before = node.log_file.read_text().count(read)
     node.write_config(config)
     assert node.process is not None

@@ -90,7 +90,7 @@ def test_a_leader_that_is_killed_leaves_nothing_that_does_not_open(cluster: Loca
             ended.set()
         writing.result()
     assert done.returncode == 0, done.stderr
-    assert done.stdout == f"{SECRETS + 1} secrets sealed by a new key\n"
+    assert done.stdout == f"{SECRETS + 1} secrets re-encrypted with a new key\n"
     cluster.start(leader)
     cluster.wait_ready()
     for node in cluster.nodes.values():
@@ -132,7 +132,7 @@ def _left_or_done(node: LocalNode, rotating: Future[CompletedProcess[str]]) -> i
 
 
 def _left(node: LocalNode) -> int | None:
-    """How many secrets have the old key, once some have the new one."""
+    """How many secrets still use the old key, once some have the new one."""
     with node.client() as client:
         progress = client.get("/v1/keyring").body
     return None if progress["done"] or progress["left"] >= SECRETS else progress["left"]

@@ -66,7 +66,7 @@ class FaultyCluster(ForkedCluster):
             size=size,
             name="faults",
             election_timeout_ms=election_timeout_ms,
-            dialed_at=self._through_network,
+            map_peer_addresses=self._through_network,
             tls=tls,
         )
         self.clocks = SkewedClocks(self.folder / "clocks", list(self.nodes)) if clocks else None

@@ -37,11 +37,11 @@ class ForkedCluster(LocalCluster):
     """Nodes that start with a tenth of the work; one with an environment of its own is begun as
     usual, since that may be for its interpreter."""
 
-    def _begin(self, node: LocalNode, words: list[str]) -> subprocess.Popen[bytes]:
+    def _spawn_process(self, node: LocalNode, arguments: list[str]) -> subprocess.Popen[bytes]:
         if node.env or node.inside:
-            return super()._begin(node, words)
+            return super()._spawn_process(node, arguments)
         here = (dict(os.environ), node.folder, node.log_file, node.log_file)
-        process = _FORKED.Process(target=_command, args=(words, *here))
+        process = _FORKED.Process(target=_command, args=(arguments, *here))
         process.start()
         return _ForkedNode(process)
 

@@ -61,7 +61,7 @@ def test_json_has_the_parts(served: ServedNode, cli: Any) -> None:
             2,
             "'cheese' is not one of *, acl, backup, extension, ingress",
         ),
-        (("ci", "read", "job"), 2, "'job' is not KIND/NAME, as in job/web"),
+        (("ci", "read", "job"), 2, "'job' is not in the form KIND/NAME, for example job/web"),
     ],
 )
 def test_what_cannot_be_asked_says_so(
@@ -86,7 +86,9 @@ def test_the_text_of_a_token_is_never_repeated(
     for form in ("table", "json"):
         done = cli("acl", *(text if word == "TEXT" else word for word in words), "-o", form)
         assert done.code == 2 and secret not in done.out + done.err
-        assert "needs the name of a token, not its text" in done.err and accessor in done.err
+        assert (
+            "expected the name of a token, but got its secret" in done.err and accessor in done.err
+        )
 
 
 def test_only_who_may_read_the_token_may_ask(served: ServedNode) -> None:

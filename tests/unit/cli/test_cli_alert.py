@@ -45,13 +45,15 @@ def use(served: ServedNode, folder: Path, *channels: Channel) -> Alerts:
 def test_a_test_says_which_channels_work(cli: Cli, served: ServedNode, tmp_path: Path) -> None:
     """The way of an alert is tried before it is needed. Exit 1 when one fails."""
     done = cli("alert", "test")
-    assert done.code == 2 and "no channel is configured" in done.err
+    assert done.code == 2 and "no alert channel is configured" in done.err
     use(served, tmp_path, Channel("chat"))
     done = cli("alert", "test")
     assert (done.code, done.out) == (0, "CHANNEL  RESULT\nchat     ok\n")
     use(served, tmp_path, Channel("chat"), Channel("mail", "no such user"))
     done = cli("alert", "test", "-o", "json")
-    assert done.code == 1 and json.loads(done.err)["message"] == "1 of 2 failed: mail"
+    assert (
+        done.code == 1 and json.loads(done.err)["message"] == "1 of 2 alert channels failed: mail"
+    )
     assert json.loads(done.out)[1] == {"name": "mail", "problem": "no such user"}
 
 
@@ -69,9 +71,9 @@ def test_the_status_shows_what_is_wrong(cli: Cli, served: ServedNode, tmp_path: 
 
 def test_somebody_is_on_it(cli: Cli, served: ServedNode, tmp_path: Path) -> None:
     """Everybody sees who it is, and what is wrong in parts."""
-    assert cli("alert", "list").err == "nothing is wrong that this node knows of\n"
+    assert cli("alert", "list").err == "this node reports no active alerts\n"
     use(served, tmp_path).evaluate()
-    assert " is on it since " in cli("alert", "acknowledge", "state_differs").out
+    assert "  acknowledged by " in cli("alert", "acknowledge", "state_differs").out
     [found] = json.loads(cli("alert", "list", "-o", "json").out)
     assert found["acknowledged"]["by"].startswith("local:")
     assert (found["what"], found["cause"]) == ("n2 had another state", "")

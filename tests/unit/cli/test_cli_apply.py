@@ -68,7 +68,7 @@ def test_the_documents_that_help_shows_can_be_put(
     groups = {"policy": ["acl", "policy"], "role": ["acl", "role"], "token": ["acl", "token"]}
     for kind in reading.KINDS:
         words = groups.get(kind, [kind])
-        shown = cli(*words, "put", "--help").out.partition("A document:\n")[2]
+        shown = cli(*words, "put", "--help").out.partition("Example document:\n")[2]
         done = cli(*words, "put", "-f", "-", stdin=shown)
         assert done.code == 0, done.err
 
@@ -178,7 +178,7 @@ def test_a_refusal_in_the_middle_says_what_is_not_written(
     assert done.err.splitlines() == [
         f"not written: {most} jobs",
         "error: stdin:3997: job j999: job j999 exists already at revision 1",
-        "hint: somebody wrote it meanwhile: apply again",
+        "hint: it was modified concurrently: run apply again",
     ]
 
 
@@ -186,16 +186,19 @@ def test_ctrl_c_in_the_middle_says_that_more_may_be_written(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The transaction that was under way is done, though nobody hears its answer."""
-    written = applying._written
+    written = applying._commit_transaction
 
     def interrupted(*arguments: Any) -> None:
         written(*arguments)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(applying, "_written", interrupted)
+    monkeypatch.setattr(applying, "_commit_transaction", interrupted)
     done = cli("apply", "-f", "-", stdin=JOB.format("web"))
     assert (done.code, done.out, len(served.node.jobs.list())) == (130, "", 1)
-    assert "perhaps not written: 1 job\napply it again for the rest\n" in done.err
+    assert (
+        "possibly not written: 1 job\nrun apply again to write the remaining resources\n"
+        in done.err
+    )
 
 
 def test_a_node_that_cannot_check_is_told_at_once(
@@ -205,7 +208,7 @@ def test_a_node_that_cannot_check_is_told_at_once(
     monkeypatch.setattr(checks, "path_of", lambda *_: "/v1/of-tomorrow")
     text = JOB.format("web") + "---\nkind: ingress\nname: i\nhost: a.b\njob: none\nport: 1\n"
     done = cli("apply", "-f", "-", stdin=text)
-    assert (done.code, done.out) == (2, "") and done.err.startswith("warning: this node is of an")
+    assert (done.code, done.out) == (2, "") and done.err.startswith("warning: this node runs an")
     assert "nothing was written\nerror: stdin:5: ingress i: " in done.err
     assert "operation" not in done.err and served.node.jobs.list() == []
 
@@ -257,7 +260,10 @@ def test_a_row_in_two_files_is_refused(
     write("d/a.yaml", JOB.format("web"))
     folder = write("d/b.yaml", JOB.format("web")).parent
     done = cli("apply", "-f", folder)
-    assert done.code == 2 and f"{folder}/b.yaml:1: job web is also in {folder}/a.yaml:1" in done.err
+    assert (
+        done.code == 2
+        and f"{folder}/b.yaml:1: job web is also defined in {folder}/a.yaml:1" in done.err
+    )
 
 
 def test_a_secret_that_may_only_be_written_is_written(
@@ -269,7 +275,7 @@ def test_a_secret_that_may_only_be_written_is_written(
     for _ in range(2):
         done = cli("apply", "--addr", served.address, "-f", "-",
                    stdin="kind: secret\nname: s\nvalue: x\n")  # fmt: skip
-        assert done.out == "changed: 1 secret\n" and "you may not read it" in done.err
+        assert done.out == "changed: 1 secret\n" and "no read permission" in done.err
 
 
 def test_apply_looks_at_everything_before_it_writes_anything(
@@ -306,7 +312,7 @@ def test_several_files_and_folders_are_one_set(
     assert done.out == "created: 3 jobs\n", done.err
     assert [job.name for job in served.node.jobs.list()] == ["a", "c", "d"]
     empty = write("e/readme", "").parent
-    assert f"error: {empty}: no document in it" in cli("apply", "-f", folder, "-f", empty).err
+    assert f"error: {empty}: contains no documents" in cli("apply", "-f", folder, "-f", empty).err
 
 
 @pytest.mark.parametrize(
@@ -340,7 +346,7 @@ def test_put_refuses_a_row_that_is_there_twice(
     """In two files or in one, as apply does; samples of a series may come in several documents."""
     first, second = write("a.yaml", JOB.format("web")), write("b.yaml", JOB.format("web"))
     done = cli("job", "put", "-f", first, "-f", second)
-    assert done.code == 2 and f"{second}:1: job web is also in {first}:1" in done.err
+    assert done.code == 2 and f"{second}:1: job web is also defined in {first}:1" in done.err
     done = cli("job", "put", "-f", "-", stdin="---\n".join([JOB.format("web")] * 2))
     assert done.code == 2 and served.node.jobs.list() == []
     samples = {"series": "load", "samples": [[served.node.replicator.time_ms(), 1]]}

@@ -16,8 +16,8 @@ from tests.harness.memory_node import ServedNode
 @pytest.fixture(autouse=True)
 def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """A secret has room for three rows."""
-    monkeypatch.setattr(records, "_ROWS_OF_PART", 3)
-    monkeypatch.setattr(records, "_FIRST_BYTES", 60)
+    monkeypatch.setattr(records, "_ROWS_PER_PART", 3)
+    monkeypatch.setattr(records, "_SINGLE_PART_MAX_BYTES", 60)
 
 
 def folder(names: Iterable[str], image: str = "web:1") -> str:

@@ -40,7 +40,7 @@ def test_prune_deletes_what_left_the_folder_and_nothing_else(
     assert refused.code == 2 and "--yes" in refused.err
     done = cli("apply", "--prune", "shop", "--yes", "-f", "-", stdin=less)
     assert done.out == "deleted: 1 ingress route, 1 job\nunchanged: 1 job\n", done.err
-    assert "keep    job edited: somebody else has written it since" in done.err
+    assert "keep    job edited: modified outside this set" in done.err
     names = [job.name for job in served.node.jobs.list()]
     assert names == ["edited", "of-somebody-else", "stays"]
     before = served.node.replicator.machine.revision
@@ -60,7 +60,10 @@ def test_another_folder_does_not_delete_a_whole_set(
     assert cli("apply", "--prune", "prod", "--yes", "-f", "-", stdin=shop).code == 0
     other = cli("apply", "--prune", "prod", "--yes", "-f", "-", stdin=JOB.format("pay"))
     assert other.code == 2
-    assert "nothing here is of set prod, and its 2 rows would be deleted" in other.err
+    assert (
+        "none of these documents belongs to set prod, and its 2 resources would be deleted"
+        in other.err
+    )
     assert [job.name for job in served.node.jobs.list()] == ["shop-db", "shop-web"]
     for name in ("shop-db", "store-db"):
         assert cli("apply", "--prune", "prod", "--yes", "-f", "-", stdin=JOB.format(name)).code == 0

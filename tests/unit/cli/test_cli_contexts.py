@@ -51,7 +51,10 @@ def test_options_may_stand_before_the_command(
     refused = cli("--context", "shop", "key", "generate", tmp_path / "key")
     assert refused.code == 2 and "no such option '--context'" in refused.err
     middle = cli("job", "--context", "shop", "list")
-    assert middle.code == 2 and "hint: put it behind the command; see: heroctl job" in middle.err
+    assert (
+        middle.code == 2
+        and "hint: put the option after the command name; see: heroctl job" in middle.err
+    )
     assert "a command is missing" in cli("--context", "shop").err
 
 
@@ -64,9 +67,7 @@ def test_an_address_that_wins_over_a_data_folder_is_told(
     assert cli("job", "list").err == ""
     monkeypatch.setenv("HEROCTL_ADDR", f"unix:{served.socket}")
     monkeypatch.setenv("HEROCTL_DATA_DIR", "other")
-    warning = (
-        "warning: HEROCTL_ADDR decides where this goes, not HEROCTL_DATA_DIR (other): unset one\n"
-    )
+    warning = "warning: HEROCTL_ADDR overrides HEROCTL_DATA_DIR (other): unset one of them\n"
     assert cli("job", "list").err == warning
     assert cli("job", "list", "--addr", f"unix:{served.socket}").err == ""
 
@@ -81,15 +82,13 @@ def test_what_is_typed_wins_over_the_environment(
     assert cli("job", "list", "--context", "shop").code == 0
     monkeypatch.setenv("HEROCTL_CONTEXT", "shop")
     done = cli("job", "list")
-    warning = (
-        "warning: HEROCTL_ADDR decides where this goes, not HEROCTL_CONTEXT (shop): unset one\n"
-    )
+    warning = "warning: HEROCTL_ADDR overrides HEROCTL_CONTEXT (shop): unset one of them\n"
     assert done.code == 3 and done.err.startswith(warning)
     assert cli("job", "list", "--context", "shop").err == ""
     monkeypatch.delenv("HEROCTL_ADDR")
     assert cli("job", "list", "--addr", "127.0.0.1:1").code == 3
     both = cli("job", "list", "--context", "shop", "--addr", "127.0.0.1:1")
-    assert both.code == 2 and "give one of them" in both.err
+    assert both.code == 2 and "cannot be used together" in both.err
 
 
 def test_a_stopped_node_here_is_not_taken_for_the_named_cluster(
@@ -112,8 +111,8 @@ def test_a_restore_into_a_folder_here_takes_no_name_of_a_cluster(
 ) -> None:
     """Else the stopped node of this machine would get what was meant for another cluster."""
     done = cli("snapshot", "restore", tmp_path / "x.tar.gz", "--dry-run", *place)
-    assert done.code == 2 and done.err.startswith(f"error: {place[0]} names a running cluster")
-    assert "hint: to restore into that cluster while it runs: --online" in done.err
+    assert done.code == 2 and done.err.startswith(f"error: {place[0]} selects a running cluster")
+    assert "hint: to restore into that cluster while it is running, add --online" in done.err
 
 
 @pytest.mark.parametrize(

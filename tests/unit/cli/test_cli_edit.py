@@ -57,7 +57,7 @@ def test_without_a_change_nothing_is_written(
     assert cli("acl", "policy", "edit", "p").out == "policy p: unchanged\n"
     editor("exit 3")
     failed = cli("acl", "policy", "edit", "p")
-    assert failed.code == 1 and "ended with 3: nothing was written" in failed.err
+    assert failed.code == 1 and "exited with code 3: nothing was written" in failed.err
     assert served.node.replicator.machine.revision == 1
     assert left(tmp_path) == []
 
@@ -74,7 +74,9 @@ def test_on_a_conflict_the_text_is_kept_for_its_owner_only(
     done = cli("secret", "edit", "db")
     assert done.code == 14, done.err
     (kept,) = left(tmp_path)
-    assert f"kept in {kept}: take it over into the newest: heroctl secret edit db" in done.err
+    assert (
+        f"saved in {kept}; reapply them to the latest version: heroctl secret edit db" in done.err
+    )
     assert "put -f" not in done.err and "two" in kept.read_text()
     assert stat.S_IMODE(kept.parent.stat().st_mode) == 0o700
     assert served.node.secrets.get("db").value == b"three"
@@ -85,10 +87,10 @@ def test_a_text_that_is_wrong_is_kept_too(
 ) -> None:
     """Another name would write another row; a mistake in YAML has its line."""
     served.node.jobs.put("web", {"n": 1})
-    for script, said in (("s/web/wob/", "one document, of job web"), ("s/n:/[/", ":4:3: this [")):
+    for script, said in (("s/web/wob/", "one document, for job web"), ("s/n:/[/", ":4:3: this [")):
         editor(f'sed -i {script} "$1"')
         done = cli("job", "edit", "web")
-        assert done.code == 2 and said in done.err and "is kept" in done.err, done.err
+        assert done.code == 2 and said in done.err and "your edits are saved" in done.err, done.err
     assert len(left(tmp_path)) == 2
 
 
@@ -99,7 +101,7 @@ def test_a_text_that_was_put_right_does_not_overwrite_what_came_since(
     served.node.jobs.put("web", {"n": 1})
     editor('sed -i s/spec/spce/ "$1"')
     hint = cli("job", "edit", "web").err.splitlines()[-1]
-    put = hint.partition("when it is right: heroctl ")[2].split()
+    put = hint.partition("correct the file, then run: heroctl ")[2].split()
     path = Path(put[3])
     path.write_text(path.read_text().replace("spce", "spec"))
     assert cli(*put).code == 0
@@ -114,7 +116,7 @@ def test_an_editor_that_is_not_there_is_named(
     served.node.jobs.put("web", {})
     monkeypatch.setenv("VISUAL", "no-such-editor")
     done = cli("job", "edit", "web")
-    assert done.code == 2 and "'no-such-editor' does not start" in done.err
+    assert done.code == 2 and "cannot start the editor 'no-such-editor'" in done.err
 
 
 def test_an_editor_with_a_window_is_waited_for(
@@ -139,7 +141,7 @@ def test_an_editor_with_a_window_is_waited_for(
     editor("exit 0")
     monkeypatch.setattr("sys.stdin", Person())
     assert run(["job", "edit", "web"]) == 0
-    assert "press Enter when the text is saved" in capfd.readouterr().err
+    assert "press Enter after saving the file" in capfd.readouterr().err
     assert served.node.jobs.get("web").spec == {"image": "web:2"} and left(tmp_path) == []
 
 
@@ -161,4 +163,4 @@ def test_a_changed_text_outlives_an_interrupt(
     editor('sed -i s/web:1/web:2/ "$1"; kill -INT $PPID')
     done = cli("job", "edit", "web")
     (kept,) = left(tmp_path)
-    assert done.code == 130 and f"your text is kept in {kept}" in done.err
+    assert done.code == 130 and f"your edits are saved in {kept}" in done.err

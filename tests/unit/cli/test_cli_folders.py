@@ -65,11 +65,13 @@ def test_a_loop_of_links_is_an_error(cli: Callable[..., Any], shop: Path) -> Non
     """It names the link."""
     (shop / "deep/up").symlink_to(shop)
     done = cli("apply", "-f", shop)
-    assert done.code == 2 and f"{shop}/deep/up: leads back to {shop}" in done.err
+    assert (
+        done.code == 2 and f"{shop}/deep/up: links to its own ancestor directory {shop}" in done.err
+    )
     (shop / "deep/up").unlink()
     (shop / "deep/up").symlink_to("up")
     done = cli("apply", "-f", shop)
-    assert done.code == 2 and f"{shop}/deep/up: is a link that leads back to itself" in done.err
+    assert done.code == 2 and f"{shop}/deep/up: symbolic link loop" in done.err
 
 
 def empty(path: Path) -> None:
@@ -109,8 +111,8 @@ def renamed(suffix: str) -> Callable[[Path], None]:
     [
         (empty, "cart.yaml (empty)"),
         (dangling, "cart.yaml (no such file or directory)"),
-        (pipe, "cart.yaml (no file)"),
-        (submodule, "cart.yaml (an empty folder)"),
+        (pipe, "cart.yaml (not a regular file)"),
+        (submodule, "cart.yaml (empty directory)"),
         (renamed(".yaml.bak"), "cart.yaml.bak (not .yaml, .yml or .json)"),
         (renamed(".yaml.j2"), "cart.yaml.j2 (not .yaml, .yml or .json)"),
         (renamed(".ymal"), "cart.ymal (not .yaml, .yml or .json)"),

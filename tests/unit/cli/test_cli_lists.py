@@ -41,7 +41,7 @@ def test_a_page_is_shown_before_the_next_one_is_asked_for(
 
     monkeypatch.setattr(streams, "has_reader", lambda: len(asked) < 2)
     with click.Context(click.Command("list"), obj=output.Settings(form)):
-        output.emit_pages(pages(), ["NAME"], lambda item: [item["name"]], none="")
+        output.emit_pages(pages(), ["NAME"], lambda item: [item["name"]], empty_message="")
     assert len(asked) == 2
     assert "first" in asked[1] and "second" in capfd.readouterr().out
 

@@ -70,11 +70,14 @@ def test_a_lock_that_is_held_is_shown_waited_for_and_broken(
     assert (refused.code, refused.err) == (14, "error: lock deploy is held by web-2\n")
     assert cli("lock", "--wait", 0, "deploy", "--conflict-exit-code", 75, "true").code == 75
     assert "--yes" in cli("lock", "break", "deploy").err
-    assert cli("lock", "break", "deploy", "--yes").out == "lock deploy: free after its ttl\n"
+    assert (
+        cli("lock", "break", "deploy", "--yes").out
+        == "lock deploy: will be released when its TTL expires\n"
+    )
     with begun("deploy", "--", "echo", "mine") as process:
         assert process.stderr is not None
         assert process.stderr.readline() == "waiting: lock deploy is held by web-2\n"
-        assert cli("lock", "break", "deploy", "--now", "--yes").out == "lock deploy: free\n"
+        assert cli("lock", "break", "deploy", "--now", "--yes").out == "lock deploy: released\n"
         assert told(process) == "mine"
     held.release()
 

@@ -26,12 +26,12 @@ def test_metrics_are_put_listed_and_read(cli: Callable[..., Any], served: Served
     assert re.search(r"^cpu +node=n1 +3 ", cli("metrics", "list").out, re.M)
     got = json.loads(cli("metrics", "get", "cpu", "-l", "node=n1", "-o", "json").out)
     assert [value for _, value in got["items"][0]["samples"]] == [1, 2.5, 3]
-    assert cli("metrics", "get", "cpu", "-l", "node=n2").err == "no samples fit\n"
+    assert cli("metrics", "get", "cpu", "-l", "node=n2").err == "no matching samples\n"
     unknown = cli("metrics", "get", "nope")
     assert unknown.code == 6 and "metrics nope does not exist" in unknown.err
     assert cli("metrics", "get", "cpu", "-l", "node").code == 2
     wrong = cli("metrics", "get", "cpu", "--since", "yesterday")
-    assert wrong.code == 2 and "--since 'yesterday'; allowed: an age, as in 30m, 6h" in wrong.err
+    assert wrong.code == 2 and "--since 'yesterday'; allowed: an age such as 30m, 6h" in wrong.err
 
 
 def test_a_small_value_is_not_shown_as_nothing(cli: Callable[..., Any], served: ServedNode) -> None:

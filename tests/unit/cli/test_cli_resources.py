@@ -29,15 +29,18 @@ DOCUMENTS = {
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        ("job list", "no jobs yet: heroctl job put -f FILE makes some"),
-        ("job list --selector team=shop", "no jobs fit"),
-        ("acl role list", "no roles yet: heroctl acl role put -f FILE makes some"),
-        ("metrics list", "no metric series yet: heroctl metrics put -f FILE makes some"),
+        ("job list", "no jobs yet; to create some, run: heroctl job put -f FILE"),
+        ("job list --selector team=shop", "no matching jobs"),
+        ("acl role list", "no roles yet; to create some, run: heroctl acl role put -f FILE"),
+        ("metrics list", "no metric series yet; to create some, run: heroctl metrics put -f FILE"),
         (
             "snapshot list",
-            "no backup yet: heroctl backup run makes one, where backup.enabled is true",
+            "no backups yet; to create one, set backup.enabled and run: heroctl backup run",
         ),
-        ("backup test --history", "no restore test yet: heroctl backup test --run makes one"),
+        (
+            "backup test --history",
+            "no restore tests yet; to start one, run: heroctl backup test --run",
+        ),
     ],
 )
 def test_a_list_without_rows_says_what_makes_some(
@@ -115,7 +118,7 @@ def test_a_new_token_is_printed_once_and_works(
     """acl bootstrap: stdout has the token alone, so that it can be put into a file."""
     done = cli("acl", "bootstrap")
     token = done.out.strip()
-    assert re.fullmatch(r"heroctl_\w+_[\w-]+", token) and "keep it" in done.err
+    assert re.fullmatch(r"heroctl_\w+_[\w-]+", token) and "save the token now" in done.err
     assert cli("acl", "bootstrap").code == 14
     denied = cli("job", "list", "--addr", served.address)
     assert denied.code == 5 and "HEROCTL_TOKEN" in denied.err
@@ -222,8 +225,8 @@ def test_what_was_written_before_a_refusal_is_told(
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("kind: secret\nname: x\nvalue: y", "kind is secret; this command takes job only"),
-        ("", "no document in it"),
+        ("kind: secret\nname: x\nvalue: y", "kind is secret; this command accepts only job"),
+        ("", "contains no documents"),
         ("{}", "stdin:1: job: name is missing"),
         ("name: 5", "stdin:1: job: name is 5; allowed: text: quote this"),
         ("name: x\nspec: {when: today}\nname: y", "duplicate key"),

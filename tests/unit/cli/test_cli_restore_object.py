@@ -111,7 +111,7 @@ def test_pattern_needs_confirmation_and_restores_only_matches(
     node.secrets.put("db", b"new")
     assert "change  job team/web" in back("job/te*", "--dry-run").err
     unconfirmed = back("job/te*")
-    assert unconfirmed.code == 2 and "needs --yes" in unconfirmed.err
+    assert unconfirmed.code == 2 and "pass --yes" in unconfirmed.err
     assert back("job/te*", "secret/x?", "--yes").code == 6
     assert node.jobs.get("team/web").spec == {"image": "web:2"}
 

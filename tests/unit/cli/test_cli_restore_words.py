@@ -54,11 +54,11 @@ def test_the_plan_shows_what_comes_and_what_is_lost(capsys: pytest.CaptureFixtur
     for words in (
         "key          k1",
         "n2           joins as a new member",
-        "brings back  47 jobs, 23 secrets, 12 acl rules, 4 nodes",
-        "jobs: 2 not in the archive: lost (a, b), 9 changed since: go back\n",
-        "metric blocks of six hours: 319 not in the archive: lost",
-        "revoked or not known here, valid again: 5 tokens; --revoke-tokens",
-        "not in an archive: server.yaml, logs",
+        "restores     47 jobs, 23 secrets, 12 acl rules, 4 nodes",
+        "jobs: 2 lost because not in the archive (a, b), 9 rolled back\n",
+        "metrics (six-hour blocks): 319 lost because not in the archive",
+        "the restore reactivates 5 revoked or unknown tokens; --revoke-tokens",
+        "never included in an archive: server.yaml, logs",
         "2 hours",
     ):
         assert words in shown
@@ -89,7 +89,7 @@ def test_restore_of_five_nodes_fits_on_half_a_screen(capsys: pytest.CaptureFixtu
     lines = (printed.out + printed.err).splitlines()
     assert len(set(lines)) == len(lines) <= 12
     assert lines[0] == "restored: cluster prod, generation 3"
-    assert "jobs: 2 not in the archive: lost (a, b), 9 changed since: go back" in lines
+    assert "jobs: 2 lost because not in the archive (a, b), 9 rolled back" in lines
     assert lines[-2:] == ["  on n2, n3, n4, n5, then: start", "  if they are lost: resume"]
 
 
@@ -99,7 +99,7 @@ def test_missing_safety_copy_is_reported_unless_the_directory_was_empty(
     restores.tell_report(PLAN)
     assert "safety copy" not in capsys.readouterr().out
     restores.tell_report({**PLAN, "no_safety_copy": "the disk is full"})
-    assert "no safety copy of the state before: the disk is full" in capsys.readouterr().out
+    assert "no safety copy of the previous state: the disk is full" in capsys.readouterr().out
 
 
 @pytest.mark.usefixtures("verbose")
@@ -107,8 +107,8 @@ def test_the_report_ends_with_what_to_type_next(capsys: pytest.CaptureFixture[st
     """And says why there is no safety copy; a finished restore is called so."""
     restores.tell_report({**PLAN, "finished": True, "restored_at": "2026-05-28T20:26:40Z"})
     lines = capsys.readouterr().out.splitlines()
-    assert lines[0] == "restored already at 2026-05-28T20:26:40Z: cluster prod, generation 3"
-    assert "no safety copy of the state before: the folder was empty" in lines
+    assert lines[0] == "already restored at 2026-05-28T20:26:40Z: cluster prod, generation 3"
+    assert "no safety copy of the previous state: the folder was empty" in lines
     assert lines[-2:] == ["next:", "  on n1, first: start"]
 
 
@@ -118,9 +118,9 @@ def test_the_report_says_how_one_thing_comes_back(capsys: pytest.CaptureFixture[
     copy = {"safety_copy": "/d/a copy", "no_safety_copy": None, "evidence": {"where": "node n1"}}
     restores.tell_report({**PLAN, **copy})
     lines = capsys.readouterr().out.splitlines()
-    at = lines.index("safety copy of the state before: /d/a copy")
+    at = lines.index("safety copy of the previous state: /d/a copy")
     command = "heroctl snapshot restore-object '/d/a copy' job/NAME"
-    assert lines[at + 1] == f"to bring one thing of it back, on node n1: {command}"
+    assert lines[at + 1] == f"to restore one object from it, run on node n1: {command}"
 
 
 def test_a_refusal_is_exit_code_9_with_its_way_out(capsys: pytest.CaptureFixture[str]) -> None:
@@ -152,18 +152,18 @@ def test_verbose_prints_the_plan_before_the_restore(capsys: pytest.CaptureFixtur
     restores.confirm(PLAN, yes=True, confirm_cluster="prod")
     told = capsys.readouterr()
     assert told.out == ""
-    assert "jobs: 2 not in the archive: lost (a, b)" in told.err
+    assert "jobs: 2 lost because not in the archive (a, b)" in told.err
 
 
 def test_a_foreign_archive_is_confirmed_by_its_clusters_id(monkeypatch: pytest.MonkeyPatch) -> None:
     """The flags that a script always says are not enough; the error says what is."""
     monkeypatch.setattr("sys.stdin", io.StringIO())
     foreign = {**PLAN, "foreign": True}
-    with pytest.raises(UsageError, match="'prod' is not cdcdcdcd: nothing was changed"):
+    with pytest.raises(UsageError, match="'prod' does not match cdcdcdcd: nothing was changed"):
         restores.confirm(foreign, yes=True, confirm_cluster="prod")
     with pytest.raises(UsageError) as caught:
         restores.confirm(foreign, yes=True, confirm_cluster=None)
-    assert caught.value.hint == "say --yes --confirm-cluster cdcdcdcd"
+    assert caught.value.hint == "pass --yes --confirm-cluster cdcdcdcd"
     restores.confirm(foreign, yes=True, confirm_cluster="cdcdcdcd")
 
 
@@ -187,7 +187,7 @@ def test_ctrl_c_does_not_say_that_a_running_node_has_stopped(
     with called, pytest.raises(Interrupted) as caught:
         ask = online_restore.uploading(client, archive, {}, online=online)
         online_restore.restore(client, ask, options, dry_run=False, yes=True)
-    assert "may go on" in str(caught.value.hint) and where in str(caught.value.hint)
+    assert "may continue" in str(caught.value.hint) and where in str(caught.value.hint)
 
 
 class Terminal(io.StringIO):
@@ -210,10 +210,10 @@ def test_the_question_says_what_to_type(
     """The name, or of a foreign archive its cluster's id; the name is no answer then."""
     plan = {**PLAN, "foreign": foreign}
     monkeypatch.setattr("sys.stdin", Terminal(f"{wrong}\n"))
-    with pytest.raises(UsageError, match=f"'{wrong}' is not {right}: nothing was changed"):
+    with pytest.raises(UsageError, match=f"'{wrong}' does not match {right}: nothing was changed"):
         restores.confirm(plan, yes=False, confirm_cluster=None)
     monkeypatch.setattr("sys.stdin", Terminal(f"{right}\n"))
     restores.confirm(plan, yes=False, confirm_cluster=None)
     asked = capsys.readouterr()
     assert f"({right}) to restore" in asked.out + asked.err
-    assert "jobs: 2 not in the archive: lost" in asked.err and "sha256" not in asked.err
+    assert "jobs: 2 lost because not in the archive" in asked.err and "sha256" not in asked.err

@@ -102,7 +102,7 @@ def test_one_that_cannot_be_opened_does_not_keep_the_others(
     near.delete(lost)
     near.put(archive_of(found).name, copy, metadata_of(found))
     done = cli("snapshot", "rewrap", "--dest", "near")
-    assert done.code == 8 and "1 archive kept the old key" in done.err
+    assert done.code == 8 and "1 archive could not be rewrapped" in done.err
     assert f"needs key {found.key_ids[0]}" in done.err
     assert len(list(near.list())) == 3
 

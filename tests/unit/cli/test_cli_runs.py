@@ -69,7 +69,8 @@ def test_a_copy_that_nobody_stores_ends_the_wait(
     assert done.code == 10
     assert done.out.startswith("backup saved: a\n")
     told = (
-        "error: the backup is saved, but not at far: node n1, which has the snapshot file, is "
+        "error: the backup was saved, but not stored at far: node n1, which has the snapshot "
+        "file, is "
         "unreachable\n"
     )
     assert told in done.err
@@ -79,9 +80,9 @@ def test_a_run_that_nobody_begins_ends_the_wait(
     cli: Cli, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing was done, which is code 4."""
-    monkeypatch.setattr("heroctl_cli.backups.saves._BEGIN_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("heroctl_cli.backups.saves._START_TIMEOUT_S", 0.1)
     done = ran(cli, served, lambda node, run: None)
-    assert done.code == 4 and "no leader began backup run" in done.err
+    assert done.code == 4 and "no leader started backup run" in done.err
 
 
 @pytest.mark.parametrize(("sent", "known"), [(None, (0, None)), (500, (1500, 2000))])
@@ -102,4 +103,4 @@ def test_ctrl_c_ends_the_wait_and_not_the_backup(served: ServedNode) -> None:
         _, told = process.communicate(timeout=20)
     assert process.returncode == 130
     assert told.startswith("error: interrupted\n")
-    assert "a backup that has begun goes on: heroctl backup status" in told
+    assert "a backup that has already started will continue: see heroctl backup status" in told

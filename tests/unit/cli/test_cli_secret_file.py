@@ -29,9 +29,9 @@ def test_a_file_is_stored_as_it_is(served: ServedNode, cli: Any, tmp_path: Path)
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        ("db", "NAME and --from-file belong together"),
-        ("--from-file {file}", "NAME and --from-file belong together"),
-        ("db --from-file {file} -f {file}", "belong together"),
+        ("db", "NAME and --from-file must be given together"),
+        ("--from-file {file}", "NAME and --from-file must be given together"),
+        ("db --from-file {file} -f {file}", "must be given together"),
         ("", "heroctl secret put -f FILE"),
         ("db --from-file {file}.gone", "no such file"),
         ("db --from-file /dev/null", "is empty"),

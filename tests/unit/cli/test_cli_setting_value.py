@@ -34,13 +34,13 @@ def test_a_value_is_what_was_typed(served: ServedNode, cli: Any) -> None:
     ("words", "said"),
     [
         (["limit"], "heroctl setting put NAME VALUE, or: heroctl setting put -f FILE"),
-        ([], "NAME and VALUE belong together"),
-        (["limit", "5", "-f", "-"], "belong together"),
-        (["limit", "-5", "--expct", "3"], "--expct 3: this is more"),
+        ([], "NAME and VALUE must be given together"),
+        (["limit", "5", "-f", "-"], "must be given together"),
+        (["limit", "-5", "--expct", "3"], "--expct 3: unexpected extra argument"),
         (["limit", "--expct", "3"], "no such option"),
         (["offset", "-2h"], "no such option"),  # and not the help, as if it had worked
-        (["limit", "{a: 1}"], """a text: '"{a: 1}"'"""),  # its quotes were the shell's
-        (["release", "3.10"], """write 3.1, or a text: '"3.10"'"""),
+        (["limit", "{a: 1}"], """as text: '"{a: 1}"'"""),  # its quotes were the shell's
+        (["release", "3.10"], """write 3.1, or store it as text: '"3.10"'"""),
         (["limit", "9" * 30], "value of setting limit"),
     ],
 )

@@ -171,7 +171,7 @@ def test_a_snapshot_that_goes_to_no_destination_is_saved_all_the_same(
     done = cli("snapshot", "save", tmp_path / "b", "--upload")
     assert (
         done.code == 10
-        and "not at any destination: there is no quorum" in done.err
+        and "not stored at any destination: there is no quorum" in done.err
         and (tmp_path / "b").exists()
     )
 
@@ -216,7 +216,7 @@ def test_inspect_says_which_key_file_fits(
     assert told["key_files"] == {KEY.key_id: str(key_file)}
     assert f"{KEY.key_id} ({key_file})" in cli("snapshot", "inspect", path, *flags).out
     done = cli("snapshot", "inspect", path, "--key-file", tmp_path / "none.key")
-    assert f"{KEY.key_id} (no key file here)" in done.out
+    assert f"{KEY.key_id} (no local key file)" in done.out
     assert done.code == 0 and "none.key: no such file" in done.err
 
 
@@ -230,7 +230,7 @@ def test_rewrap_lets_the_new_key_open_it(
     lost = cli("snapshot", "rewrap", path, "--key-file", new)
     assert lost.code == 8 and f"needs key {KEY.key_id}" in lost.err
     done = cli("snapshot", "rewrap", path, "--key-file", new, "--key-file", key_file)
-    assert done.code == 0 and "opens with key" in done.out
+    assert done.code == 0 and "rewrapped for key" in done.out
     assert cli("snapshot", "verify", path, "--key-file", new).code == 0
     assert cli("snapshot", "verify", path, "--key-file", key_file).code == 8
     again = cli("snapshot", "rewrap", path, "--key-file", new, "-o", "json")

@@ -117,7 +117,7 @@ def test_help_names_every_exit_code(cli: Callable[..., Any]) -> None:
         (["audit", "tail", "-n", "x"], "--records is 'x'; allowed: a whole number from 1 to 10000"),
         (["audit", "tail", "-n", "0"], "--records is 0; allowed: a whole number from 1 to 10000"),
         (["job", "put", "-f", "a", "--expect", "x"], "--expect is 'x'; allowed: a whole number"),
-        (["job", "list", "web"], "web: this is more than the command takes\n"),
+        (["job", "list", "web"], "web: unexpected extra argument\n"),
         (["status", "--token", "x"], "no such option '--token'"),
     ],
 )
@@ -212,7 +212,7 @@ def test_a_closed_stdout_is_told_before_anything_is_done(tmp_path: Path) -> None
     line = f"exec {sys.executable} -m heroctl_cli key generate {key} >&-"
     done = subprocess.run(["sh", "-c", line], stderr=subprocess.PIPE, text=True, check=False,
                           env=environment)  # fmt: skip
-    assert done.stderr == "error: stdout is closed\nhint: send it to a file, or to /dev/null\n"
+    assert done.stderr == "error: stdout is closed\nhint: redirect it to a file or to /dev/null\n"
     assert done.returncode == 2 and not key.exists()
 
 

@@ -41,7 +41,7 @@ def test_what_would_be_lost_now_is_said_everywhere(cli: Cli, served: ServedNode)
     served.node.outlook = Outlook(exposures, {"far"}, NOW_MS, leads=True, has_leader=True)
     assert f"\n{lost}\n" in cli("status").out
     done = cli("backup", "status")
-    assert "warning: changes at near: the disk is full\n" in done.err
+    assert "warning: continuous backup to near: the disk is full\n" in done.err
     overview = done.out
     assert f"\n{lost}\n" in overview
     assert re.search(r"^far +\S+Z +40 +7\.2 s +yes$", overview, re.MULTILINE)

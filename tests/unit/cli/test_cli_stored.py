@@ -115,9 +115,9 @@ def test_prune_without_yes_shows_the_plan_and_changes_nothing(
     """Each archive with what becomes of it and why."""
     done = cli("snapshot", "prune")
     assert done.code == 0
-    assert done.err == "3 objects to delete: nothing was done without --yes\n"
+    assert done.err == "3 objects would be deleted; pass --yes to delete\n"
     assert [line.split(maxsplit=3)[2:] for line in done.out.splitlines()] == [
-        ["WHAT", "WHY"],
+        ["ACTION", "REASON"],
         ["keep", "the newest verified one"],
         ["keep", "not older than 30 days"],
         ["keep", "not older than 30 days"],
@@ -151,11 +151,11 @@ def test_prune_has_one_line_for_all_changes(cli: Cli, served: ServedNode, names:
         head = PieceHead("00" * 16, ((1, "ab" * 8),), 1, revision - 1, revision)
         changes.put_bytes(piece_name(head, f"{number:016x}"), b"")
     done = cli("snapshot", "prune")
-    assert "far: delete 5 pieces of changes: the backup from " in done.out
-    assert done.err == "8 objects to delete: nothing was done without --yes\n"
+    assert "far: delete 5 change segments: the backup from " in done.out
+    assert done.err == "8 objects would be deleted; pass --yes to delete\n"
     assert len([*changes.list()]) == 7
     done = cli("snapshot", "prune", "--yes")
-    assert done.out == "far: 3 backups deleted\nfar: 5 pieces of changes deleted\n"
+    assert done.out == "far: 3 backups deleted\nfar: 5 change segments deleted\n"
     assert len([*changes.list()]) == 2
     with pytest.raises(
         Exception, match="is no longer the base snapshot for the changes to keep"
@@ -174,9 +174,9 @@ def test_prune_tells_what_has_to_stay(
     head = far.head
     monkeypatch.setattr(far, "head", lambda name: replace(head(name), locked_until_ms=until_ms))
     done = cli("snapshot", "prune", "--yes")
-    assert done.code == 0 and f"far: {names[-1]} stays: locked until 2100-01-01" in done.out
+    assert done.code == 0 and f"far: {names[-1]} was kept: locked until 2100-01-01" in done.out
     done = cli("snapshot", "delete", names[-1], "--dest", "far", "--yes")
-    assert done.code == 10 and "stays: locked until" in done.out
+    assert done.code == 10 and "was kept: locked until" in done.out
     assert at_far(served) == names
 
 
@@ -188,7 +188,7 @@ def test_a_destination_that_does_not_answer_is_no_empty_one(
     for words in (("prune",), ("prune", "--yes")):
         done = cli("snapshot", *words)
         assert (done.code, done.out) == (10, "")
-        assert done.err == "warning: far was not examined: no answer\n"
+        assert done.err == "warning: far could not be checked: no answer\n"
     listed = cli("snapshot", "list")
     assert listed.code == 10 and names[0] in listed.out
     assert listed.err == "warning: could not query far: no answer\n"
@@ -223,7 +223,8 @@ def test_delete_takes_one_backup(cli: Cli, served: ServedNode, names: list[str])
         "far: 1 backup deleted",
         "local@memory: 0 backups deleted",
         (
-            f"local@memory: {names[1]} stays: it is in another node's backup directory: run this "
+            f"local@memory: {names[1]} was kept: it is in another node's backup directory: run "
+            "this "
             "command on that node"
         ),
     ]
@@ -246,7 +247,7 @@ def test_a_copy_that_stays_says_the_true_cause(
     far.failures["list"] = StorageDenied("far: the secret access key does not fit the access key")
     done = cli("snapshot", "delete", names[1], "--yes")
     assert done.code == 10
-    assert f"far: {names[1]} stays: the secret access key does not fit" in done.out
+    assert f"far: {names[1]} was kept: the secret access key does not fit" in done.out
 
 
 def test_rights_are_those_of_each_destination(served: ServedNode, names: list[str]) -> None:
@@ -298,7 +299,7 @@ def test_status_says_that_nothing_is_made_any_more(
     planned = Planned(node.replicator, node.backups, off, node="memory", local=lambda: node.far)
     node.planned = planned
     done = cli("backup", "status")
-    assert "3-2-1: holds" in done.out and "next run" not in done.out
+    assert "3-2-1: ok" in done.out and "next run" not in done.out
     assert done.err == "warning: automatic backups are off: backup.enabled is false on this node\n"
 
 
@@ -341,13 +342,13 @@ def test_list_works_on_a_machine_without_any_node(
     assert done.code == 10
     assert [line.split()[0] for line in done.out.splitlines()[1:]] == names[:2]
     assert "local@n1=unverified,near=unverified\n" in done.out
-    assert "no node answers: asking the destinations of server.yaml" in done.err
+    assert "no node is reachable: reading the destinations in server.yaml directly" in done.err
     assert "warning: could not query usb: directory" in done.err
     shutil.rmtree(own)
     near.rename(tmp_path / "away")
     done = cli("snapshot", "list")
     assert (done.code, done.out) == (10, "")
-    assert done.err.endswith("\nno backup where somebody answered\n")
+    assert done.err.endswith("\nno backups at the destinations that responded\n")
 
 
 def test_everybody_tells_the_same_next_run(cli: Cli, served: ServedNode) -> None:
@@ -425,7 +426,7 @@ def test_old_node_restores_a_snapshot_only_without_continuous_backup(
         assert "enough" in cli("snapshot", "restore", "--online", "--dry-run", *words).err
         assert asked.pop() == found
     refused = cli("snapshot", "restore", "--online", "--dry-run", "--before", 1)
-    assert refused.code == 6 and "no such archive" in refused.err
+    assert refused.code == 6 and "no verified snapshot matches" in refused.err
     served.node.outlook = Outlook((), (), 0, leads=True, has_leader=True)
     refused = cli("snapshot", "restore", "--online", "--dry-run", "--latest")
     assert refused.code == 9 and "too old for point-in-time recovery" in refused.err
@@ -445,7 +446,9 @@ def test_a_request_of_a_prune_has_the_node_open_one_backup_at_most() -> None:
         {"name": n, "delete": True, "reason": "", "instead": i} for n, i in newest_first.items()
     ]
     with click.Context(click.Command("prune"), obj=output.Settings()):
-        done = stored_commands._prune(SimpleNamespace(write=write), "far", {"archives": plan})
+        done = stored_commands._prune_snapshots(
+            SimpleNamespace(write=write), "far", {"archives": plan}
+        )
     long = TRANSFER_TIMEOUT_S
     assert asked == [(["a", "b", "c"], long), (["d"], long), (["e"], None)]
     assert done["deleted"] == [*"abcde"]

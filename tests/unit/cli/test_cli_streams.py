@@ -35,8 +35,8 @@ def jobs(served: ServedNode, cli: Any, write: Any) -> None:
 @pytest.mark.parametrize(
     ("command", "code", "error"),
     [
-        ("job delete j1", 2, "needs --yes: there is no terminal to ask on"),
-        ("job put -f -", 2, "stdin: no document in it"),
+        ("job delete j1", 2, "cannot ask for confirmation without a terminal: pass --yes"),
+        ("job put -f -", 2, "stdin: contains no documents"),
         ("key id -", 8, "stdin"),
         ("snapshot verify -", 7, "stdin"),
         ("snapshot restore {folder}/none --yes", 2, "none: no such file"),

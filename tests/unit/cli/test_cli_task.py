@@ -69,7 +69,7 @@ def test_a_run_by_hand_and_what_is_told_of_it(cli: Cli, served: ServedNode, begi
     assert (done.code, done.out) == (0, "task invoices: done\n")
     failed = cli("task", "run", "invoices")
     assert (failed.code, failed.out) == (1, "task invoices: failed\n")
-    assert "is failed: ValueError: no such customer" in failed.err
+    assert "ended in state failed: ValueError: no such customer" in failed.err
     head, row = cli("task", "list").out.splitlines()
     assert head.split() == ["NAME", "CRON", "ZONE", "NEXT", "LAST", "PROCESS"]
     assert row.startswith("invoices  0 3 * * *  Europe/Berlin  ") and "  failed " in row
@@ -85,7 +85,7 @@ def test_a_pause_has_its_way_back(cli: Cli, served: ServedNode, begin: Begin) ->
     paused = cli("task", "pause", "invoices")
     assert (paused.code, "heroctl task resume" in paused.out) == (0, True)
     assert "paused by local:0" in cli("task", "list").out
-    assert cli("task", "resume", "invoices").out == "task invoices: runs again\n"
+    assert cli("task", "resume", "invoices").out == "task invoices: resumed\n"
     [told] = json.loads(cli("task", "list", "-o", "json").out)
     assert told["paused_by"] is None
 
@@ -99,9 +99,9 @@ def test_a_task_is_forgotten_once_nobody_has_it(
     refused = cli("task", "delete", "invoices", "--yes")
     assert refused.code == 14 and "held by batch, pid 7" in refused.err
     election.close()
-    monkeypatch.setattr(task, "_BEGIN_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(task, "_START_TIMEOUT_S", 0.0)
     asked = cli("task", "run", "invoices")
-    assert asked.code == 4 and "no process has task invoices" in asked.err
+    assert asked.code == 4 and "no process serves task invoices" in asked.err
     assert cli("task", "delete", "invoices", "--yes").code == 0
     assert cli("task", "history", "invoices").code == 6
 
@@ -154,7 +154,7 @@ def test_a_command_is_run_by_whoever_serves_the_task(cli: Cli, served: ServedNod
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         known(served)
         done = cli("task", "run", "mails")
-        assert done.code == 1 and "sh ended with code 3" in done.err
+        assert done.code == 1 and "sh exited with code 3" in done.err
         process.send_signal(signal.SIGTERM)
         out, _ = process.communicate(timeout=30)
     assert process.returncode == 0

@@ -20,7 +20,7 @@ def test_the_link_is_in_no_list_of_processes(
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("DISPLAY", ":0")
     monkeypatch.setattr(webbrowser, "open", opened.append)
-    with ui._browser(LINK):
+    with ui._open_in_browser(LINK):
         [page] = tmp_path.glob("heroctl-*/*.html")
         assert opened == [page.as_uri()]
         assert f"url={LINK}" in page.read_text()
@@ -35,8 +35,8 @@ def test_a_home_that_takes_no_file_leaves_the_link(
     monkeypatch.setenv("HOME", str(tmp_path / "none"))
     monkeypatch.setenv("DISPLAY", ":0")
     monkeypatch.setattr(webbrowser, "open", lambda _: pytest.fail("opened"))
-    with ui._browser(LINK):
-        assert "no browser was opened" in capsys.readouterr().err
+    with ui._open_in_browser(LINK):
+        assert "could not open a browser" in capsys.readouterr().err
 
 
 def test_without_a_screen_no_browser_is_opened(
@@ -47,5 +47,5 @@ def test_without_a_screen_no_browser_is_opened(
     for name in ("DISPLAY", "WAYLAND_DISPLAY"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(webbrowser, "open", lambda _: pytest.fail("opened"))
-    with ui._browser(LINK):
+    with ui._open_in_browser(LINK):
         assert not list(tmp_path.iterdir())

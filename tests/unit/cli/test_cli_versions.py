@@ -99,7 +99,10 @@ def test_a_status_is_written_beside_the_job(cli: Any, served: ServedNode) -> Non
     assert shown["meta"]["status"] == {"running": 3}
     for wrong in ("", "- 1\n", "a: 1\n---\nb: 2\n"):
         refused = cli("job", "status", "web", "-f", "-", stdin=wrong)
-        assert (refused.code, refused.err) == (2, "error: stdin: must be one map\n")
+        assert (refused.code, refused.err) == (
+            2,
+            "error: stdin: must contain exactly one mapping\n",
+        )
 
 
 def test_a_selector_narrows_a_list(cli: Any, served: ServedNode) -> None:
@@ -139,6 +142,6 @@ def test_the_data_key_is_changed(
         done = cli("key", "rotate")
     finally:
         duties.close()
-    assert (done.code, done.out) == (0, "3 secrets sealed by a new key\n")
-    assert "3 of 3 secrets have the old key" in done.err
+    assert (done.code, done.out) == (0, "3 secrets re-encrypted with a new key\n")
+    assert "3 of 3 secrets still use the old key" in done.err
     assert served.node.secrets.get("s1").value == b"x"

@@ -62,7 +62,7 @@ def test_changes_are_shown_a_line_each(served: ServedNode, cli: Any) -> None:
     ]
     assert done.code == 1
     assert "error: this node is stopping" in done.err
-    assert "hint: go on with --since 1.3" in done.err
+    assert "hint: resume with --since 1.3" in done.err
 
 
 def test_a_prefix_narrows(served: ServedNode, cli: Any) -> None:

@@ -81,7 +81,7 @@ def test_an_undo_is_planned_first(node: StoppedNode, archive: Path, heroctl: Her
     before = files_of(node.path)
     shown = heroctl("undo-restore", "--dry-run")
     assert shown.code == 0, shown.err
-    assert "jobs: 1 not in the former state: lost (db)" in shown.out
+    assert "jobs: 1 lost because not in the previous state (db)" in shown.out
     assert "dry run: nothing was changed" in shown.err
     plan = heroctl("undo-restore", "--dry-run", "--revoke-tokens", "-o", "json").json
     assert (plan["undo"], plan["generation"], plan["revived_tokens"]) == (True, 3, 0)
@@ -113,7 +113,7 @@ def test_the_report_that_is_kept_is_named(
     shutil.rmtree(node.path / "reports")
     (node.path / "reports").touch()
     done = heroctl("restore", archive, *YES)
-    assert (done.code, "warning: the node keeps no report: " in done.err) == (0, True)
+    assert (done.code, "warning: the node did not save a report: " in done.err) == (0, True)
 
 
 def test_a_report_without_a_place_is_told_first(
@@ -122,7 +122,7 @@ def test_a_report_without_a_place_is_told_first(
     """Afterwards a script would take the restore for failed, and do it again."""
     before = files_of(node.path)
     done = heroctl("restore", archive, *YES, "--report", tmp_path / "none" / "report.txt")
-    assert (done.code, "there is no folder" in done.err) == (2, True), done.err
+    assert (done.code, "/none does not exist" in done.err) == (2, True), done.err
     assert files_of(node.path) == before
 
 
@@ -146,7 +146,7 @@ def test_a_section_is_left_out(node: StoppedNode, grown: Path, heroctl: Heroctl)
     assert "ext-notes (1 row), metrics (1 row)" in heroctl("restore", grown, "--dry-run").out
     both = ("--without", "metrics", "--without", "ext-notes")
     shown = heroctl("restore", grown, "--dry-run", *both)
-    assert "left out: ext-notes (1 row), metrics (1 row)" in shown.out, shown.err
+    assert "excluded: ext-notes (1 row), metrics (1 row)" in shown.out, shown.err
     assert heroctl("restore", grown, "--dry-run", "-o", "json").json["without"] == {}
     report = heroctl("restore", grown, *YES, "--without", "metrics", "-o", "json").json
     assert report["without"] == {"metrics": 1}
