@@ -1,9 +1,11 @@
-"""What a leader does for operators: hand over to another voter, remove a member, tell who is there;
-and it remembers which catalogued nodes it heard.
+"""Execute admin requests on the leader.
 
-Leader transfer is that of the Raft thesis (3.10): nothing new is appended until the target has
-everything, then the target campaigns at once, without asking whether it may. One that does not
-happen within an election timeout is given up, and the leader goes on.
+The leader transfers leadership, removes and lists members, and tracks the heartbeats of nodes in
+the catalog.
+
+Leadership transfer follows section 3.10 of the Raft thesis: the leader stops appending until the
+target has caught up, then the target campaigns immediately, without a pre-vote. A transfer that
+does not finish within one election timeout is aborted, and the leader resumes.
 """
 
 from __future__ import annotations
@@ -22,13 +24,13 @@ from .members.roster import alive
 if TYPE_CHECKING:
     from .node import RaftNode
 
-_ORDERS_MAX: Final = 256
-_FORGOTTEN_S: Final = 3600.0
+_REQUESTS_MAX: Final = 256
+_HEARTBEAT_RETENTION_S: Final = 3600.0
 
 
 @dataclass(slots=True)
 class Transfer:
-    """A change of leader under way."""
+    """A leadership transfer in progress."""
 
     target: str
     until_s: float
@@ -37,202 +39,229 @@ class Transfer:
 
 @dataclass(slots=True)
 class Task:
-    """One order that this leader carries out. `answer` takes what `leader_orders.encode` gives."""
+    """An admin request that this leader is executing.
+
+    `respond` receives the result, encoded by `admin_requests.encode_response`.
+    """
 
     order: Order
     member: str
     answer: Callable[[bytes], object]
     until_s: float
-    index: int = 0  # of the entry that does it
+    index: int = 0  # Index of the log entry that performs the operation.
     transfer: Transfer | None = None
 
 
 class Changes:
-    """The orders at one leader. Only the engine's thread."""
+    """Executes admin requests on the leader. Use only from the engine thread."""
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
         self._tasks: list[Task] = []
         self.transfer: Transfer | None = None
-        self._heard: dict[str, float] = {}  # when, of each catalogued node
+        self._heartbeat_at_s: dict[str, float] = {}  # Last heartbeat time by node name.
 
-    def begin(self, order: Order, member: str, answer: Callable[[bytes], object]) -> None:
-        """Takes an order; the answer comes later, or never when this node stops leading."""
-        if len(self._tasks) >= _ORDERS_MAX:
-            answer(encode(Overloaded(f"{_ORDERS_MAX} orders are waiting already")))
+    def begin(self, operation: Order, member: str, respond: Callable[[bytes], object]) -> None:
+        """Queue a request. `respond` is called later, or never if this node steps down."""
+        if len(self._tasks) >= _REQUESTS_MAX:
+            respond(
+                encode(
+                    Overloaded(f"too many pending admin requests (the limit is {_REQUESTS_MAX})")
+                )
+            )
             return
         until_s = self._node.clock.monotonic_s() + ORDER_TIMEOUT_S
-        self._tasks.append(Task(order, member, answer, until_s))
+        self._tasks.append(Task(operation, member, respond, until_s))
 
     def forget(self) -> None:
-        """This node leads no more: the next leader is asked."""
+        """Drop all state after stepping down; requesters retry with the next leader."""
         self._tasks.clear()
-        self._heard.clear()
+        self._heartbeat_at_s.clear()
         self.transfer = None
 
     def work(self, now: float) -> None:
-        """Goes on with everything that is under way."""
-        self._go_on_with_transfer(now)
-        self._tasks = [task for task in self._tasks if now < task.until_s]  # nobody waits longer
+        """Advance the leadership transfer and all pending requests."""
+        self._advance_transfer(now)
+        # Requesters stop waiting at the deadline.
+        self._tasks = [task for task in self._tasks if now < task.until_s]
         for task in list(self._tasks):
             try:
-                outcome = self._go_on(task)
+                outcome = self._advance_task(task)
             except HeroctlError as error:
-                self._end(task, error)
+                self._finish_task(task, error)
             else:
                 if outcome is not None:
-                    self._end(task, outcome)
+                    self._finish_task(task, outcome)
 
-    def _end(self, task: Task, outcome: Members | Heard | HeroctlError) -> None:
+    def _finish_task(self, task: Task, outcome: Members | Heard | HeroctlError) -> None:
         self._tasks.remove(task)
         task.answer(encode(outcome))
 
-    def _go_on(self, task: Task) -> Members | Heard | None:
-        """The outcome once there is one; a HeroctlError for what cannot be done."""
+    def _advance_task(self, task: Task) -> Members | Heard | None:
+        """Return the result of `task`, or None while it is still in progress.
+
+        Raises:
+            HeroctlError: The request cannot be executed.
+        """
         if task.order is Order.MEMBERS:
             if task.member == SYNC_TIME:
                 self._node.leadership.sync_time()
             return self._node.members()
         if task.order is Order.HEARTBEAT:
-            return self._hear(task.member)
+            return self._handle_heartbeat(task.member)
         if task.order is Order.REMOVE:
-            return self._remove(task)
-        return self._hand_over(task)
+            return self._remove_member(task)
+        return self._transfer_leadership(task)
 
-    def _hear(self, name: str) -> Heard:
-        """Notes that a catalogued node lives; without a name, tells who was heard."""
+    def _handle_heartbeat(self, name: str) -> Heard:
+        """Record a heartbeat from node `name`, or list all heartbeats if it is empty."""
         now = self._node.clock.monotonic_s()
-        listens_s = now - self._node.leadership.listens_since_s
+        listening_s = now - self._node.leadership.listens_since_s
         if not name:
-            return Heard({name: now - at_s for name, at_s in self._heard.items()}, listens_s)
-        if name not in self._heard and len(self._heard) >= limits.NODES_HEARD:
-            # Those that are gone make room.
-            self._heard = {n: at_s for n, at_s in self._heard.items() if now - at_s < _FORGOTTEN_S}
-            if len(self._heard) >= limits.NODES_HEARD:
-                raise Overloaded(f"{limits.NODES_HEARD} nodes send heartbeats already")
-        self._heard[name] = now
-        return Heard({}, listens_s)
+            return Heard(
+                {name: now - at_s for name, at_s in self._heartbeat_at_s.items()}, listening_s
+            )
+        if name not in self._heartbeat_at_s and len(self._heartbeat_at_s) >= limits.NODES_HEARD:
+            # Evict nodes that have been silent for a long time.
+            self._heartbeat_at_s = {
+                n: at_s
+                for n, at_s in self._heartbeat_at_s.items()
+                if now - at_s < _HEARTBEAT_RETENTION_S
+            }
+            if len(self._heartbeat_at_s) >= limits.NODES_HEARD:
+                raise Overloaded(
+                    f"too many nodes send heartbeats (the limit is {limits.NODES_HEARD})"
+                )
+        self._heartbeat_at_s[name] = now
+        return Heard({}, listening_s)
 
-    # -- leader transfer
+    # -- Leadership transfer
 
-    def _hand_over(self, task: Task) -> Members | None:
-        """Begins a transfer; when it has worked, the next leader is the answer."""
+    def _transfer_leadership(self, task: Task) -> Members | None:
+        """Start a leadership transfer. If it succeeds, the new leader is the result."""
         node = self._node
         if task.transfer is None:
-            target = self._target(task.member)
+            target = self._choose_transfer_target(task.member)
             if target == node.member_id:
-                return self._shown(target)
+                return self._get_member_status(target)
             if self.transfer is None:
-                self.transfer = Transfer(target, self._patience_s())
+                self.transfer = Transfer(target, self._compute_transfer_deadline_s())
             task.transfer = self.transfer
         elif self.transfer is not task.transfer:
             spec = node.configuration.members.get(task.transfer.target)
-            name = spec.name if spec else "the member, now removed,"
+            name = spec.name if spec else "the target, which has since been removed,"
             raise NotApplied(
-                f"{name} did not take over within {node.timing.election_timeout_s:g} s",
-                hint="heroctl cluster members shows which voters answer and how far they are",
+                f"{name} did not take over leadership within {node.timing.election_timeout_s:g} s",
+                hint="run heroctl cluster members to see which voters are reachable and up to date",
             )
         return None
 
-    def _patience_s(self) -> float:
+    def _compute_transfer_deadline_s(self) -> float:
         return self._node.clock.monotonic_s() + self._node.timing.election_timeout_s
 
-    def _target(self, asked: str) -> str:
-        """The voter that shall lead: the one that is asked for, or the most caught-up one."""
+    def _choose_transfer_target(self, requested: str) -> str:
+        """Return the id of the requested voter, or of the most up-to-date one by default."""
         node = self._node
-        others = self._answering() - {node.member_id}
-        if not asked:
-            if not others:
+        other_voters = self._get_responsive_voters() - {node.member_id}
+        if not requested:
+            if not other_voters:
                 raise RecoveryError(
-                    "no other voter answers", hint="start another node first, then hand over"
+                    "no other voter is reachable",
+                    hint="start another node, then transfer leadership",
                 )
-            return max(sorted(others), key=node.core.match_index)
-        found = self._found(asked)
-        if found != node.member_id and found not in others:
-            voter = node.configuration.members[found].voter
-            what = "does not answer" if voter else "is a learner"
+            return max(sorted(other_voters), key=node.core.match_index)
+        member_id = self._resolve_member_id(requested)
+        if member_id != node.member_id and member_id not in other_voters:
+            voter = node.configuration.members[member_id].voter
+            problem = "is not responding" if voter else "is a learner"
             raise RecoveryError(
-                f"{asked} {what}, so it cannot lead", hint="heroctl cluster members shows who can"
+                f"{requested} {problem}, so it cannot become leader",
+                hint="run heroctl cluster members to list the reachable voters",
             )
-        return found
+        return member_id
 
-    def _go_on_with_transfer(self, now: float) -> None:
+    def _advance_transfer(self, now: float) -> None:
         node, transfer = self._node, self.transfer
         if transfer is None:
             return
         if now >= transfer.until_s or transfer.target not in node.connected:
-            self.transfer = None  # this node leads on
+            self.transfer = None  # Abort the transfer and stay leader.
             return
         last = node.log.entries[-1][1]
-        # All that is in flight is committed first, so that its writers hear of it from here.
+        # Commit all in-flight entries first, so that this node can acknowledge them.
         ready = node.core.commit_index == last == node.core.match_index(transfer.target)
         if ready and not transfer.told:
             transfer.told = True
             node.send(transfer.target, ["timeout", node.core.term])
 
-    # -- removal
+    # -- Member removal
 
-    def _remove(self, task: Task) -> Members | None:
-        """The member that is gone, once its removal is committed."""
+    def _remove_member(self, task: Task) -> Members | None:
+        """Remove a member. Return an empty tuple once the removal is committed."""
         node = self._node
         if node.configurations.newest_index > node.core.commit_index or self.transfer is not None:
-            return None  # one change at a time (row 1)
+            return None  # Allow only one membership change at a time (row 1).
         if not node.leadership.may_append():
             return None
         configuration, name = node.configuration, task.member.removeprefix(CERTIFICATE)
         is_gone = configuration.find(name) is None and task.member in configuration.removed
         if task.index or (is_gone and name == task.member):
             return ()
-        if is_gone:  # it may have had another one since
+        if is_gone:  # The node may have received a new certificate since it was removed.
             task.index = node.log.entries[-1][1] + 1
             removed = {**configuration.removed, task.member: node.clocks.real_ms() // 1000}
             node.leadership.append_configuration(replace(configuration, removed=removed))
             return None
-        member_id = self._found(name)
-        self._refuse_loss_of_quorum(member_id)
+        member_id = self._resolve_member_id(name)
+        self._check_removal_keeps_quorum(member_id)
         if member_id == node.member_id:
-            self.transfer = Transfer(self._target(""), self._patience_s())
-            return None  # the next leader removes this one
+            self.transfer = Transfer(
+                self._choose_transfer_target(""), self._compute_transfer_deadline_s()
+            )
+            return None  # The next leader will remove this node.
         task.index = node.log.entries[-1][1] + 1
         revoked_s = None if name == task.member else node.clocks.real_ms() // 1000
         after = configuration.without(member_id, task.index, revoked_s=revoked_s)
         node.leadership.append_configuration(after)
         return None
 
-    def _refuse_loss_of_quorum(self, member_id: str) -> None:
+    def _check_removal_keeps_quorum(self, member_id: str) -> None:
         node = self._node
         configuration = node.configuration
         if not configuration.members[member_id].voter:
             return
         name = configuration.members[member_id].name
-        rest = configuration.without(member_id, 0)
-        if not rest.voters:
+        remaining = configuration.without(member_id, 0)
+        if not remaining.voters:
             raise RecoveryError(
                 f"{name} is the last voter, so it cannot be removed",
-                hint="to end a cluster stop its node and move the data folder away",
+                hint="to shut down the cluster, stop this node and move its data directory aside",
             )
-        if not rest.is_quorum(self._answering()):
-            silent = sorted(configuration.members[m].name for m in rest.voters - self._answering())
+        if not remaining.is_quorum(self._get_responsive_voters()):
+            unreachable = sorted(
+                configuration.members[m].name
+                for m in remaining.voters - self._get_responsive_voters()
+            )
             raise RecoveryError(
-                f"without {name} there would be no quorum: {', '.join(silent)} does not answer",
-                hint=f"start {silent[0]} first, or remove it first if it is lost",
+                f"removing {name} would leave no quorum: no response from {', '.join(unreachable)}",
+                hint=f"start {unreachable[0]} first, or remove it first if it is lost",
             )
 
-    # -- both
+    # -- Shared helpers
 
-    def _answering(self) -> frozenset[str]:
-        """The voters that answered lately, this node included."""
+    def _get_responsive_voters(self) -> frozenset[str]:
+        """Return the voters that responded recently, including this node."""
         return self._node.configuration.voters & alive(self._node)
 
-    def _found(self, name_or_id: str) -> str:
-        found = self._node.configuration.find(name_or_id)
-        if found is None:
+    def _resolve_member_id(self, name_or_id: str) -> str:
+        member_id = self._node.configuration.find(name_or_id)
+        if member_id is None:
             raise CommandRejected(
                 "not_found",
-                f"{name_or_id} is no member",
-                hint="heroctl cluster members shows names and ids",
+                f"{name_or_id} is not a member of the cluster",
+                hint="run heroctl cluster members to list names and ids",
             )
-        return found
+        return member_id
 
-    def _shown(self, member_id: str) -> tuple[Member, ...]:
+    def _get_member_status(self, member_id: str) -> tuple[Member, ...]:
         return tuple(m for m in self._node.members() if m.member_id == member_id)

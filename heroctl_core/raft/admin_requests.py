@@ -1,9 +1,9 @@
-"""What is asked of the leader, from any node: the members, to remove one, to hand over, and whether
-leases go on.
+"""Send admin requests and lease renewals from any node to the leader.
 
-An order waits here until a leader has carried it out; another leader is asked again, because doing
-it twice does no harm: a member is removed once, and who leads already need not take over. The
-leader's side is in raft/admin_operations.py, that of leases in raft/lease_manager.py.
+A request stays pending until a leader has executed it. It is resent after a leader change, which is
+safe because every operation is idempotent: a member is removed only once, and a transfer to the
+current leader does nothing. The leader's side is in raft/admin_operations.py and, for leases, in
+raft/lease_manager.py.
 """
 
 from __future__ import annotations
@@ -35,203 +35,221 @@ if TYPE_CHECKING:
     from .node import RaftNode
 
 ORDER_TIMEOUT_S: Final = 10.0
-_ORDERS_MAX: Final = 64
+_REQUESTS_MAX: Final = 64
 _RENEWALS_MAX: Final = 1_000
 _ERRORS: Final = {kind.reason: kind for kind in (NoLeader, NotApplied, Overloaded, RecoveryError)}
 
 Members = tuple[Member, ...]
-_LISTENS: Final = ""  # among the names of nodes; a leader of an older release does not say it
+# Sentinel key among the node names in a heartbeat response. Older releases omit it.
+_LISTENING_KEY: Final = ""
 # Among the live leases of a response: another part follows. Older releases use the first part only.
 _CONTINUED: Final = b""
 
 
 @dataclass(slots=True, eq=False)
 class Waiting:
-    """One order of a caller here. `asked` is the leader, and its term, that has it."""
+    """A local caller's pending admin request.
+
+    `sent_to` is the leader that has the request, and that leader's term.
+    """
 
     order: Order | None
     member: str
     until_s: float
-    future: Future[Any] = field(default_factory=Future)  # of Members, for HEARTBEAT of Heard
+    # Resolves to Members, or to NodeHeartbeats for a HEARTBEAT request.
+    future: Future[Any] = field(default_factory=Future)
     number: int = 0
     asked: tuple[str, int] | None = None
 
 
 @dataclass(slots=True, eq=False)
 class Renewing(Waiting):
-    """Leases and waiters in place of an order."""
+    """A pending lease renewal, which has leases and waiters instead of an operation."""
 
     leases: tuple[bytes, ...] = ()
     waiters: tuple[Waiter, ...] = ()
-    received: tuple[Waiter, ...] = ()  # the waiters in earlier parts of the response
+    received: tuple[Waiter, ...] = ()  # The waiters from earlier parts of the response.
 
     def answer(self, renewal: Renewal) -> None:
-        """Take the leader's response, or one part of it."""
+        """Process the leader's response, or one part of it."""
         self.received += renewal.waiting
         if _CONTINUED not in renewal.alive and not self.future.done():
             self.future.set_result(replace(renewal, waiting=self.received))
 
 
 class Orders:
-    """The orders of one node. `submit` may be called by any thread, the rest by the engine's."""
+    """The pending admin requests and lease renewals of one node.
+
+    `submit` and `renew_leases` are thread-safe. Use everything else only from the engine thread.
+    """
 
     def __init__(self, node: RaftNode, wake: Callable[[], None], number: int) -> None:
-        """`number` must differ from boot to boot, as that of Reads."""
+        """Start numbering requests after `number`, which must differ on every boot."""
         self._node = node
         self._wake = wake
         self._number = number
         self._inbox: deque[Waiting] = deque()
-        self._waiting: list[Waiting] = []
-        self._ended: Callable[[], HeroctlError] | None = None
+        self._pending: list[Waiting] = []
+        self._closed_error: Callable[[], HeroctlError] | None = None
 
-    def submit(self, order: Order, member: str) -> Future[Any]:
-        """The future of what the leader tells; see Replicator.ask_leader and heartbeat."""
+    def submit(self, operation: Order, member: str) -> Future[Any]:
+        """Queue an admin request and return a future for the leader's response."""
         until_s = self._node.clock.monotonic_s() + ORDER_TIMEOUT_S
-        return self._submit(Waiting(order, member, until_s))
+        return self._enqueue_request(Waiting(operation, member, until_s))
 
     def renew(self, leases: Collection[bytes], waiters: Collection[Waiter]) -> Future[Renewal]:
-        """See Replicator.renew."""
-        validate_renewal(list(leases), [_encode_waiter(each) for each in waiters])
+        """Queue a lease renewal and return a future for the leader's response."""
+        validate_renewal(list(leases), [_encode_waiter(waiter) for waiter in waiters])
         until_s = self._node.clock.monotonic_s() + READ_TIMEOUT_S
-        return self._submit(
+        return self._enqueue_request(
             Renewing(None, "", until_s, leases=tuple(leases), waiters=tuple(waiters))
         )
 
-    def _submit(self, waiting: Waiting) -> Future[Any]:
-        waiting.future.set_running_or_notify_cancel()
-        self._inbox.append(waiting)
-        if self._ended is not None:  # looked at after the append: `end` cannot have missed it
-            fail(waiting.future, self._ended())
+    def _enqueue_request(self, request: Waiting) -> Future[Any]:
+        request.future.set_running_or_notify_cancel()
+        self._inbox.append(request)
+        # Check after appending, so that a concurrent `close` cannot miss the request.
+        if self._closed_error is not None:
+            fail(request.future, self._closed_error())
         self._wake()
-        return waiting.future
+        return request.future
 
     @property
     def anything_waiting(self) -> bool:
-        return bool(self._inbox or self._waiting)
+        return bool(self._inbox or self._pending)
 
     def work(self) -> None:
-        """Asks the leader, which may be this node, for what it has not been asked yet."""
+        """Send the leader, which may be this node, every request it has not received."""
         if not self.anything_waiting:
             return
         while self._inbox:
-            waiting = self._inbox.popleft()
-            alike = [w for w in self._waiting if (w.order is None) == (waiting.order is None)]
-            most = _ORDERS_MAX if waiting.order else _RENEWALS_MAX
-            if len(alike) < most:
-                self._waiting.append(waiting)
+            request = self._inbox.popleft()
+            same_kind = [w for w in self._pending if (w.order is None) == (request.order is None)]
+            limit = _REQUESTS_MAX if request.order else _RENEWALS_MAX
+            if len(same_kind) < limit:
+                self._pending.append(request)
             else:
-                fail(waiting.future, Overloaded(f"{most} orders are waiting already"))
-        self._waiting = [w for w in self._waiting if not w.future.done()]
+                fail(
+                    request.future,
+                    Overloaded(f"too many pending requests to the leader (the limit is {limit})"),
+                )
+        self._pending = [w for w in self._pending if not w.future.done()]
         node = self._node
         leader = node.leader_id
-        if leader is None or not self._waiting:
+        if leader is None or not self._pending:
             return
         if not node.leading and leader not in node.connected:
             return
-        for waiting in self._waiting:
-            if waiting.asked != (leader, node.core.term) and not self._is_settled(waiting, leader):
-                self._ask(waiting, leader)
+        for request in self._pending:
+            if request.asked != (leader, node.core.term) and not self._complete_if_leader_changed(
+                request, leader
+            ):
+                self._send_request(request, leader)
 
-    def _ask(self, waiting: Waiting, leader: str) -> None:
+    def _send_request(self, request: Waiting, leader: str) -> None:
         node = self._node
         self._number += 1
-        waiting.number, waiting.asked = self._number, (leader, node.core.term)
-        if waiting.order is Order.REMOVE:  # by its id: the name may be another's at the next try
-            waiting.member = node.configuration.find(waiting.member) or waiting.member
+        request.number, request.asked = self._number, (leader, node.core.term)
+        # Resolve the name to an id now, because it may belong to another member on a retry.
+        if request.order is Order.REMOVE:
+            request.member = node.configuration.find(request.member) or request.member
         number = self._number
-        if isinstance(waiting, Renewing):
-            self._renew(waiting, leader)
-        elif waiting.order is not None and node.leading:
+        if isinstance(request, Renewing):
+            self._send_renewal(request, leader)
+        elif request.order is not None and node.leading:
             node.changes.begin(
-                waiting.order, waiting.member, lambda told: self.told(leader, number, told)
+                request.order, request.member, lambda response: self.told(leader, number, response)
             )
-        elif waiting.order is not None:
-            node.send(leader, ["ask", number, waiting.order.value, waiting.member])
+        elif request.order is not None:
+            node.send(leader, ["ask", number, request.order.value, request.member])
 
-    def _renew(self, asked: Renewing, leader: str) -> None:
+    def _send_renewal(self, request: Renewing, leader: str) -> None:
         node = self._node
-        asked.received = ()
+        request.received = ()
         if node.leading:
-            node.locks.renew(asked.leases, asked.waiters, asked.answer)
-        elif node.schemas.get(leader, OLDEST_SCHEMA) < LOCKS_SCHEMA:  # it would hang up
+            node.locks.renew(request.leases, request.waiters, request.answer)
+        # An older leader would close the connection on an unknown frame.
+        elif node.schemas.get(leader, OLDEST_SCHEMA) < LOCKS_SCHEMA:
             name = node.configuration.members[leader].name
-            why = f"node {name} leads, and its release knows no locks"
-            fail(asked.future, NotApplied(why, hint=f"upgrade node {name}"))
+            message = f"the leader, node {name}, runs a release that does not support locks"
+            fail(request.future, NotApplied(message, hint=f"upgrade node {name}"))
         else:
-            waiters = [_encode_waiter(each) for each in asked.waiters]
-            node.send(leader, ["renew", asked.number, asked.leases, waiters])
+            waiters = [_encode_waiter(waiter) for waiter in request.waiters]
+            node.send(leader, ["renew", request.number, request.leases, waiters])
 
-    def _is_settled(self, waiting: Waiting, leader: str) -> bool:
-        """Whether the change of leader did what was asked for."""
-        if waiting.order is Order.STEP_DOWN:
+    def _complete_if_leader_changed(self, request: Waiting, leader: str) -> bool:
+        """Complete a transfer request if the leader has already changed as requested."""
+        if request.order is Order.STEP_DOWN:
             done = leader != self._node.member_id
-        elif waiting.order is Order.TRANSFER and waiting.member:
-            done = self._node.configuration.find(waiting.member) == leader
+        elif request.order is Order.TRANSFER and request.member:
+            done = self._node.configuration.find(request.member) == leader
         else:
-            asked = waiting.asked[0] if waiting.asked else leader
-            done = waiting.order is Order.TRANSFER and asked != leader
+            previous_leader = request.asked[0] if request.asked else leader
+            done = request.order is Order.TRANSFER and previous_leader != leader
         if done:
             members = self._node.members()
-            waiting.future.set_result(tuple(m for m in members if m.member_id == leader))
+            request.future.set_result(tuple(m for m in members if m.member_id == leader))
         return done
 
-    def told(self, leader: str, number: int, told: bytes) -> str | None:
-        """The leader's answer; the reason to cut it off, or None."""
-        for waiting in self._waiting:
-            if waiting.number == number and waiting.asked and waiting.asked[0] == leader:
+    def told(self, leader: str, number: int, response: bytes) -> str | None:
+        """Process the leader's response. Return a reason to disconnect it, or None."""
+        for request in self._pending:
+            if request.number == number and request.asked and request.asked[0] == leader:
                 try:
-                    outcome = decode(told)
+                    outcome = decode(response)
                 except ValueError as error:
                     return str(error)
                 if isinstance(outcome, HeroctlError):
-                    fail(waiting.future, outcome)
-                elif isinstance(waiting, Renewing) and isinstance(outcome, Renewal):
-                    waiting.answer(outcome)
-                elif not waiting.future.done():
-                    waiting.future.set_result(outcome)
+                    fail(request.future, outcome)
+                elif isinstance(request, Renewing) and isinstance(outcome, Renewal):
+                    request.answer(outcome)
+                elif not request.future.done():
+                    request.future.set_result(outcome)
         return None
 
     def expire(self) -> None:
-        """Ends what waited too long."""
+        """Fail the requests whose deadline has passed."""
         now = self._node.clock.monotonic_s()
-        for waiting in self._waiting:
-            if waiting.until_s <= now:
-                why = f"within {ORDER_TIMEOUT_S if waiting.order else READ_TIMEOUT_S:g} s"
+        for request in self._pending:
+            if request.until_s <= now:
+                within = f"within {ORDER_TIMEOUT_S if request.order else READ_TIMEOUT_S:g} s"
                 fail(
-                    waiting.future,
-                    OutcomeUnknown(f"no answer of the leader {why}", hint=_ASK_MEMBERS)
-                    if waiting.asked and waiting.order
-                    else NoLeader(f"no leader {why}"),
+                    request.future,
+                    OutcomeUnknown(
+                        f"no response from the leader {within}", hint=_CHECK_MEMBERS_HINT
+                    )
+                    if request.asked and request.order
+                    else NoLeader(f"no leader {within}"),
                 )
 
     def fail(self, error: Callable[[], HeroctlError]) -> None:
-        """Ends every order: nobody can carry it out at the moment."""
-        self._waiting += self._inbox
+        """Fail all pending requests because no leader can execute them right now."""
+        self._pending += self._inbox
         self._inbox.clear()
-        for waiting in self._waiting:
-            unknown = OutcomeUnknown(error().message, hint=_ASK_MEMBERS)
-            fail(waiting.future, unknown if waiting.asked and waiting.order else error())
-        self._waiting.clear()
+        for request in self._pending:
+            unknown = OutcomeUnknown(error().message, hint=_CHECK_MEMBERS_HINT)
+            fail(request.future, unknown if request.asked and request.order else error())
+        self._pending.clear()
 
     def end(self, error: Callable[[], HeroctlError]) -> None:
-        """Ends every order, and every later one at once: the node stopped."""
-        self._ended = error
+        """Fail all pending and future requests because the node has stopped."""
+        self._closed_error = error
         self.fail(error)
 
 
-_ASK_MEMBERS: Final = "heroctl cluster members shows what became of it"
+_CHECK_MEMBERS_HINT: Final = "run heroctl cluster members to see whether the change took effect"
 
 
 def encode(outcome: Members | Heard | Renewal | HeroctlError) -> bytes:
-    """What the leader tells, as bytes for `decode`."""
+    """Encode the leader's response to an admin request or lease renewal."""
     if isinstance(outcome, Renewal):
-        waiting = [_encode_waiter(each) for each in outcome.waiting]
+        waiting = [_encode_waiter(waiter) for waiter in outcome.waiting]
         return codec.pack_frame([None, list(outcome.alive), list(outcome.may_try), waiting])
     if isinstance(outcome, Heard):
-        return codec.pack({_LISTENS: outcome.listens_s, **outcome.ages})
+        return codec.pack({_LISTENING_KEY: outcome.listens_s, **outcome.ages})
     if isinstance(outcome, HeroctlError):
         return codec.pack([outcome.reason, outcome.message, outcome.hint or ""])
-    return codec.pack([[getattr(m, name) for name in _FIELDS] for m in outcome])
+    return codec.pack([[getattr(m, name) for name in _MEMBER_FIELDS] for m in outcome])
 
 
 def split_renewal(renewal: Renewal) -> Iterator[Renewal]:
@@ -250,13 +268,17 @@ def _encode_waiter(waiter: Waiter) -> list[object]:
     return [waiter.waiter, waiter.lock, waiter.holder, waiter.waited_ms]
 
 
-def decode(told: bytes) -> Members | Heard | Renewal | HeroctlError:
-    """What the leader told; ValueError when it is nothing of the kind."""
-    value: Any = codec.unpack(told)
+def decode(response: bytes) -> Members | Heard | Renewal | HeroctlError:
+    """Decode the leader's response to an admin request or lease renewal.
+
+    Raises:
+        ValueError: The response is malformed.
+    """
+    value: Any = codec.unpack(response)
     try:
         if isinstance(value, dict):
             ages = {name: float(age_s) for name, age_s in value.items()}
-            return Heard(ages, ages.pop(_LISTENS, 0.0))
+            return Heard(ages, ages.pop(_LISTENING_KEY, 0.0))
         if value and isinstance(value[0], str):
             reason, message, hint = value
             if reason in REJECT_REASONS:
@@ -265,33 +287,36 @@ def decode(told: bytes) -> Members | Heard | Renewal | HeroctlError:
         if value and value[0] is None:
             _, alive, may_try, waiting = value
             return Renewal(frozenset(alive), frozenset(may_try), tuple(Waiter(*w) for w in waiting))
-        return tuple(_member(row) for row in value)
+        return tuple(_decode_member(row) for row in value)
     except (TypeError, ValueError, KeyError) as error:
-        raise ValueError(f"no answer to an order: {error!r}") from error
+        raise ValueError(f"malformed response to an admin request: {error!r}") from error
 
 
-# In place of an order's number: this is about a write that a node forwarded. Nodes of an older
-# release have no order of that number, and pass it over.
+# Used as the request number when a response rejects a forwarded write. Older releases have no
+# request with this number and ignore the response.
 WRITE: Final = 0
 
 
 def encode_refusal(request_id: bytes, error: HeroctlError) -> bytes:
-    """What the leader tells the node that forwarded a write which cannot enter the log."""
+    """Encode the leader's rejection of a forwarded write."""
     return codec.pack([request_id, encode(error)])
 
 
-def decode_refusal(told: bytes) -> tuple[bytes, HeroctlError]:
-    """The request id of the write, and why it was refused; ValueError when it is nothing of the
-    kind."""
-    value = codec.unpack(told)
+def decode_refusal(response: bytes) -> tuple[bytes, HeroctlError]:
+    """Return the request id and the error from the rejection of a forwarded write.
+
+    Raises:
+        ValueError: The rejection is malformed.
+    """
+    value = codec.unpack(response)
     if not (isinstance(value, list) and len(value) == 2 and all(type(v) is bytes for v in value)):
-        raise ValueError("no refusal of a write")
+        raise ValueError("malformed rejection of a forwarded write")
     if not isinstance(error := decode(value[1]), HeroctlError):
-        raise ValueError("a refusal without a reason")
+        raise ValueError("the rejection of a forwarded write has no reason")
     return value[0], error
 
 
-_FIELDS: Final[dict[str, tuple[type, ...]]] = {
+_MEMBER_FIELDS: Final[dict[str, tuple[type, ...]]] = {
     "member_id": (str,),
     "name": (str,),
     "address": (str,),
@@ -304,7 +329,7 @@ _FIELDS: Final[dict[str, tuple[type, ...]]] = {
 }
 
 
-def _member(row: list[Any]) -> Member:
-    if len(row) != len(_FIELDS) or not all(map(isinstance, row, _FIELDS.values())):
-        raise ValueError("a member of another shape")
-    return Member(**dict(zip(_FIELDS, row, strict=True)))
+def _decode_member(row: list[Any]) -> Member:
+    if len(row) != len(_MEMBER_FIELDS) or not all(map(isinstance, row, _MEMBER_FIELDS.values())):
+        raise ValueError("a member has unexpected fields")
+    return Member(**dict(zip(_MEMBER_FIELDS, row, strict=True)))

@@ -1,7 +1,9 @@
-"""What other threads want to have run on the engine's thread, each with a future that always ends.
+"""Run functions from other threads on the engine thread.
 
-In a fork no engine's thread runs: every call there is refused (`refuse_fork`). It must not keep a
-port or a connection of a parent that is gone either, so every engine is told of it.
+Every call returns a future that is guaranteed to complete.
+
+A forked child has no engine thread, so every call there is rejected (`check_not_forked`). The child
+must not keep the parent's ports or connections open either, so every engine is notified of a fork.
 """
 
 from __future__ import annotations
@@ -20,109 +22,123 @@ from .reply import EngineFuture
 
 T = TypeVar("T")
 
-_here: Final = [os.getpid()]  # this process; known, because asking the kernel costs each read
+_current_pid: Final = [os.getpid()]  # Cached, because a system call would slow down every read.
 
 
-os.register_at_fork(after_in_child=lambda: _here.__setitem__(0, os.getpid()))
+os.register_at_fork(after_in_child=lambda: _current_pid.__setitem__(0, os.getpid()))
 
 
 class Calls:
-    """The queue of one engine. Any thread; `run` only the engine's."""
+    """A thread-safe queue of functions to run on the engine thread.
+
+    Only the engine thread may call `run_pending`.
+    """
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self._wake = wake
-        self._waiting: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
-        self._ended: Callable[[], HeroctlError] | None = None
-        self._pid = _here[0]
-        self.engine: int | None = None  # its thread, once it runs
+        self._pending: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
+        self._closed_error: Callable[[], HeroctlError] | None = None
+        self._pid = _current_pid[0]
+        self.engine: int | None = None  # Set while the engine thread runs.
 
     def submit(self, function: Callable[[], T]) -> Future[T]:
-        """The future of `function`, run as soon as possible."""
+        """Schedule `function` on the engine thread and return a future for its result."""
         self.refuse_fork()
         self.refuse_engine()
         future: Future[T] = EngineFuture()
-        self._waiting.append((function, future))
-        if self._ended is not None:  # looked at after the append: `end` cannot have missed it
-            self.end(self._ended)
+        self._pending.append((function, future))
+        # Check after appending, so that a concurrent `close` cannot miss the call.
+        if self._closed_error is not None:
+            self.end(self._closed_error)
         self._wake()
         return future
 
     def run(self) -> None:
-        """Runs what waits."""
-        while self._waiting:
-            function, future = self._waiting.popleft()
+        """Run all queued functions."""
+        while self._pending:
+            function, future = self._pending.popleft()
             if future.set_running_or_notify_cancel():
                 try:
                     future.set_result(function())
-                except Exception as error:  # noqa: BLE001 – it belongs to who waits for the future
+                except Exception as error:  # noqa: BLE001 - passed on to the future's owner
                     future.set_exception(error)
 
     def end(self, error: Callable[[], HeroctlError]) -> None:
-        """Fails what waits and all that comes: nothing runs any more."""
-        self._ended = error
-        while self._waiting:
+        """Fail all queued and future calls because the engine has stopped."""
+        self._closed_error = error
+        while self._pending:
             try:
-                _, future = self._waiting.popleft()
-            except IndexError:  # another thread does the same
+                _, future = self._pending.popleft()
+            except IndexError:  # Another thread is draining the queue too.
                 return
             if future.set_running_or_notify_cancel():
                 future.set_exception(error())
 
     def refuse_fork(self) -> None:
-        """UsageError in a fork of the process that has the engine."""
-        if _here[0] != self._pid:
+        """Raise UsageError if this process is a fork of the one that runs the engine."""
+        if _current_pid[0] != self._pid:
             raise UsageError(
-                f"this control plane belongs to process {self._pid}, not to its fork {_here[0]}",
-                hint="open it after the fork, or ask the process that has it over its socket",
+                f"this control plane belongs to process {self._pid}, not to its fork "
+                f"{_current_pid[0]}",
+                hint="open it after forking, or connect to the owning process through its socket",
             )
 
     def refuse_engine(self) -> None:
-        """UsageError on the engine's thread, where the callbacks of futures run: it would wait for
-        itself, and the whole node with it."""
+        """Raise UsageError if called on the engine thread.
+
+        Future callbacks run on that thread. Waiting for the node there would deadlock it.
+        """
         if get_ident() == self.engine:
             raise UsageError(
-                "a callback of a future cannot wait for the node",
-                hint="submit() and a stale get() do not wait; hand the rest to another thread",
+                "a future's callback cannot wait for the node, because it runs on the engine "
+                "thread",
+                hint="only submit() and a stale get() do not block; make other calls from another "
+                "thread",
             )
 
 
 def failed(error: HeroctlError) -> Future[Any]:
-    """A future that has failed already."""
+    """Return a future that has already failed with `error`."""
     future: Future[Any] = Future()
     future.set_exception(error)
     return future
 
 
 class Wakeup:
-    """Set by any thread, awaited by one. `fileno` is readable from the one until the other."""
+    """An event that any thread can set and one thread waits for.
+
+    `fileno` is readable from `set` until the next `wait`.
+    """
 
     def __init__(self) -> None:
         self._event_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._lock = threading.RLock()  # a signal's handler may set while its thread does
+        # Reentrant, because a signal handler may interrupt `set` and call it again.
+        self._lock = threading.RLock()
         self._is_set = False
-        # Edge-triggered: told once for each write, so that nobody has to read it.
+        # Edge-triggered epoll reports each write once, so the eventfd never has to be read.
         self._epoll = select.epoll()
         self._epoll.register(self._event_fd, select.EPOLLIN | select.EPOLLET)
         self.fileno = self._epoll.fileno()
 
     def set(self) -> None:
-        """Cheap when it is set already; nothing once it is closed."""
+        """Wake the waiting thread. Does nothing if the event is already set or closed."""
         if self._is_set:
             return
-        with self._lock:  # or `close` could give the descriptor to somebody else meanwhile
+        # Without the lock, `close` could free the descriptor for reuse during the write.
+        with self._lock:
             if self._event_fd >= 0:
                 self._is_set = True
                 os.eventfd_write(self._event_fd, 1)
 
     def wait(self, timeout_s: float = 0.0) -> bool:
-        """Whether it was set since the last wait, or is within that time."""
+        """Wait up to `timeout_s` and return whether the event was set since the last wait."""
         if not self._epoll.poll(timeout_s):
             return False
-        self._is_set = False  # before anybody looks at what it was for
+        self._is_set = False  # Reset before the caller looks for new work.
         return True
 
     def close(self) -> None:
-        """Idempotent."""
+        """Close the descriptors. Safe to call more than once."""
         with self._lock:
             if self._event_fd >= 0:
                 self._epoll.close()
@@ -130,7 +146,10 @@ class Wakeup:
                 self._event_fd = -1
 
     def leave_to_parent(self) -> None:
-        """In a fork, where nobody can let go of the lock: closes the copies of the descriptors."""
+        """Close the inherited descriptors in a forked child.
+
+        This does not take the lock, because the thread that holds it may not exist in the child.
+        """
         self._epoll.close()
         os.close(self._event_fd)
         self._event_fd = -1

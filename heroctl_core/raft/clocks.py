@@ -1,11 +1,12 @@
-"""What time it is, as one node knows it: the state's, and the real one by most members' clocks.
+"""Track state time and estimate real time from the members' clocks.
 
-Members tell each other what their clocks show, when they connect and every ten seconds. So a node
-whose clock is wrong neither moves the state's time when it leads, nor plans by the wrong day.
+State time is the timestamp of the replicated state machine; it advances with log entries and never
+decreases. Members exchange their wall clocks when they connect and every ten seconds, so a node
+with a wrong clock neither moves state time as leader nor schedules work for the wrong day.
 
-A leader's clock counts for the state within bounds that no jump can leave: they would move its time
-for good, for that never goes back. Tokens would expire and retries be refused until true time has
-caught up. Nor may it stand still until then: what is old could not be told from what is new.
+The leader's clock affects state time only within fixed bounds, because a forward jump would be
+permanent: tokens would expire and retries would be rejected until real time caught up. State time
+must not stand still while it is ahead either, or old and new events could not be told apart.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ _CLOCK_FRAME_PROTOCOL: Final = 4
 
 
 class Moment(NamedTuple):
-    """What the state's time was at some second of the steady clock."""
+    """The state time at one reading of the monotonic clock."""
 
     time_ms: int
     at_s: float
@@ -32,108 +33,128 @@ class Moment(NamedTuple):
 
 @dataclass(slots=True)
 class EntryTime:
-    """One leadership. Its first entry takes the clock as it is where the cluster starts: nobody
-    knows better.
+    """Assigns timestamps to the log entries of one leadership.
 
-    All others move with the steady clock, and `slack_ms` beyond. What was taken of the slack comes
-    back with time, so a machine that slept finds its way to the true time, at double speed. One
-    whose clock is behind the state lets time go on at half speed until the two are level.
+    When the cluster starts, the first entry uses the wall clock as is, because no better source
+    exists.
+
+    Later timestamps advance with the monotonic clock, plus at most `slack_ms`. Used slack is
+    replenished over time, so a host that was suspended catches up with real time at double speed.
+    If the wall clock is behind state time, time advances at half speed until they meet.
     """
 
-    at_s: float | None = None  # steady clock, up to where it has been counted
-    time_ms: int = 0  # of the last entry
+    at_s: float | None = None  # Monotonic time up to which elapsed time has been counted.
+    time_ms: int = 0  # Timestamp of the last entry.
     slack_ms: int = limits.LEADER_TIME_SLACK_MS
 
     @classmethod
     def after(cls, known: Moment | None) -> Self:
-        """That of a new leader, who knows this of the state's time. It begins without slack: else
-        a time for each election would be a way around it."""
+        """Create the clock of a new leader from the last known state time.
+
+        It starts without slack; otherwise repeated elections could bypass the bound.
+        """
         return cls() if known is None else cls(known.at_s, known.time_ms, 0)
 
-    def next_ms(self, clock_ms: int, steady_s: float, state_ms: int) -> int:
-        """The time of the next entry; never before `state_ms`."""
+    def next_ms(self, clock_ms: int, monotonic_s: float, state_ms: int) -> int:
+        """Return the timestamp for the next entry, which is never before `state_ms`."""
         if self.at_s is None:
-            self.at_s, self.time_ms = steady_s, max(clock_ms, state_ms)
+            self.at_s, self.time_ms = monotonic_s, max(clock_ms, state_ms)
         else:
-            elapsed_ms = 2 * int((steady_s - self.at_s) * 500)
-            self.at_s += elapsed_ms / 1000  # what is less than two milliseconds counts next time
+            elapsed_ms = 2 * int((monotonic_s - self.at_s) * 500)
+            self.at_s += elapsed_ms / 1000  # A remainder below two milliseconds carries over.
             self.slack_ms = min(limits.LEADER_TIME_SLACK_MS, self.slack_ms + elapsed_ms)
-            steady_ms = self.time_ms + elapsed_ms
+            monotonic_ms = self.time_ms + elapsed_ms
             slow_ms = self.time_ms + elapsed_ms // 2
-            self.time_ms = max(min(clock_ms, steady_ms + self.slack_ms), slow_ms, state_ms)
-            self.slack_ms -= min(self.slack_ms, max(0, self.time_ms - steady_ms))
+            self.time_ms = max(min(clock_ms, monotonic_ms + self.slack_ms), slow_ms, state_ms)
+            self.slack_ms -= min(self.slack_ms, max(0, self.time_ms - monotonic_ms))
         return self.time_ms
 
 
 class StateTime:
-    """What one node takes the state's time to be between entries: its own clock may be wrong. For
-    any thread."""
+    """Estimates state time between log entries without trusting the wall clock.
 
-    __slots__ = ("_seen", "followed")
+    This class is thread-safe.
+    """
+
+    __slots__ = ("_last_applied", "followed")
 
     def __init__(self) -> None:
-        self._seen = (0, Moment(0, 0.0))  # the newest entry that was applied: its term and time
-        self.followed: Moment | None = None  # the newest that came while this node followed or led
+        self._last_applied = (0, Moment(0, 0.0))  # Term and time of the last applied entry.
+        # The latest sample taken while this node was an up-to-date follower or the leader.
+        self.followed: Moment | None = None
 
-    def applied(self, term: int, time_ms: int, steady_s: float) -> None:
-        """An entry of `term` with that time was applied."""
-        self._seen = (term, Moment(time_ms, steady_s))
+    def applied(self, term: int, time_ms: int, monotonic_s: float) -> None:
+        """Record that an entry with this term and timestamp was applied."""
+        self._last_applied = (term, Moment(time_ms, monotonic_s))
 
     def follow(self, term: int) -> None:
-        """This node has what the leader of `term` committed just now: what it saw of that term came
-        when it was made, and not from a log that it read."""
-        if self._seen[0] == term:
-            self.followed = self._seen[1]
+        """Record that this node is up to date with the leader of `term`.
 
-    def now_ms(self, term: int, steady_s: float) -> int | None:
-        """The time now, None before an entry of the present term was applied, unless this node has
-        followed before. It is behind by as much as this node's log is."""
-        seen_term, seen = self._seen
+        The last entry of that term is then known to be recent, not replayed from an old log.
+        """
+        if self._last_applied[0] == term:
+            self.followed = self._last_applied[1]
+
+    def now_ms(self, term: int, monotonic_s: float) -> int | None:
+        """Return the estimated state time, which lags as much as this node's log does.
+
+        Returns None if no entry of the current term has been applied and this node has never been
+        up to date with a leader.
+        """
+        seen_term, seen = self._last_applied
         known = seen if seen_term == term else self.followed
-        return None if known is None else known.time_ms + int((steady_s - known.at_s) * 1000)
+        return None if known is None else known.time_ms + int((monotonic_s - known.at_s) * 1000)
 
 
 def agreed_ms(own_ms: int, others: Collection[int], members: int) -> int:
-    """The real time by the clocks that are known, of so many `members`: this node's own, unless it
-    is far from the middle one of a majority. Of two that differ it is the earlier: the state's time
-    can catch up, and never goes back."""
+    """Return the best estimate of real time from the known clocks of `members` nodes.
+
+    This is the local clock, unless it is far from the median of a majority. With an even number of
+    clocks the earlier median is used, because state time can catch up but never go back.
+    """
     times = sorted((own_ms, *others))
-    middle_ms = times[(len(times) - 1) // 2]
-    is_off = abs(own_ms - middle_ms) > limits.LEADER_TIME_SLACK_MS
-    return middle_ms if is_off and 2 * len(times) > members else own_ms
+    median_ms = times[(len(times) - 1) // 2]
+    is_off = abs(own_ms - median_ms) > limits.LEADER_TIME_SLACK_MS
+    return median_ms if is_off and 2 * len(times) > members else own_ms
 
 
 class Clocks:
-    """The clocks of the members. `state_ms` and `real_ms` are for any thread, the rest is not."""
+    """Tracks the wall clocks of the cluster's members.
+
+    Only `get_state_time_ms` and `get_real_time_ms` are thread-safe.
+    """
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
         self.state = StateTime()
-        self._others: Mapping[str, int] = {}  # how far each is ahead of our steady clock
-        self._protocols: dict[str, int] = {}  # of each member that was met
-        self._tell_s = 0.0
+        # Each member's wall clock minus the local monotonic clock.
+        self._offsets_ms: Mapping[str, int] = {}
+        self._protocols: dict[str, int] = {}  # Protocol version by member id.
+        self._next_report_s = 0.0
 
     def state_ms(self) -> int:
-        """See Replicator.time_ms."""
+        """Return the current state time, as described in `Replicator.time_ms`."""
         node, now = self._node, self._node.clock.monotonic_s()
-        if self._follows(now) and (known_ms := self.state.now_ms(node.core.term, now)) is not None:
+        if (
+            self._is_up_to_date(now)
+            and (known_ms := self.state.now_ms(node.core.term, now)) is not None
+        ):
             return known_ms
         return max(self.real_ms(), node.machine.time_ms)
 
     def real_ms(self) -> int:
-        """See Replicator.clock_ms."""
-        node, others = self._node, self._others
+        """Return the estimated real time, as described in `Replicator.clock_ms`."""
+        node, others = self._node, self._offsets_ms
         own_ms, voters = node.clock.time_ms(), node.configuration.voters
         if not others:
             return own_ms
-        steady_ms = int(node.clock.monotonic_s() * 1000)
-        heard = [steady_ms + others[m] for m in voters if m in others]
-        return agreed_ms(own_ms, heard, len(voters | {node.member_id}))
+        monotonic_ms = int(node.clock.monotonic_s() * 1000)
+        reported_ms = [monotonic_ms + others[m] for m in voters if m in others]
+        return agreed_ms(own_ms, reported_ms, len(voters | {node.member_id}))
 
     def ahead_s(self, member_id: str) -> float | None:
-        """How far the clock of a member was ahead of the real time when it was told last; None:
-        nobody knows."""
-        node, ahead_ms = self._node, self._others.get(member_id)
+        """Return how far a member's clock was ahead of real time, or None if unknown."""
+        node, ahead_ms = self._node, self._offsets_ms.get(member_id)
         if member_id == node.member_id:
             return (node.clock.time_ms() - self.real_ms()) / 1000
         if ahead_ms is None:
@@ -141,32 +162,32 @@ class Clocks:
         return (int(node.clock.monotonic_s() * 1000) + ahead_ms - self.real_ms()) / 1000
 
     def entry_time(self) -> EntryTime:
-        """That of a leadership which begins now."""
+        """Create the entry clock for a leadership that starts now."""
         return EntryTime.after(self.state.followed)
 
     def met(self, member_id: str, protocol: int) -> None:
-        """A member said which protocol it speaks."""
+        """Record the protocol version that a member speaks."""
         self._protocols[member_id] = protocol
 
     def told(self, member_id: str, time_ms: int) -> None:
-        """The clock of a member shows that."""
+        """Record the wall-clock time that a member reported."""
         ahead_ms = time_ms - int(self._node.clock.monotonic_s() * 1000)
-        self._others = {**self._others, member_id: ahead_ms}
+        self._offsets_ms = {**self._offsets_ms, member_id: ahead_ms}
 
     def tell(self, member_id: str) -> None:
-        """Lets a member know what this node's clock shows."""
+        """Send this node's wall-clock time to a member."""
         if self._protocols.get(member_id, _CLOCK_FRAME_PROTOCOL) >= _CLOCK_FRAME_PROTOCOL:
             self._node.send(member_id, ["clock", self._node.clock.time_ms()])
 
     def work(self, now: float) -> None:
-        """What is due by time."""
-        if self._follows(now):
+        """Refresh the state time sample and send the periodic clock reports."""
+        if self._is_up_to_date(now):
             self.state.follow(self._node.core.term)
-        if now >= self._tell_s:
-            self._tell_s = now + TELL_S
+        if now >= self._next_report_s:
+            self._next_report_s = now + TELL_S
             for member_id in sorted(self._node.connected):
                 self.tell(member_id)
 
-    def _follows(self, now: float) -> bool:
-        """Whether this node has what a leader committed just now."""
+    def _is_up_to_date(self, now: float) -> bool:
+        """Check whether this node has applied everything a leader recently committed."""
         return now - self._node.freshness.shown_s < self._node.timing.election_timeout_s

@@ -1,7 +1,8 @@
-"""Cutting the log: own dumps, and dumps that a leader sent in place of entries.
+"""Compact the log with Raft snapshots (dumps), taken locally or sent by the leader.
 
-Dumps are written and decoded beside the loop (raft/dumps/install.py, `Dumps`); here is what happens
-on the loop when one is done. The log names a dump only when it is durable and verified.
+Background threads write and decode snapshots (see `DumpStore` in raft/dumps/install.py). This
+module handles the results on the event loop. The log refers to a snapshot only after it is durable
+and verified.
 """
 
 from __future__ import annotations
@@ -19,42 +20,43 @@ if TYPE_CHECKING:
 
 DUMP_AFTER_BYTES: Final = 64 * limits.MIB
 DUMP_AFTER_ENTRIES: Final = 100_000
-DUMP_AFTER_APPLYING_S: Final = 1  # after a start all of it is done again, while callers wait
-_APPLYING_FOR_DUMPING: Final = 5  # seconds for each that a dump takes: a large state has fewer
-_RETRY_S: Final = 60.0  # one that failed has filled the disk, which the log needs too
+DUMP_AFTER_APPLYING_S: Final = 1  # A restart repeats this work while callers wait.
+# Seconds of applying per second of snapshotting, so that a large state is saved less often.
+_APPLY_TO_DUMP_RATIO: Final = 5
+_RETRY_S: Final = 60.0  # A failed snapshot has filled the disk, which the log needs too.
 
 
 class Compaction:
-    """The dumps of one node. Only the engine's thread."""
+    """Takes and installs the Raft snapshots of one node. Use only from the engine thread."""
 
     def __init__(self, node: RaftNode, dumps: Dumps, kept_entries: int) -> None:
         self._node = node
         self.dumps = dumps
         self._kept_entries = kept_entries
         self.bytes_since_dump = sum(len(entry[0]) for entry in node.log.entries)
-        self.applying_s = 0.0  # since the last dump
-        self._dump_began_s = self._dump_took_s = 0.0
+        self.applying_s = 0.0  # Time spent applying entries since the last snapshot.
+        self._dump_started_s = self._dump_duration_s = 0.0
         self.failed_installs = 0
-        self._failed_install = (0, "")  # what was applied then, and why
-        self._retry_s = 0.0
+        self._failed_install = (0, "")  # Applied index at the time, and the reason.
+        self._retry_at_s = 0.0
 
     @property
     def warnings(self) -> list[str]:
-        """Why the log grows, or why this node stays behind."""
-        found, (applied, reason) = [], self._failed_install
+        """Warnings about failures to write or install a Raft snapshot."""
+        warnings, (applied, reason) = [], self._failed_install
         if (problem := self.dumps.write_error) is not None:
-            found.append(f"the log cannot be compacted: {problem}")
+            warnings.append(f"the log cannot be compacted: {problem}")
         if reason and applied == self._node.core.applied_index:
-            found.append(f"the leader's snapshot cannot be loaded: {reason}")
-        return found
+            warnings.append(f"the leader's Raft snapshot cannot be loaded: {reason}")
+        return warnings
 
     def poll(self) -> None:
-        """Takes what was written or loaded since the last turn; begins a dump when one is due."""
+        """Process finished snapshot writes and loads, and start a snapshot if one is due."""
         node = self._node
         written = self.dumps.poll_written()
         if written is not None:
-            self._dump_took_s = node.clock.monotonic_s() - self._dump_began_s
-        # One that a snapshot from the leader has overtaken meanwhile is of no use (row 5).
+            self._dump_duration_s = node.clock.monotonic_s() - self._dump_started_s
+        # Ignore a local snapshot that a newer one from the leader has superseded (row 5).
         if written is not None and (not node.log.dump or written.index > node.log.dump.index):
             keep_from = max(node.log.entries[0][1], written.index - self._kept_entries)
             node.configurations.forget_below(written.index)
@@ -64,31 +66,33 @@ class Compaction:
             self.dumps.release(old)
         loaded = self.dumps.poll_loaded()
         if isinstance(loaded, Loaded):
-            self._install(loaded)
-        elif loaded is not None:  # never answered: the leader sends it again
+            self._install_dump(loaded)
+        elif loaded is not None:  # Send no response, so that the leader sends the snapshot again.
             self.failed_installs += 1
             self._failed_install = (node.core.applied_index, loaded.reason)
             node.receiver.finished()
-        is_due = self._is_due()
+        is_due = self._is_dump_due()
         if self.dumps.write_error is not None:
-            is_due = node.clock.monotonic_s() >= self._retry_s
+            is_due = node.clock.monotonic_s() >= self._retry_at_s
         if is_due and not self.dumps.busy:
             self.begin_dump()
 
-    def _is_due(self) -> bool:
-        """Whether the log since the last dump is long, or takes long to apply."""
+    def _is_dump_due(self) -> bool:
+        """Check whether the log since the last snapshot is large or slow to apply."""
         node = self._node
-        last_dump = node.log.dump.index if node.log.dump else node.log.entries[0][1]
-        longest_s = max(DUMP_AFTER_APPLYING_S, _APPLYING_FOR_DUMPING * self._dump_took_s)
+        last_dump_index = node.log.dump.index if node.log.dump else node.log.entries[0][1]
+        longest_s = max(DUMP_AFTER_APPLYING_S, _APPLY_TO_DUMP_RATIO * self._dump_duration_s)
         return (
             self.bytes_since_dump > DUMP_AFTER_BYTES
-            or node.core.applied_index - last_dump > DUMP_AFTER_ENTRIES
-            or (self.applying_s > longest_s and not self._has_followers_behind())
+            or node.core.applied_index - last_dump_index > DUMP_AFTER_ENTRIES
+            or (self.applying_s > longest_s and not self._has_lagging_followers())
         )
 
-    def _has_followers_behind(self) -> bool:
-        """Whether somebody who answers this leader still needs what a dump would cut off the log:
-        one that loads a snapshot would need the next one after it, and so on."""
+    def _has_lagging_followers(self) -> bool:
+        """Check whether a live follower still needs entries that compaction would drop.
+
+        Otherwise a follower that is loading a snapshot would need another one, and so on.
+        """
         node = self._node
         if not node.leading:
             return False
@@ -97,22 +101,22 @@ class Compaction:
         return any(node.core.match_index(member_id) < kept for member_id in followers)
 
     def begin_dump(self) -> None:
-        """Starts a dump of the machine as it is; the log is cut when it is durable."""
+        """Start a Raft snapshot of the current state; compact the log once it is durable."""
         node = self._node
         applied = node.core.applied_index
-        last_dump = node.log.dump.index if node.log.dump else node.log.entries[0][1]
-        if applied == last_dump or self.dumps.busy:
+        last_dump_index = node.log.dump.index if node.log.dump else node.log.entries[0][1]
+        if applied == last_dump_index or self.dumps.busy:
             return
         self.bytes_since_dump, self.applying_s = 0, 0.0
-        self._dump_began_s = node.clock.monotonic_s()
-        self._retry_s = self._dump_began_s + _RETRY_S
+        self._dump_started_s = node.clock.monotonic_s()
+        self._retry_at_s = self._dump_started_s + _RETRY_S
         term = node.log.entries[applied - node.log.entries[0][1]][2]
-        # The dump carries the configuration of its own index, not the newest one (row 2).
+        # A snapshot holds the configuration at its own index, not the latest one (row 2).
         configuration = node.configurations.at(applied)
         self.dumps.begin(applied, term, configuration, node.machine)
 
-    def _install(self, loaded: Loaded) -> None:
-        """Case 9 of the guard, for a dump that is verified and decoded."""
+    def _install_dump(self, loaded: Loaded) -> None:
+        """Install a verified Raft snapshot from the leader (guard case 9)."""
         node = self._node
         leader, ref = node.receiver.loading_for, loaded.ref
         node.receiver.finished()
@@ -121,10 +125,11 @@ class Compaction:
         first = entries[0][1]
         if ref.index > committed:
             if ref.index <= entries[-1][1] and entries[ref.index - first][2] == ref.term:
-                # Our log holds the same entry: what follows it may have been acknowledged, keep it.
-                told = guard.AppendEntries(node.core.term, None, 0, (), ref.index)
+                # The log has the snapshot's last entry. Keep the entries after it, because they may
+                # have been acknowledged.
+                commit_notice = guard.AppendEntries(node.core.term, None, 0, (), ref.index)
                 if leader is not None and leader == node.core.leader_id:
-                    node.core.receive_append(leader, told)
+                    node.core.receive_append(leader, commit_notice)
             else:
                 self._replace_log(loaded)
             committed = ref.index
@@ -141,5 +146,5 @@ class Compaction:
         node.members_changed()
         self.bytes_since_dump, self.applying_s = 0, 0.0
         self.dumps.forget_but(loaded.ref)
-        node.proposals.fail_sent("a snapshot replaced the log on this node")
+        node.proposals.fail_sent("a Raft snapshot from the leader replaced this node's log")
         node.reads.applied(loaded.ref.index)

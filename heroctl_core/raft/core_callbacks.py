@@ -1,7 +1,7 @@
-"""What pysyncobj's core calls back while it works for one node: its messages out, committed entries
-into the machine, waiting proposals into one entry.
+"""Callbacks from pysyncobj's Raft core to send messages, apply entries and propose.
 
-Called on the engine's thread, inside `RaftCore.tick` or `RaftCore.receive` (engine.CoreOwner).
+They run on the engine thread, inside `RaftCore.tick` or `RaftCore.receive`. The interface is
+`pysyncobj_adapter.CoreOwner`.
 """
 
 from __future__ import annotations
@@ -22,12 +22,13 @@ APPLY_SLICE_S: Final = 0.005
 
 
 class CoreCallbacks:
-    """The core's owner, on behalf of a node."""
+    """Implements `CoreOwner` for a `RaftNode`."""
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
 
     def core_sends(self, member_id: str, message: dict[str, Any]) -> None:
+        """Translate a pysyncobj message into a frame for `member_id`."""
         node, kind = self._node, message["type"]
         if kind == "request_vote":
             frame = ["rv", message["term"], message["last_log_term"], message["last_log_index"]]
@@ -38,14 +39,15 @@ class CoreCallbacks:
         elif kind == "next_node_idx":
             node.answer(member_id, message["next_node_idx"], success=message["success"])
         else:
-            raise NodeFault(f"the core sent {kind!r}, which this engine does not know")
+            raise NodeFault(f"pysyncobj sent a message of unknown type {kind!r}")
 
     def core_applies(self) -> bool:
+        """Apply committed entries to the state machine for at most one time slice."""
         node = self._node
         core, log, machine = node.core, node.log, node.machine
         first = log.entries[0][1]
-        began_s = now_s = node.clock.monotonic_s()
-        waiting = node.proposals.anything_waiting
+        started_s = now_s = node.clock.monotonic_s()
+        has_pending = node.proposals.anything_waiting
         index = core.applied_index
         while index < core.commit_index:
             index += 1
@@ -60,7 +62,7 @@ class CoreCallbacks:
                     message = f"the engine stopped: {failure}"
                     raise StateDefect(message, hint=failure.hint) from error
                 # Recovery drops a failed entry as a whole, so no part of it may be acknowledged.
-                if waiting:
+                if has_pending:
                     for command, outcome in zip(commands, outcomes, strict=True):
                         node.proposals.resolve(request_id_of(command), outcome)
                 term = log.entries[index - first][2]
@@ -69,25 +71,26 @@ class CoreCallbacks:
                 node.divergence.applied(index)
             core.applied_index = index
             now_s = node.clock.monotonic_s()
-            if now_s > began_s + APPLY_SLICE_S:
+            if now_s > started_s + APPLY_SLICE_S:
                 break
-        node.compaction.applying_s += now_s - began_s
+        node.compaction.applying_s += now_s - started_s
         node.reads.applied(core.applied_index)
         node.freshness.applied(core.applied_index, log.entries[core.applied_index - first][2])
         return False
 
     def core_composes(self) -> None:
-        """One entry from all proposals that wait (engine.md, step 4)."""
+        """Batch the pending proposals into one log entry (docs/engine.md, step 4)."""
         if self._node.leading:
             self._node.leadership.compose()
 
     def core_leads(self) -> None:
-        """Leadership begins: nobody has answered in this term."""
-        # One voter alone commits in the same tick: the no-op must be durable before (row 8).
+        """Sync the new leader's no-op entry and initialize the leader state."""
+        # A single voter commits in the same tick, so the no-op must be durable first (row 8).
         self._node.log.sync()
         self._node.started_leading()
 
     def log_changed(self, index: int, *, truncated: bool, data: bytes | None) -> None:
+        """Update the membership and the log size after an append or truncation."""
         node = self._node
         if truncated:
             if node.configurations.truncated(index):

@@ -1,8 +1,8 @@
-"""Whether this node's state is the one that the majority has: it stops itself when it is not.
+"""Detect state divergence and stop a node whose state differs from the majority's.
 
-Now and then the leader appends an entry that changes nothing. Who applies it notes the fingerprints
-of its state there and tells every member. A majority of the voters says which state is right, not
-the leader: it may be the one that differs, and followers that believed it would all stop.
+The leader periodically appends a check entry that changes nothing. Each node that applies it sends
+the fingerprints of its state to every member. A majority of voters decides which state is correct.
+The leader does not, because it may be the one that diverged, and then all followers would stop.
 """
 
 from __future__ import annotations
@@ -19,32 +19,32 @@ if TYPE_CHECKING:
     from .node import RaftNode
 
 EVERY_S: Final = 60.0
-# Not in any fingerprint, but the same on every node:
+# These values are not covered by a table fingerprint but must also match on every node.
 _REVISION: Final = "revision"
 _AUDIT: Final = "audit log"
 
-Prints = tuple[tuple[str, bytes], ...]  # (kind, fingerprint), sorted
+Prints = tuple[tuple[str, bytes], ...]  # Sorted (kind, fingerprint) pairs.
 
 
 class Divergence:
-    """The newest comparison of one node. Only the engine's thread."""
+    """Compares state fingerprints between members. Use only from the engine thread."""
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
         self.every_s = EVERY_S
         self._due_s = 0.0
-        self._index = 0  # of the newest check that was applied here
-        self._mine: Prints = ()
-        self._heard: dict[str, tuple[int, Prints]] = {}  # the newest of each member
-        self._untold: set[str] = set()
+        self._index = 0  # Index of the last check entry applied on this node.
+        self._own_fingerprints: Prints = ()
+        self._reports: dict[str, tuple[int, Prints]] = {}  # The latest report from each member.
+        self._not_yet_sent: set[str] = set()
         self.warning: str | None = None
 
     def begin(self) -> None:
-        """The node just became leader."""
+        """Schedule the first check after this node becomes leader."""
         self._due_s = self._node.clock.monotonic_s() + self.every_s
 
     def lead(self, now: float) -> None:
-        """Appends a check when one is due and something was applied since the last one."""
+        """Append a check entry if one is due and entries were applied since the last one."""
         node = self._node
         if now < self._due_s or len(node.configuration.voters) == 1:
             return
@@ -53,75 +53,86 @@ class Divergence:
             node.core.append(bytes([guard.CHECK]))
 
     def applied(self, index: int) -> None:
-        """A check was applied: the machine holds what all have at its index."""
+        """Record the state's fingerprints at the check entry with this index."""
         node = self._node
         machine = node.machine
         values = {_REVISION: machine.revision, **machine.fingerprints()}
-        prints = {kind: value.to_bytes(32) for kind, value in values.items()}
-        prints[_AUDIT] = sha256(machine.audit.head()).digest()
+        fingerprints = {kind: value.to_bytes(32) for kind, value in values.items()}
+        fingerprints[_AUDIT] = sha256(machine.audit.head()).digest()
         self._index = index
-        self._mine = tuple(sorted(prints.items()))
-        self._untold = set(node.configuration.members) - {node.member_id}
+        self._own_fingerprints = tuple(sorted(fingerprints.items()))
+        self._not_yet_sent = set(node.configuration.members) - {node.member_id}
 
     def work(self) -> None:
-        """Tells who is connected, once; stops this node when a majority has another state."""
+        """Send the fingerprints to each connected member once, then compare all reports."""
         node = self._node
-        for member_id in sorted(self._untold & node.connected):
-            prints = [list(each) for each in self._mine]
-            node.send(member_id, ["print", self._index, prints])
-        self._untold -= node.connected
-        self._compare()
+        for member_id in sorted(self._not_yet_sent & node.connected):
+            fingerprints = [list(pair) for pair in self._own_fingerprints]
+            node.send(member_id, ["print", self._index, fingerprints])
+        self._not_yet_sent -= node.connected
+        self._compare_fingerprints()
 
-    def told(self, sender: str, index: int, prints: Prints) -> None:
-        """What a member's state is at an index."""
+    def told(self, sender: str, index: int, fingerprints: Prints) -> None:
+        """Record the fingerprints that a member reported for a log index."""
         if sender in self._node.configuration.members:
-            self._heard[sender] = (index, prints)
+            self._reports[sender] = (index, fingerprints)
 
-    def _compare(self) -> None:
-        """NodeFault when a majority of the voters agrees on something else."""
+    def _compare_fingerprints(self) -> None:
+        """Raise NodeFault if a majority of voters agrees on a different state."""
         node = self._node
         voters = node.configuration.voters
-        said = {m: p for m, (at, p) in self._heard.items() if at == self._index and m in voters}
+        reports = {
+            m: p for m, (at, p) in self._reports.items() if at == self._index and m in voters
+        }
         if node.member_id in voters:
-            said[node.member_id] = self._mine
+            reports[node.member_id] = self._own_fingerprints
         self.warning = None
-        if not said or set(said.values()) == {self._mine}:
+        if not reports or set(reports.values()) == {self._own_fingerprints}:
             return
-        prints, votes = Counter(said.values()).most_common(1)[0]
-        names = {m: node.configuration.members[m].name for m in said}
+        fingerprints, votes = Counter(reports.values()).most_common(1)[0]
+        names = {m: node.configuration.members[m].name for m in reports}
         if votes < node.configuration.quorum:
             self.warning = (
-                f"the states of {_listed(names.values())} differ at log index {self._index}, and "
-                "no majority says which is right: save a snapshot of each before anything else"
+                f"the states of {_join_names(names.values())} differ at log index {self._index}, "
+                "and "
+                "no majority agrees on one state: save a snapshot of each node before doing "
+                "anything else"
             )
-        elif prints == self._mine:
-            others = _listed(names[m] for m, p in said.items() if p != prints)
-            self.warning = f"{others} had another state at log index {self._index}"
+        elif fingerprints == self._own_fingerprints:
+            others = _join_names(names[m] for m, p in reports.items() if p != fingerprints)
+            self.warning = f"{others} had a different state at log index {self._index}"
         else:
-            others = _listed(names[m] for m, p in said.items() if p == prints)
-            difference = _difference(self._mine, prints, others)
+            others = _join_names(names[m] for m, p in reports.items() if p == fingerprints)
+            difference = _describe_difference(self._own_fingerprints, fingerprints, others)
             raise NodeFault(
                 f"this node's state differs from the majority's at log index {self._index}: "
                 f"{difference}",
-                hint="start it again, for its log may be right; when it stops again, keep its data "
-                "folder for a report and start it with an empty one: it joins as a new member",
+                hint="restart the node, because its log may be intact; if it stops again, keep "
+                "its data directory for a bug report and start it with an empty one to join as a "
+                "new member",
             )
 
 
-def _listed(names: Iterable[str]) -> str:
+def _join_names(names: Iterable[str]) -> str:
     return " and ".join(sorted(names))
 
 
-def _difference(mine: Prints, theirs: Prints, who: str) -> str:
-    """What differs, with both values."""
-    here, there = dict(mine), dict(theirs)
-    found = []
-    for kind in sorted(here.keys() | there.keys()):
-        ours, other = here.get(kind, bytes(32)), there.get(kind, bytes(32))
-        if ours != other:
-            found.append(f"{kind} is {_shown(kind, ours)} here, {_shown(kind, other)} on {who}")
-    return "; ".join(found)
+def _describe_difference(local: Prints, remote: Prints, other_nodes: str) -> str:
+    """Describe each fingerprint that differs, with both values."""
+    local_values, remote_values = dict(local), dict(remote)
+    differences = []
+    for kind in sorted(local_values.keys() | remote_values.keys()):
+        local_value, remote_value = (
+            local_values.get(kind, bytes(32)),
+            remote_values.get(kind, bytes(32)),
+        )
+        if local_value != remote_value:
+            differences.append(
+                f"{kind} is {_format_fingerprint(kind, local_value)} here, "
+                f"{_format_fingerprint(kind, remote_value)} on {other_nodes}"
+            )
+    return "; ".join(differences)
 
 
-def _shown(kind: str, value: bytes) -> str:
+def _format_fingerprint(kind: str, value: bytes) -> str:
     return str(int.from_bytes(value)) if kind == _REVISION else value.hex()[:16]

@@ -1,9 +1,10 @@
-"""When to ask for votes, and the pre-vote that asks first (Raft thesis 9.6); and what else a node
-does while it does not lead, the counterpart of raft/leadership.py: it forwards and asks.
+"""Election timing, pre-vote (Raft thesis 9.6) and the follower's periodic work.
 
-A pre-vote changes nothing on either side. It keeps a node that was cut off from deposing a leader
-that everybody else hears, and it needs refusals that carry the term: otherwise a node whose term
-rose in a lost election would be stuck for ever.
+This is the counterpart of raft/leadership.py: a follower forwards proposals and read requests.
+
+A pre-vote changes no state on either side. It stops a partitioned node from deposing a leader that
+the other nodes still hear. Rejections must carry the term; otherwise a node whose term rose in a
+lost election would be stuck forever.
 """
 
 from __future__ import annotations
@@ -22,23 +23,24 @@ from .members.roster import alive
 if TYPE_CHECKING:
     from .node import RaftNode
 
-# An election takes one to three timeouts, on busy machines some more. Voters that found no leader
-# in so many find none: one of them may lack what it once confirmed, and give no vote.
+# An election takes one to three timeouts, or a few more on a busy host. Voters that find no leader
+# within this many will not find one: one of them may have lost acknowledged entries and be
+# withholding its vote.
 ELECTION_TIMEOUTS_MAX: Final = 10
-FIRST_QUORUM_S: Final = 30.0  # after a start: so long others may take to start, too
-_THEY_RUN: Final = (
-    "the other nodes take connections, so nothing is lost: heroctl status, here and there, says "
-    "who is not reached"
+FIRST_QUORUM_S: Final = 30.0  # Time allowed after startup for the other nodes to start.
+_NODES_RUNNING_HINT: Final = (
+    "the other nodes accept connections, so no data is lost: run heroctl "
+    "status on each node to see which are unreachable"
 )
 NO_LEADER_FOUND: Final = (
-    "a majority of voters answers, but elects no leader: heroctl status on each of them says why "
-    "one does not vote; start the missing nodes"
+    "a majority of voters is reachable but cannot elect a leader: run "
+    "heroctl status on each to see why it does not vote, and start the missing nodes"
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Seconds; every other time follows from the election timeout."""
+    """Raft timeouts in seconds, all derived from the election timeout."""
 
     election_timeout_s: float = 1.0
     missing_timeouts: int = 20
@@ -49,61 +51,63 @@ class Timing:
 
     @property
     def missing_s(self) -> float:
-        """After this silence a new node of its name may replace a member. A restart must fit in
-        with room to spare: who was replaced never comes back."""
+        """The silence after which a new node with the same name may replace a member.
+
+        It must comfortably exceed a restart, because a replaced member can never rejoin.
+        """
         return self.missing_timeouts * self.election_timeout_s
 
 
 @dataclass(slots=True)
 class Elections:
-    """The election deadline of one node and its running pre-vote. Seconds are monotonic."""
+    """The election timer and current pre-vote of one node. Times are monotonic."""
 
     clock: Clock
     rng: random.Random
     timeout_s: float
     deadline_s: float = math.inf
-    contact_s: float = -math.inf  # last valid message of a leader
-    leader_gone: bool = False  # it closed its connection
-    search_s: float = -math.inf  # since this node votes, or since it stopped leading
-    called_term: int | None = None  # the leader of this term told this node to take over
+    contact_s: float = -math.inf  # Time of the last valid message from a leader.
+    leader_gone: bool = False  # The leader closed its connection.
+    search_s: float = -math.inf  # When this node started voting or stopped leading.
+    called_term: int | None = None  # Term in which the leader sent this node TimeoutNow.
     _nonce: int = 0
-    _asked_term: int = 0
+    _pre_vote_term: int = 0
     _granted: set[str] = field(default_factory=set)
 
     def start(self, *, alone: bool) -> None:
-        """After the start-up questions: a lone voter campaigns at once."""
-        share = 0.0 if alone else self.rng.uniform(0.1, 1.0)
+        """Start the election timer. A sole voter campaigns immediately."""
+        factor = 0.0 if alone else self.rng.uniform(0.1, 1.0)
         self.search_s = self.clock.monotonic_s()
-        self.deadline_s = self.search_s + share * self.timeout_s
+        self.deadline_s = self.search_s + factor * self.timeout_s
 
     def heard_leader(self) -> None:
-        """A valid AppendEntries came."""
+        """Reset the election timer after a valid message from the leader."""
         self.contact_s = self.clock.monotonic_s()
         self.leader_gone = False
         self.postpone()
         self._granted.clear()
 
     def lost_leader(self) -> None:
-        """The leader's connection closed: no need to wait a whole timeout."""
+        """Shorten the election timeout because the leader's connection closed."""
         self.leader_gone = True
         soon = self.clock.monotonic_s() + self.rng.uniform(0.02, 0.3) * self.timeout_s
         self.deadline_s = min(self.deadline_s, soon)
 
     def stopped_leading(self) -> None:
-        """Others go first."""
+        """Reset the election timer after stepping down, so that others campaign first."""
         self.search_s = self.clock.monotonic_s()
         self.postpone()
 
     def hears_leader(self) -> bool:
-        """Whether a leader that is still there was heard within one election timeout."""
+        """Check whether a connected leader made contact within one election timeout."""
         return not self.leader_gone and self.silent_s() < self.timeout_s
 
     def silent_s(self) -> float:
-        """Seconds since the last message of a leader."""
+        """Return the seconds since the last message from a leader."""
         return self.clock.monotonic_s() - self.contact_s
 
     def may_find_leader(self) -> bool:
-        """False when elections have gone on for so long that they lead to nothing."""
+        """Return False once elections have failed for so long that they will not succeed."""
         since_s = max(self.contact_s, self.search_s)
         return self.clock.monotonic_s() - since_s < ELECTION_TIMEOUTS_MAX * self.timeout_s
 
@@ -111,16 +115,16 @@ class Elections:
         return self.clock.monotonic_s() >= self.deadline_s
 
     def ask(self, member_id: str, term: int) -> tuple[int, int]:
-        """Opens a pre-vote for the term after `term`: (proposed term, nonce)."""
+        """Start a pre-vote for the term after `term`. Return (proposed term, nonce)."""
         self.postpone()
         self._nonce += 1
-        self._asked_term = term + 1
+        self._pre_vote_term = term + 1
         self._granted = {member_id}
-        return self._asked_term, self._nonce
+        return self._pre_vote_term, self._nonce
 
     def won(self, configuration: Configuration, member_id: str, term: int, nonce: int) -> bool:
-        """Counts one grant; True when a majority of voters would vote for us in this term."""
-        if nonce != self._nonce or term + 1 != self._asked_term or not self._granted:
+        """Count a granted pre-vote and return whether a majority has now granted it."""
+        if nonce != self._nonce or term + 1 != self._pre_vote_term or not self._granted:
             return False
         self._granted.add(member_id)
         if not configuration.is_quorum(self._granted):
@@ -129,18 +133,24 @@ class Elections:
         return True
 
     def postpone(self) -> None:
-        """Others go first: a leader, or who got our vote."""
-        share = self.rng.uniform(1.0, 2.0)
-        self.deadline_s = self.clock.monotonic_s() + share * self.timeout_s
+        """Restart the randomized election timeout."""
+        factor = self.rng.uniform(1.0, 2.0)
+        self.deadline_s = self.clock.monotonic_s() + factor * self.timeout_s
 
 
-def up_to_date(theirs: tuple[int, int], ours: tuple[int, int]) -> bool:
-    """Whether a log that ends at (term, index) `theirs` may lead one at `ours` (paper 5.4.1)."""
-    return theirs >= ours
+def up_to_date(candidate_last: tuple[int, int], local_last: tuple[int, int]) -> bool:
+    """Check whether a candidate's log is at least as up to date as the local log.
+
+    Both arguments are the (term, index) of the last entry. See section 5.4.1 of the Raft paper.
+    """
+    return candidate_last >= local_last
 
 
 def run_elections(node: RaftNode) -> None:
-    """Asks for pre-votes when no leader was heard for too long; a lone voter campaigns at once."""
+    """Start a pre-vote if the election timeout has elapsed.
+
+    A sole voter and the target of a leadership transfer campaign without a pre-vote.
+    """
     if not node.takes_part or node.member_id not in node.configuration.voters:
         return
     if node.elections.called_term == node.core.term:
@@ -158,7 +168,10 @@ def run_elections(node: RaftNode) -> None:
 
 
 def follow(node: RaftNode, *, due: bool) -> None:
-    """One turn of a follower; `due` when a leader would send heartbeats."""
+    """Forward pending proposals and reads to the leader.
+
+    `due` is true once per heartbeat interval, when silent members are also pinged.
+    """
     leader = node.leader_id
     if leader is not None and leader in node.connected:
         max_bytes = limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES
@@ -167,12 +180,15 @@ def follow(node: RaftNode, *, due: bool) -> None:
         if (number := node.reads.ask()) is not None:
             node.send(leader, ["read", number])
     if due:
-        _ask_who_is_silent(node)
+        _ping_silent_members(node)
 
 
-def _ask_who_is_silent(node: RaftNode) -> None:
-    """A leader speaks to everybody, followers have nothing to tell each other: without this none
-    would know who is alive, and whether there still is a majority when the leader is gone."""
+def _ping_silent_members(node: RaftNode) -> None:
+    """Ping members that have not sent anything recently.
+
+    Followers do not otherwise talk to each other. Without pings they could not tell which members
+    are alive, or whether a quorum remains once the leader is gone.
+    """
     before_s = node.clock.monotonic_s() - 3 * node.timing.heartbeat_s
     for member_id in sorted(node.configuration.members.keys() & node.connected):
         if node.heard.get(member_id, -math.inf) < before_s:
@@ -180,20 +196,20 @@ def _ask_who_is_silent(node: RaftNode) -> None:
 
 
 def elects_nobody(node: RaftNode) -> bool:
-    """Whether a majority of voters answers, and has tried for too long to find a leader."""
+    """Check whether a reachable majority has failed to elect a leader for too long."""
     if node.leading or not node.may_vote or node.elections.may_find_leader():
         return False
     return node.configuration.is_quorum(alive(node))
 
 
 def refuse_without_quorum(node: RaftNode) -> None:
-    """Ends what certainly cannot come through at the moment (generations.md, "Quorum loss")."""
-    why, hint = "no majority of voters is reachable", None
+    """Fail pending requests that need a quorum (docs/generations.md, "Quorum loss")."""
+    reason, hint = "no majority of voters is reachable", None
     if elects_nobody(node):
-        why = "the voters that answer elect no leader"
+        reason = "the reachable voters cannot elect a leader"
     elif node.configuration.is_quorum(node.connected | {node.member_id}):
-        why, hint = "no majority of voters answers this node", _THEY_RUN
-    node.proposals.fail_sent(why)
-    node.proposals.fail_unsent(lambda: ReadOnly(f"the cluster is read-only: {why}", hint=hint))
-    node.reads.fail(lambda: ReadOnly(f"no linearizable read: {why}", hint=hint))
-    node.orders.fail(lambda: ReadOnly(f"no leader can be asked: {why}", hint=hint))
+        reason, hint = "no majority of voters responds to this node", _NODES_RUNNING_HINT
+    node.proposals.fail_sent(reason)
+    node.proposals.fail_unsent(lambda: ReadOnly(f"the cluster is read-only: {reason}", hint=hint))
+    node.reads.fail(lambda: ReadOnly(f"cannot serve a linearizable read: {reason}", hint=hint))
+    node.orders.fail(lambda: ReadOnly(f"cannot send the request to a leader: {reason}", hint=hint))

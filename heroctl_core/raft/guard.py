@@ -1,11 +1,12 @@
-"""What may be handed on to pysyncobj, and what is answered instead. Pure.
+"""Validate AppendEntries messages before pysyncobj sees them. This module is pure.
 
-pysyncobj 0.3.17 truncates a follower's log on every AppendEntries, commits tails that nobody
-verified and takes late answers for new ones (rows 0, 3, 7 and 13 of docs/pysyncobj.md). So no
-message reaches it before this table has judged it. `c` is the highest index known to be committed
-here, `F` and `L` are the first and the last log index; a message covers `p` (prev_index) to `n`.
+pysyncobj 0.3.17 truncates a follower's log on every AppendEntries, commits unverified entries and
+mistakes late responses for new ones (rows 0, 3, 7 and 13 of docs/pysyncobj.md). The guard therefore
+decides what is forwarded to pysyncobj and what is answered directly.
 
-The numbers of the cases are those of docs/engine.md, "The guard".
+Case numbers refer to docs/engine.md, "The guard". There, `c` is the highest index known to be
+committed locally, `F` and `L` are the first and last log index, and a message covers `p`
+(prev_index) to `n`.
 """
 
 from __future__ import annotations
@@ -16,18 +17,21 @@ from typing import Final, NamedTuple
 from .. import limits
 from .members import membership
 
-Entry = tuple[bytes, int, int]  # (data, index, term): pysyncobj's order
+Entry = tuple[bytes, int, int]  # (data, index, term), in pysyncobj's order.
 
 REGULAR: Final = 0
 NO_OP: Final = 1
 MEMBERSHIP: Final = 2
-CHECK: Final = 4  # compares states (raft/divergence.py); 3 is pysyncobj's code version
+CHECK: Final = 4  # A divergence check (raft/divergence.py). pysyncobj uses 3 for its code version.
 
 
-# Named tuples: they are built in every turn, and a frozen dataclass costs four times as much.
+# These are named tuples because they are built on every iteration, and a frozen dataclass costs
+# four times as much.
 class AppendEntries(NamedTuple):
-    """A leader's message (Raft paper, Figure 2). Without `prev_index` it only carries the term,
-    who leads, and a commit index."""
+    """An AppendEntries request from the leader (Raft paper, Figure 2).
+
+    Without `prev_index`, it conveys only the term, the leader and a commit index.
+    """
 
     term: int
     prev_index: int | None
@@ -37,16 +41,19 @@ class AppendEntries(NamedTuple):
 
     @property
     def last_index(self) -> int:
-        """n: the last index that the message covers."""
+        """The last log index that the message covers."""
         return (self.prev_index or 0) + len(self.entries)
 
 
 class Facts(NamedTuple):
-    """What this node knows while it judges. `term_at` answers for first..last only."""
+    """The local Raft state against which a message is checked.
+
+    `term_at` accepts only indexes from `first_index` to `last_index`.
+    """
 
     term: int
     leading: bool
-    leader: str | None  # of the present term
+    leader: str | None  # The leader of the current term.
     first_index: int
     last_index: int
     committed: int  # max(commit index, last applied)
@@ -54,19 +61,26 @@ class Facts(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """The follower's next_node_idx: what it holds, or from where the leader shall try."""
+    """A follower's AppendEntries response (pysyncobj's `next_node_idx`).
+
+    `next_index` is the index that the leader should send next.
+    """
 
     next_index: int
     success: bool
 
 
 class Verdict(NamedTuple):
-    """Exactly one of `stop`, `cut`, `stale` or (`hand_on` and maybe `answer`) counts.
+    """The guard's decision about one AppendEntries request.
 
-    stop: two leaders or diverging committed entries: the node must stop, for this reason.
-    cut: the peer sent rubbish: close its connection, count it.
-    stale: answer with our term, nothing else.
-    hand_on: what pysyncobj gets; without `answer` it answers itself.
+    Exactly one of `fatal_reason`, `disconnect_reason`, `stale` and `forward` is set.
+
+    Attributes:
+        forward: The message to pass to pysyncobj.
+        response: The response to send along with `forward`. If None, pysyncobj responds itself.
+        stale: The request is from an old term. Reply with the current term only.
+        disconnect_reason: The request is malformed. Close the connection and count it.
+        fatal_reason: There are two leaders, or committed entries differ. The node must stop.
     """
 
     hand_on: AppendEntries | None = None
@@ -77,15 +91,19 @@ class Verdict(NamedTuple):
 
 
 def malformed(message: AppendEntries) -> str | None:
-    """Why a message can come from no honest leader, or None (case 0)."""
+    """Return why no correct leader could have sent `message`, or None (case 0)."""
     previous = message.prev_term
     if not message.entries:
-        return "prev_term above the term" if previous > message.term else None
+        return (
+            "AppendEntries has a prev_term greater than its term"
+            if previous > message.term
+            else None
+        )
     if message.prev_index is None:
-        return "entries without prev_index"
+        return "AppendEntries has entries without prev_index"
     for position, (data, index, term) in enumerate(message.entries, message.prev_index + 1):
         if index != position:
-            return f"entry {index} where {position} belongs"
+            return f"received entry {index} where entry {position} was expected"
         if not previous <= term <= message.term:
             return f"entry {index} has term {term} outside {previous}..{message.term}"
         if not data or data[0] not in (REGULAR, NO_OP, MEMBERSHIP, CHECK):
@@ -94,80 +112,93 @@ def malformed(message: AppendEntries) -> str | None:
         if len(data) > limits.ENTRY_BYTES + limits.ENTRY_OVERHEAD_BYTES:
             return f"entry {index} has {len(data)} bytes, the limit is {limits.ENTRY_BYTES}"
         if data[0] == MEMBERSHIP and not membership.is_configuration(data[1:]):
-            return f"entry {index} is no configuration"
+            return f"entry {index} is not a valid configuration"
         previous = term
     return None
 
 
-def judge(sender: str, message: AppendEntries, facts: Facts) -> Verdict:
-    """The verdict over one AppendEntries of `sender` (cases 0 to 8)."""
-    if fault := malformed(message):
-        return Verdict(cut=fault)
-    if message.term < facts.term:
+def judge(sender: str, message: AppendEntries, local: Facts) -> Verdict:
+    """Decide how to handle an AppendEntries request from `sender` (cases 0 to 8)."""
+    if problem := malformed(message):
+        return Verdict(cut=problem)
+    if message.term < local.term:
         return Verdict(stale=True)  # 1
-    if message.term == facts.term and (
-        facts.leading or (facts.leader is not None and facts.leader != sender)
+    if message.term == local.term and (
+        local.leading or (local.leader is not None and local.leader != sender)
     ):
-        other = "this node" if facts.leading else facts.leader
+        other = "this node" if local.leading else local.leader
         return Verdict(stop=f"two leaders in term {message.term}: {sender} and {other}")  # 2
-    committed = facts.committed
+    committed = local.committed
     if message.prev_index is None:
-        return _told(message, committed, committed + 1, success=False)  # 8
+        return _make_direct_response(message, committed, committed + 1, success=False)  # 8
     if message.last_index <= committed:  # 3
-        return _difference(message, facts) or _told(message, committed, committed + 1, success=True)
+        return _find_committed_conflict(message, local) or _make_direct_response(
+            message, committed, committed + 1, success=True
+        )
     if message.prev_index < committed:  # 4
-        if wrong := _difference(message, facts):
-            return wrong
+        if conflict := _find_committed_conflict(message, local):
+            return conflict
         message = message._replace(
             prev_index=committed,
-            prev_term=facts.term_at(committed),
+            prev_term=local.term_at(committed),
             entries=message.entries[committed - message.prev_index :],
         )
-    return _judge_uncommitted(message, facts)
+    return _evaluate_uncommitted_entries(message, local)
 
 
-def _judge_uncommitted(message: AppendEntries, facts: Facts) -> Verdict:
-    """Cases 5 to 7: prev_index is at or above the commit index."""
-    committed, last, previous = facts.committed, facts.last_index, message.prev_index
+def _evaluate_uncommitted_entries(message: AppendEntries, local: Facts) -> Verdict:
+    """Handle a request whose `prev_index` is not below the commit index (cases 5 to 7)."""
+    committed, last, previous = local.committed, local.last_index, message.prev_index
     assert previous is not None
     if previous > last:
-        return _told(message, committed, last + 1, success=False)  # 5
-    if facts.term_at(previous) != message.prev_term:  # 6
+        return _make_direct_response(message, committed, last + 1, success=False)  # 5
+    if local.term_at(previous) != message.prev_term:  # 6
         if previous == committed:
             return Verdict(stop=f"committed entry {previous} differs from the leader's")
-        return _told(message, committed, _run_start(previous, facts), success=False)
+        return _make_direct_response(
+            message, committed, _find_first_index_of_term(previous, local), success=False
+        )
     verified = min(message.commit_index, message.last_index)
-    for at, (_, index, term) in enumerate(message.entries):
-        if index > last or facts.term_at(index) != term:  # 7b, 7c
-            prev_term = facts.term_at(index - 1)
+    for offset, (_, index, term) in enumerate(message.entries):
+        if index > last or local.term_at(index) != term:  # 7b, 7c
+            prev_term = local.term_at(index - 1)
             return Verdict(
-                AppendEntries(message.term, index - 1, prev_term, message.entries[at:], verified)
+                AppendEntries(
+                    message.term, index - 1, prev_term, message.entries[offset:], verified
+                )
             )
-    return _told(message, verified, message.last_index + 1, success=True)  # 7a
+    return _make_direct_response(message, verified, message.last_index + 1, success=True)  # 7a
 
 
-def _told(message: AppendEntries, commit_index: int, next_index: int, *, success: bool) -> Verdict:
-    """H(commit_index): pysyncobj learns term, leader and a verified commit index, no more."""
+def _make_direct_response(
+    message: AppendEntries, commit_index: int, next_index: int, *, success: bool
+) -> Verdict:
+    """Respond directly, and pass only the term and a verified commit index to pysyncobj.
+
+    docs/engine.md writes this as H(commit_index).
+    """
     return Verdict(
         AppendEntries(message.term, None, 0, (), commit_index), Answer(next_index, success)
     )
 
 
-def _difference(message: AppendEntries, facts: Facts) -> Verdict | None:
-    """A stop when the message contradicts an entry that is committed here."""
+def _find_committed_conflict(message: AppendEntries, local: Facts) -> Verdict | None:
+    """Return a fatal verdict if `message` contradicts a locally committed entry."""
     assert message.prev_index is not None
     claims = [(message.prev_index, message.prev_term)]
     claims += [(index, term) for _, index, term in message.entries]
     for index, term in claims:
-        if facts.first_index <= index <= facts.committed and facts.term_at(index) != term:
+        if local.first_index <= index <= local.committed and local.term_at(index) != term:
             return Verdict(stop=f"committed entry {index} differs from the leader's")
     return None
 
 
-def _run_start(index: int, facts: Facts) -> int:
-    """The first index of the run of equal terms that ends at `index`, above the committed part:
-    the leader then skips a whole term at once (Raft paper, 5.3)."""
-    term = facts.term_at(index)
-    while index > max(facts.committed + 1, facts.first_index) and facts.term_at(index - 1) == term:
+def _find_first_index_of_term(index: int, local: Facts) -> int:
+    """Return the first uncommitted index with the same term as the entry at `index`.
+
+    This lets the leader skip a whole conflicting term at once (Raft paper, section 5.3).
+    """
+    term = local.term_at(index)
+    while index > max(local.committed + 1, local.first_index) and local.term_at(index - 1) == term:
         index -= 1
-    return max(facts.committed + 1, index)
+    return max(local.committed + 1, index)

@@ -1,7 +1,8 @@
-"""Frames of accepted peers: each is checked, judged and handed on. One function for each type.
+"""Validate frames from authenticated peers and dispatch them to a handler for each type.
 
-Nothing here may trust a value: a peer that sends rubbish is cut off and counted, nobody else
-notices. What promises is not sent from here but kept until the log is synced (raft/node.py).
+No value is trusted. A peer that sends a malformed frame is disconnected and counted, without
+affecting other peers. Votes and acknowledgements are not sent from here; they are deferred until
+the log is synced (raft/node.py).
 """
 
 from __future__ import annotations
@@ -25,46 +26,49 @@ if TYPE_CHECKING:
 
 
 def receive(node: RaftNode, sender: str, frame: list[Any]) -> str | None:
-    """Takes one frame; a reason to cut the peer off, or None."""
-    known = _FRAMES.get(frame[0]) if frame and isinstance(frame[0], str) else None
-    if known is None:
+    """Validate and handle one frame. Return a reason to disconnect the peer, or None."""
+    frame_type = _FRAMES.get(frame[0]) if frame and isinstance(frame[0], str) else None
+    if frame_type is None:
         return f"unknown frame {frame[:1]!r}"
-    receiver, shape = known
+    handler, schema = frame_type
     values = frame[1:]
-    if len(values) != len(shape):
+    if len(values) != len(schema):
         return f"malformed {frame[0]} frame"
-    for value, wanted in zip(values, shape, strict=True):
-        if type(value) is int is wanted and 0 <= value < 2**63:
-            continue  # nearly all: a call for each would be most of the work
-        if not _fits(value, wanted):
+    for value, expected in zip(values, schema, strict=True):
+        if type(value) is int is expected and 0 <= value < 2**63:
+            # Fast path: most values are integers, and a call for each would dominate the cost.
+            continue
+        if not _matches_schema(value, expected):
             return f"malformed {frame[0]} frame"
-    if frame[0] in _WITH_TERM and values[0] > node.core.term + _ELECTIONS:
-        return f"term {values[0]}: so many elections there never were"
-    return receiver(node, sender, *values)
+    if frame[0] in _FRAMES_WITH_TERM and values[0] > node.core.term + _TERM_JUMP_MAX:
+        return f"term {values[0]} is implausibly far ahead of the local term"
+    return handler(node, sender, *values)
 
 
-def _fits(value: object, shape: object) -> bool:
-    """Whether a value has the type of a shape; a list shape means a list of such items."""
-    if shape is int:  # first: most are
+def _matches_schema(value: object, schema: object) -> bool:
+    """Check whether `value` matches `schema`; `[item]` means a list of such items."""
+    if schema is int:  # The most common case comes first.
         return type(value) is int and 0 <= value < 2**63
-    if isinstance(shape, list):
-        return isinstance(value, list) and all(_fits(item, shape[0]) for item in value)
-    if isinstance(shape, tuple):
+    if isinstance(schema, list):
+        return isinstance(value, list) and all(_matches_schema(item, schema[0]) for item in value)
+    if isinstance(schema, tuple):
         return (
-            isinstance(value, list) and len(value) == len(shape) and all(map(_fits, value, shape))
+            isinstance(value, list)
+            and len(value) == len(schema)
+            and all(map(_matches_schema, value, schema))
         )
-    if shape is _INT_OR_NONE:
-        return value is None or _fits(value, int)
-    return type(value) is shape
+    if schema is _INT_OR_NONE:
+        return value is None or _matches_schema(value, int)
+    return type(value) is schema
 
 
-def _append(
+def _handle_append_entries(
     node: RaftNode, sender: str, term: int, seq: int, prev_index: int | None, prev_term: int,
     entries: list[list[Any]], commit_index: int,
 ) -> str | None:  # fmt: skip
     batch = tuple(map(tuple, entries))
     message = guard.AppendEntries(term, prev_index, prev_term, batch, commit_index)
-    verdict = guard.judge(sender, message, _facts(node))
+    verdict = guard.judge(sender, message, _get_local_raft_state(node))
     if verdict.cut:
         return verdict.cut
     if verdict.stop:
@@ -80,17 +84,22 @@ def _append(
     node.freshness.told(term, commit_index, node.elections.contact_s)
     if verdict.answer:
         node.answer(sender, verdict.answer.next_index, success=verdict.answer.success)
-    node.answering_seq = 0  # what else is answered to this leader confirms none of its messages
+    node.answering_seq = 0  # Later responses to this leader must not confirm any of its messages.
     if was_leading:
         node.stopped_leading()
     if node.lost_below:
-        _found_again(node, message, verdict)
+        _check_lost_entries_recovered(node, message, verdict)
     return None
 
 
-def _found_again(node: RaftNode, message: guard.AppendEntries, verdict: guard.Verdict) -> None:
-    """Ends a suspicion of `_held`: when this log has all that a leader committed in its own term,
-    it has all that any leader before had committed, whatever index somebody named."""
+def _check_lost_entries_recovered(
+    node: RaftNode, message: guard.AppendEntries, verdict: guard.Verdict
+) -> None:
+    """Let this node vote again once it has recovered entries that it may have lost.
+
+    If the log has an entry that the leader committed in its own term, it also has everything that
+    earlier leaders committed, whichever index a `held` frame named.
+    """
     assert verdict.hand_on is not None
     if verdict.hand_on.prev_index is None and not (verdict.answer and verdict.answer.success):
         return
@@ -100,7 +109,7 @@ def _found_again(node: RaftNode, message: guard.AppendEntries, verdict: guard.Ve
         node.lost_below = 0
 
 
-def _facts(node: RaftNode) -> guard.Facts:
+def _get_local_raft_state(node: RaftNode) -> guard.Facts:
     entries, core = node.log.entries, node.core
     first = entries[0][1]
     return guard.Facts(
@@ -114,16 +123,16 @@ def _facts(node: RaftNode) -> guard.Facts:
     )
 
 
-def _next(
+def _handle_append_response(
     node: RaftNode, sender: str, term: int, seq: int, next_index: int, success: bool
 ) -> str | None:
-    if _step_down_if_newer(node, sender, term) or term < node.core.term or not node.leading:
+    if _step_down_if_higher_term(node, sender, term) or term < node.core.term or not node.leading:
         return None
     now = node.clock.monotonic_s()
     return node.replication.answered(sender, next_index, seq, now, success=success)
 
 
-def _request_vote(
+def _handle_request_vote(
     node: RaftNode, sender: str, term: int, last_term: int, last_index: int
 ) -> str | None:
     if term < node.core.term:
@@ -138,20 +147,20 @@ def _request_vote(
     return None
 
 
-def _vote(node: RaftNode, sender: str, term: int) -> str | None:
-    if _step_down_if_newer(node, sender, term) or term < node.core.term:
+def _handle_vote(node: RaftNode, sender: str, term: int) -> str | None:
+    if _step_down_if_higher_term(node, sender, term) or term < node.core.term:
         return None
     if node.core.state != CANDIDATE or sender not in node.configuration.voters:
         return None
     if node.votes[0] != term:
         node.votes = (term, set())
-    if sender not in node.votes[1]:  # votes are counted by voter, not by message (row 7)
+    if sender not in node.votes[1]:  # Count votes per voter, not per message (row 7).
         node.votes[1].add(sender)
         node.core.receive(sender, {"type": "response_vote", "term": term})
     return None
 
 
-def _pre_vote(
+def _handle_pre_vote(
     node: RaftNode, sender: str, proposed: int, last_term: int, last_index: int, nonce: int
 ) -> None:
     last = node.log.entries[-1]
@@ -165,8 +174,10 @@ def _pre_vote(
     node.send(sender, ["pva", node.core.term, nonce, granted])
 
 
-def _pre_vote_answer(node: RaftNode, sender: str, term: int, nonce: int, granted: bool) -> None:
-    if _step_down_if_newer(node, sender, term) or not granted or not node.takes_part:
+def _handle_pre_vote_response(
+    node: RaftNode, sender: str, term: int, nonce: int, granted: bool
+) -> None:
+    if _step_down_if_higher_term(node, sender, term) or not granted or not node.takes_part:
         return
     if sender in node.configuration.voters and node.elections.won(
         node.configuration, sender, node.core.term, nonce
@@ -174,11 +185,11 @@ def _pre_vote_answer(node: RaftNode, sender: str, term: int, nonce: int, granted
         node.core.campaign()
 
 
-def _stale(node: RaftNode, sender: str, term: int) -> None:
-    _step_down_if_newer(node, sender, term)
+def _handle_stale_term(node: RaftNode, sender: str, term: int) -> None:
+    _step_down_if_higher_term(node, sender, term)
 
 
-def _step_down_if_newer(node: RaftNode, sender: str, term: int) -> bool:
+def _step_down_if_higher_term(node: RaftNode, sender: str, term: int) -> bool:
     if term <= node.core.term:
         return False
     was_leading = node.leading
@@ -188,27 +199,31 @@ def _step_down_if_newer(node: RaftNode, sender: str, term: int) -> bool:
     return True
 
 
-def _proposals(node: RaftNode, sender: str, commands: list[bytes]) -> str | None:
+def _handle_forwarded_proposals(node: RaftNode, sender: str, commands: list[bytes]) -> str | None:
     if any(len(command) > limits.ENTRY_BYTES for command in commands):
-        return "a command above the limit"
+        return "a forwarded command exceeds the size limit"
     try:
         envelopes = [open_envelope(command) for command in commands]
-    except ValueError as error:  # What no node can apply must never enter the log.
+    except ValueError as error:  # A command that no node can apply must never enter the log.
         return str(error)
     if node.leading:
         pairs = zip(commands, envelopes, strict=True)
-        known = [command for command, parts in pairs if not _refuses(node, sender, command, parts)]
-        if node.proposals.accept_forwarded(known) == len(known):
+        accepted = [
+            command
+            for command, parts in pairs
+            if not _reject_if_invalid(node, sender, command, parts)
+        ]
+        if node.proposals.accept_forwarded(accepted) == len(accepted):
             return None
     node.send(sender, ["refused"])
     return None
 
 
-def _refuses(node: RaftNode, sender: str, command: bytes, envelope: list[Any]) -> bool:
+def _reject_if_invalid(node: RaftNode, sender: str, command: bytes, envelope: list[Any]) -> bool:
     """Return whether a forwarded command must stay out of the log, and tell the sender why.
 
-    The sender may run a release that does not validate commands, or may not have met a voter that
-    does not know this one.
+    The sender may run a release that does not validate commands, or may be unaware of a voter that
+    does not support this command.
     """
     kind, _, _, _, actor, source, body = envelope
     refusal: HeroctlError | None
@@ -220,124 +235,133 @@ def _refuses(node: RaftNode, sender: str, command: bytes, envelope: list[Any]) -
     else:
         refusal = node.refuses(command)
     if refusal is not None:
-        told = encode_refusal(request_id_of(command), refusal)
-        node.send(sender, ["told", WRITE, told])
+        response = encode_refusal(request_id_of(command), refusal)
+        node.send(sender, ["told", WRITE, response])
     return refusal is not None
 
 
-def _refused(node: RaftNode, sender: str) -> None:
-    """It does not lead any more, or has no room: the next one, or it again after a while."""
+def _handle_proposals_rejected(node: RaftNode, sender: str) -> None:
+    """Resend proposals after a delay: the receiver was overloaded or not the leader."""
     node.proposals.resend(after_s=node.timing.heartbeat_s)
 
 
-def _read(node: RaftNode, sender: str, number: int) -> None:
+def _handle_read_index_request(node: RaftNode, sender: str, number: int) -> None:
     if node.leading:
         node.reads.asked_by(sender, number)
 
 
-def _read_index(node: RaftNode, sender: str, number: int, index: int) -> None:
+def _handle_read_index_response(node: RaftNode, sender: str, number: int, index: int) -> None:
     if sender == node.core.leader_id:
         node.reads.told(number, index)
         node.reads.applied(node.core.applied_index)
 
 
-def _install(
+def _handle_snapshot_chunk(
     node: RaftNode, sender: str, term: int, identity: list[Any], offset: int, data: bytes
 ) -> str | None:
     if term < node.core.term:
         node.send(sender, ["stale", node.core.term])
         return None
     if sender != node.core.leader_id or term != node.core.term:
-        return None  # the heartbeats beside it settle who leads
+        return None  # The accompanying heartbeats establish who the leader is.
     node.elections.heard_leader()
     committed = max(node.core.commit_index, node.core.applied_index)
     if identity[0] <= committed:
         node.answer(sender, committed + 1, success=True)
         return None
     try:
-        held = node.receiver.receive(sender, identity, offset, data)
+        received_bytes = node.receiver.receive(sender, identity, offset, data)
     except ValueError as error:
         return str(error)
-    node.send(sender, ["insta", identity[2], held])
+    node.send(sender, ["insta", identity[2], received_bytes])
     return None
 
 
-def _install_ack(node: RaftNode, sender: str, sha256: str, offset: int) -> None:
+def _handle_snapshot_ack(node: RaftNode, sender: str, sha256: str, offset: int) -> None:
     if node.leading:
         node.sender.acknowledged(sender, sha256, offset)
 
 
-def _ask(node: RaftNode, sender: str, number: int, order: str, member: str) -> str | None:
-    if order not in tuple(Order):
-        return f"an order {order[:20]!r}"
+def _handle_admin_request(
+    node: RaftNode, sender: str, number: int, operation: str, member: str
+) -> str | None:
+    if operation not in tuple(Order):
+        return f"unknown admin operation {operation[:20]!r}"
     if node.leading:
-        answer = partial(_tell, node, sender, number)
-        node.changes.begin(Order(order), member, answer)
+        respond = partial(_send_admin_response, node, sender, number)
+        node.changes.begin(Order(operation), member, respond)
     return None
 
 
-def _renew(
+def _handle_lease_renewal(
     node: RaftNode, sender: str, number: int, leases: list[bytes], waiting: list[list[Any]]
 ) -> None:
     if node.leading:
 
-        def answer(renewal: Renewal) -> None:
+        def respond(renewal: Renewal) -> None:
             for part in split_renewal(renewal):
-                _tell(node, sender, number, encode(part))
+                _send_admin_response(node, sender, number, encode(part))
 
-        node.locks.renew(leases, [Waiter(*each) for each in waiting], answer)
-
-
-def _tell(node: RaftNode, sender: str, number: int, told: bytes) -> None:
-    node.send(sender, ["told", number, told])
+        node.locks.renew(leases, [Waiter(*fields) for fields in waiting], respond)
 
 
-def _told(node: RaftNode, sender: str, number: int, told: bytes) -> str | None:
+def _send_admin_response(node: RaftNode, sender: str, number: int, response: bytes) -> None:
+    node.send(sender, ["told", number, response])
+
+
+def _handle_admin_response(node: RaftNode, sender: str, number: int, response: bytes) -> str | None:
     if number != WRITE:
-        return node.orders.told(sender, number, told)
+        return node.orders.told(sender, number, response)
     try:
-        request_id, error = decode_refusal(told)
-    except ValueError as fault:
-        return str(fault)
+        request_id, error = decode_refusal(response)
+    except ValueError as decode_error:
+        return str(decode_error)
     if sender == node.core.leader_id:
         node.proposals.refused(request_id, error)
     return None
 
 
-def _timeout_now(node: RaftNode, sender: str, term: int) -> None:
-    """The leader hands over to us: an election in this turn, nobody is asked before (thesis,
-    3.10). A message of the old leader right behind this one must not end it."""
+def _handle_timeout_now(node: RaftNode, sender: str, term: int) -> None:
+    """Campaign in this iteration, without a pre-vote (TimeoutNow, Raft thesis 3.10).
+
+    A message from the old leader that arrives right after this one must not cancel the election.
+    """
     if sender == node.core.leader_id:
         node.elections.called_term = term
 
 
-def _held(node: RaftNode, sender: str, term: int, index: int) -> None:
-    """A former leader saw us acknowledge `index`, and it is committed: do we still have it?"""
+def _handle_acknowledged_index(node: RaftNode, sender: str, term: int, index: int) -> None:
+    """Stop voting if the log lacks a committed `index` that this node once acknowledged.
+
+    The sender is a current or former leader that saw the acknowledgement.
+    """
     if sender in node.configuration.members and index > node.log.entries[-1][1]:
-        _step_down_if_newer(node, sender, term)
+        _step_down_if_higher_term(node, sender, term)
         node.lost_below = max(node.lost_below, index)
 
 
-def _print(node: RaftNode, sender: str, index: int, prints: list[list[Any]]) -> None:
-    node.divergence.told(sender, index, tuple((kind, value) for kind, value in prints))
+def _handle_fingerprints(
+    node: RaftNode, sender: str, index: int, fingerprints: list[list[Any]]
+) -> None:
+    node.divergence.told(sender, index, tuple((kind, value) for kind, value in fingerprints))
 
 
-def _ping(node: RaftNode, sender: str) -> None:
+def _handle_ping(node: RaftNode, sender: str) -> None:
     node.send(sender, ["pong"])
 
 
-def _clock(node: RaftNode, sender: str, time_ms: int) -> None:
+def _handle_clock_report(node: RaftNode, sender: str, time_ms: int) -> None:
     node.clocks.told(sender, time_ms)
 
 
-def _pong(node: RaftNode, sender: str) -> None:
-    """Hearing it was all."""
+def _handle_pong(node: RaftNode, sender: str) -> None:
+    """Do nothing; receiving the frame has already updated the last contact time."""
 
 
-# How far ahead of ours a term may be. The greatest number that a frame can have would end all
-# elections for good: no node could name the next term, and each keeps the one it has.
-_ELECTIONS: Final = 2**32
-_WITH_TERM: Final = frozenset(
+# The maximum amount by which a received term may exceed the local one. The largest encodable term
+# would stop elections permanently: no node could encode the next term, and terms never decrease.
+_TERM_JUMP_MAX: Final = 2**32
+_FRAMES_WITH_TERM: Final = frozenset(
     {"ae", "held", "inst", "next", "pva", "rv", "stale", "timeout", "vote"}
 )
 
@@ -347,29 +371,33 @@ _DUMP: Final = (int, int, str, str, int)  # index, term, sha256, name, size
 
 _FRAMES: Final[dict[str, tuple[Callable[..., str | None], tuple[object, ...]]]] = {
     # term, sequence number, prev_index, prev_term, entries, commit_index
-    "ae": (_append, (int, int, _INT_OR_NONE, int, [_ENTRY], int)),
-    "next": (_next, (int, int, int, bool)),  # term, answered number, next_index, success
-    "rv": (_request_vote, (int, int, int)),  # term, last term, last index
-    "vote": (_vote, (int,)),
-    "pv": (_pre_vote, (int, int, int, int)),  # proposed term, last term, last index, nonce
-    "pva": (_pre_vote_answer, (int, int, bool)),  # term, nonce, granted
-    "stale": (_stale, (int,)),
-    "prop": (_proposals, ([bytes],)),
-    "refused": (_refused, ()),
-    "read": (_read, (int,)),
-    "readok": (_read_index, (int, int)),  # read number, index
-    "inst": (_install, (int, _DUMP, int, bytes)),  # term, dump, offset, chunk
-    "insta": (_install_ack, (str, int)),  # sha256, bytes held
-    "ask": (_ask, (int, str, str)),  # number, order, member
-    # number, leases, (waiter, lock, holder, milliseconds that he has waited)
-    "renew": (_renew, (int, [bytes], [(bytes, str, str, int)])),
-    "told": (_told, (int, bytes)),  # number, what leader_orders encodes
-    "timeout": (_timeout_now, (int,)),  # term
-    "held": (_held, (int, int)),  # term, index
-    "print": (_print, (int, [(str, bytes)])),  # index, (kind, fingerprint) of each
-    "clock": (_clock, (int,)),  # milliseconds since 1970
-    "ping": (_ping, ()),
-    "pong": (_pong, ()),
+    "ae": (_handle_append_entries, (int, int, _INT_OR_NONE, int, [_ENTRY], int)),
+    "next": (
+        _handle_append_response,
+        (int, int, int, bool),
+    ),  # term, answered number, next_index, success
+    "rv": (_handle_request_vote, (int, int, int)),  # term, last term, last index
+    "vote": (_handle_vote, (int,)),
+    "pv": (_handle_pre_vote, (int, int, int, int)),  # proposed term, last term, last index, nonce
+    "pva": (_handle_pre_vote_response, (int, int, bool)),  # term, nonce, granted
+    "stale": (_handle_stale_term, (int,)),
+    "prop": (_handle_forwarded_proposals, ([bytes],)),
+    "refused": (_handle_proposals_rejected, ()),
+    "read": (_handle_read_index_request, (int,)),
+    "readok": (_handle_read_index_response, (int, int)),  # read number, index
+    "inst": (_handle_snapshot_chunk, (int, _DUMP, int, bytes)),  # term, dump, offset, chunk
+    "insta": (_handle_snapshot_ack, (str, int)),  # sha256, bytes held
+    "ask": (_handle_admin_request, (int, str, str)),  # number, operation, member
+    # number, leases, (waiter, lock, holder, milliseconds waited)
+    "renew": (_handle_lease_renewal, (int, [bytes], [(bytes, str, str, int)])),
+    "told": (_handle_admin_response, (int, bytes)),  # number, response encoded by admin_requests
+    "timeout": (_handle_timeout_now, (int,)),  # term
+    "held": (_handle_acknowledged_index, (int, int)),  # term, index
+    "print": (_handle_fingerprints, (int, [(str, bytes)])),  # index, (kind, fingerprint) pairs
+    "clock": (_handle_clock_report, (int,)),  # milliseconds since 1970
+    "ping": (_handle_ping, ()),
+    "pong": (_handle_pong, ()),
 }
 
-SHAPES: Final = {kind: shape for kind, (_, shape) in _FRAMES.items()}  # of the values of each frame
+# The schema of each frame type's values.
+SHAPES: Final = {kind: shape for kind, (_, shape) in _FRAMES.items()}

@@ -1,7 +1,7 @@
-"""What the services may ask of the replicated log: the port, and the values that cross it.
+"""The `Replicator` interface through which services use Raft, and its value types.
 
-Two adapters: the real engine (raft/runtime.py) and the in-memory one (tests/harness/replicator.py).
-Both pass tests/contract/test_contract_replicator.py.
+There are two implementations: the real engine (raft/runtime.py) and an in-memory one
+(tests/harness/replicator.py). Both pass tests/contract/test_contract_replicator.py.
 """
 
 from __future__ import annotations
@@ -21,17 +21,28 @@ T = TypeVar("T")
 
 
 class Mode(StrEnum):
-    """What this node can do, seen from itself."""
+    """The availability of the cluster, as seen by this node.
 
-    STARTING = "STARTING"  # asks its peers before it takes part
+    Attributes:
+        STARTING: The node is contacting its peers or catching up with the log.
+        NORMAL: All voters are reachable.
+        DEGRADED: There is a quorum, but at least one voter is unreachable.
+        READ_ONLY: The node cannot accept writes, for example because no majority of voters is
+            reachable or the voters cannot elect a leader.
+    """
+
+    STARTING = "STARTING"
     NORMAL = "NORMAL"
-    DEGRADED = "DEGRADED"  # quorum, but a voter is missing
-    READ_ONLY = "READ_ONLY"  # no majority of voters answers, or they elect no leader
+    DEGRADED = "DEGRADED"
+    READ_ONLY = "READ_ONLY"
 
 
 @dataclass(frozen=True, slots=True)
 class Generation:
-    """One link of a lineage: number from 1, and the random id of the restore that made it (hex)."""
+    """One Raft history in a cluster's lineage.
+
+    `number` counts from 1. `restore_id` is the random hex id of the restore that created it.
+    """
 
     number: int
     restore_id: str
@@ -42,66 +53,87 @@ Lineage = tuple[Generation, ...]
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One member of the newest configuration as this node sees it."""
+    """A member of the latest Raft configuration, as seen by this node.
 
-    member_id: str  # 32 hex digits
+    Attributes:
+        member_id: The member's unique id, 32 hex digits.
+        name: The node name.
+        address: The `host:port` of its Raft listener.
+        voter: Whether it votes. A learner does not.
+        connected: Whether it is connected and has responded recently.
+        match_index: The highest log index known to be replicated to it. Set only on the leader.
+        heard_s: Seconds since the last contact, or None if there was none since this node started.
+        version: The release that it runs, or "" if unknown.
+        leads: Whether it is the leader.
+        clock_ahead_s: How far its clock is ahead of real time, or None if unknown.
+    """
+
+    member_id: str
     name: str
-    address: str  # host:port of its Raft listener
+    address: str
     voter: bool
-    connected: bool  # and alive: it answers (raft/members/roster.py)
-    match_index: int | None = None  # on the leader only
-    heard_s: float | None = None  # seconds since its last frame; None: not since this node's start
-    version: str = ""  # the release that it runs; "" when this node has not met it
+    connected: bool
+    match_index: int | None = None
+    heard_s: float | None = None
+    version: str = ""
     leads: bool = False
-    clock_ahead_s: float | None = None  # of the real time; None: this node has not heard it
+    clock_ahead_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """What a leader heard of the catalogued nodes. It forgets them when it leads no more."""
+    """The heartbeats that the leader has received from nodes in the catalog.
 
-    ages: Mapping[str, float]  # seconds since each was heard
-    listens_s: float  # whom it does not name has said nothing for so long, or longer
+    The leader forgets them when it steps down.
+    """
+
+    ages: Mapping[str, float]  # Seconds since each node's last heartbeat.
+    listens_s: float  # Nodes that are not in `ages` have been silent at least this long.
 
 
 @dataclass(frozen=True, slots=True)
 class Waiter:
-    """Somebody who wants a lock."""
+    """A client that is waiting for a lock."""
 
-    waiter: bytes  # random, and the same until he has it or gives up
+    waiter: bytes  # A random id, constant until the client acquires the lock or gives up.
     lock: str
-    holder: str  # who would hold it, for people
-    waited_ms: int = 0  # until now; who has waited longest is told first
+    holder: str  # Human-readable name of the prospective holder.
+    waited_ms: int = 0  # Time waited so far. The longest waiter is notified first.
 
 
 @dataclass(frozen=True, slots=True)
 class Renewal:
-    """What a leader said to leases and to those who wait."""
+    """The leader's response to a lease renewal."""
 
-    alive: frozenset[bytes]  # leases that go on for their ttl, from when they were sent
-    may_try: frozenset[bytes] = frozenset()  # waiters whose lock is free, and whose turn it is
-    waiting: tuple[Waiter, ...] = ()  # all, when nothing was asked for
+    alive: frozenset[bytes]  # Leases that stay valid for their TTL, counted from the request.
+    may_try: frozenset[bytes] = frozenset()  # Waiters that are next in line for a free lock.
+    waiting: tuple[Waiter, ...] = ()  # All waiters, if the request was empty.
 
 
 class Order(StrEnum):
-    """What a leader can be asked to do; see Replicator.ask_leader."""
+    """An admin operation that the leader executes; see `Replicator.send_admin_request`."""
 
-    MEMBERS = "members"  # tell all members as the leader sees them
-    REMOVE = "remove"  # one member, by name or id; the leader hands over first when it is itself.
-    # Behind membership.CERTIFICATE: and revoke its certificates
-    TRANSFER = "transfer"  # hand over to a voter, by name or id; "" is the most caught-up one
-    STEP_DOWN = "step_down"  # the same, only if it is this node that leads
-    HEARTBEAT = "heartbeat"  # see Replicator.heartbeat
+    # List all members as the leader sees them.
+    MEMBERS = "members"
+    # Remove a member by name or id. A leader transfers leadership before it is removed. With the
+    # prefix membership.CERTIFICATE_PREFIX, also revoke the member's certificates.
+    REMOVE = "remove"
+    # Transfer leadership to a voter by name or id; "" selects the most up-to-date voter.
+    TRANSFER = "transfer"
+    # Transfer leadership, but only if the requesting node is the leader.
+    STEP_DOWN = "step_down"
+    # Record or list node heartbeats; see Replicator.heartbeat.
+    HEARTBEAT = "heartbeat"
 
 
-# As the member of a MEMBERS request: move the state's time forward to the real time. It is not an
-# Order of its own, because an older leader would disconnect; this way it only lists the members.
+# Passed as the member of a MEMBERS request to move state time forward to real time. It is not a
+# separate operation, because an older leader would disconnect; this way it only lists the members.
 SYNC_TIME: Final = "!sync-time"
 
-# How long a write waits for the leader. Then it fails with NoLeader, or with OutcomeUnknown when it
-# was sent.
+# How long a write waits for the leader. It then fails with NoLeader, or with OutcomeUnknown if it
+# was already sent.
 WRITE_TIMEOUT_S: Final = 5.0
-# How long a linearizable read waits for a leader that confirms it.
+# How long a linearizable read waits for the leader's confirmation.
 READ_TIMEOUT_S: Final = 5.0
 
 COMMIT_BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
@@ -109,34 +141,83 @@ COMMIT_BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.
 
 @dataclass(frozen=True, slots=True)
 class CommitTimes:
-    """How long the writes of this node's callers took. `counts` has one number for each bound, of
-    those that took at most so long and longer than the bound before, and one for the rest."""
+    """A histogram of the commit latency of writes submitted on this node.
+
+    Attributes:
+        counts: The number of writes in each bucket (not cumulative). There is one bucket for each
+            upper bound from 1 ms to 5 s, and a last one for slower writes.
+        sum_s: The total latency of all writes, in seconds.
+    """
 
     counts: tuple[int, ...] = (0,) * (len(COMMIT_BOUNDS_S) + 1)
     sum_s: float = 0.0
 
     def since(self, before: CommitTimes) -> CommitTimes:
-        """Those of the writes that came after `before`, an older look at the same process."""
+        """Return the histogram of the writes made after an earlier sample.
+
+        Args:
+            before: An earlier histogram from the same process.
+
+        Returns:
+            The difference between this histogram and `before`.
+        """
         new = (now - then for now, then in zip(self.counts, before.counts, strict=True))
         return CommitTimes(tuple(new), self.sum_s - before.sum_s)
 
     def quantile(self, share: float) -> float | None:
-        """In how many seconds that share of the writes was done, None without any. Within a bound
-        they count as evenly spread, as in histogram_quantile() of Prometheus."""
-        wanted, bounds = share * sum(self.counts), (0.0, *COMMIT_BOUNDS_S)
+        """Estimate a quantile of the commit latency.
+
+        Values are interpolated linearly within a bucket, as in Prometheus's `histogram_quantile()`.
+
+        Args:
+            share: The quantile, from 0 to 1.
+
+        Returns:
+            The latency in seconds, or None if there were no writes.
+        """
+        rank, bounds = share * sum(self.counts), (0.0, *COMMIT_BOUNDS_S)
         for low, high, count in zip(bounds, COMMIT_BOUNDS_S, self.counts, strict=False):
-            if count and wanted <= count:
-                return low + (high - low) * wanted / count
-            wanted -= count
+            if count and rank <= count:
+                return low + (high - low) * rank / count
+            rank -= count
         return COMMIT_BOUNDS_S[-1] if self.counts[-1] else None
 
 
 @dataclass(frozen=True, slots=True)
 class RaftStatus:
-    """The engine at one moment."""
+    """The status of a node's Raft engine at one point in time.
+
+    Attributes:
+        member_id: This node's member id.
+        role: One of leader, follower, candidate, learner, starting and stopped.
+        leader_id: The leader's member id, or None if no leader is known.
+        term: The current term.
+        commit_index: The highest log index known to be committed.
+        applied_index: The highest log index applied to the state machine.
+        first_index: The first index in the log.
+        last_index: The last index in the log.
+        mode: The availability of the cluster, as seen by this node.
+        mode_since_ms: When the current mode began, in Unix milliseconds.
+        tick_age_s: Seconds since the event loop last published this status.
+        last_contact_s: How far a stale read may lag behind the cluster, in seconds. It is 0 on the
+            leader, and infinite until this node has first caught up with a leader's commit index.
+        fencing: One of serving, starting, unconfirmed, contested and suspended.
+        members: The members of the latest configuration.
+        lineage: The cluster's generations, oldest first.
+        cluster_id: The cluster's random id, or "" if this node has not joined one.
+        warnings: Problems that need an operator's attention.
+        diverged: A description of members whose state differs at the same log index, or None.
+        leader_changes: Leader changes since this node opened its generation.
+        failed_installs: Raft snapshots from the leader that could not be loaded, since this node
+            opened its generation.
+        peers_cut_off: Connections closed because of invalid messages since this node started.
+        commits: The commit latency of writes submitted on this node.
+        read_only_s: The total time that this process has spent in READ_ONLY mode.
+        state_ahead_s: How far the replicated state's time is ahead of real time.
+    """
 
     member_id: str
-    role: str  # leader | follower | candidate | learner | starting | stopped
+    role: str
     leader_id: str | None
     term: int
     commit_index: int
@@ -145,26 +226,31 @@ class RaftStatus:
     last_index: int
     mode: Mode
     mode_since_ms: int
-    tick_age_s: float  # seconds since the loop's last turn
-    last_contact_s: float  # how much older than the cluster a stale read may be; 0 on the leader,
-    # infinite until this node has applied all that was committed when it heard of it
-    fencing: str  # serving | starting | unconfirmed | contested | suspended
+    tick_age_s: float
+    last_contact_s: float
+    fencing: str
     members: tuple[Member, ...] = ()
     lineage: Lineage = ()
     cluster_id: str = ""
     warnings: tuple[str, ...] = field(default=())
-    diverged: str | None = None  # whose state is another one at the same log index
-    # Counted since this node began with its generation, the peers since it was started:
+    diverged: str | None = None
     leader_changes: int = 0
-    failed_installs: int = 0  # snapshots of the leader that could not be loaded
-    peers_cut_off: int = 0  # connections ended because what came was no message of ours
+    failed_installs: int = 0
+    peers_cut_off: int = 0
     commits: CommitTimes = field(default_factory=CommitTimes)
-    read_only_s: float = 0.0  # how long this process was in READ_ONLY
-    state_ahead_s: float = 0.0  # the state's time, of the real one; see Replicator.time_ms
+    read_only_s: float = 0.0
+    state_ahead_s: float = 0.0
 
     def silent_s(self, now_ms: int) -> Mapping[str, float]:
-        """The voters that do not answer, and for how many seconds. One that was not met since this
-        node's start: for as long as the mode holds."""
+        """Return how long each unreachable voter has been silent.
+
+        Args:
+            now_ms: The current time in Unix milliseconds.
+
+        Returns:
+            Seconds by voter name. For a voter with no contact since this node started, the value is
+            the duration of the current mode.
+        """
         mode_s = (now_ms - self.mode_since_ms) / 1000
         return {
             member.name: mode_s if member.heard_s is None else member.heard_s
@@ -174,69 +260,98 @@ class RaftStatus:
 
 
 class Replicator(Protocol):
-    """A replicated state machine. All methods may be called from any thread."""
+    """A replicated state machine. All methods are thread-safe."""
 
     @property
     def machine(self) -> StateMachine:
-        """Read single rows from any thread; everything else through `call`. Ask for it each time:
-        a snapshot or a new generation brings another one."""
+        """The local state machine.
+
+        Any thread may read single rows; use `call` for everything else. Do not cache it, because a
+        Raft snapshot or a new generation replaces it.
+        """
 
     def propose(self, command: bytes, request_id: bytes) -> Future[Outcome]:
-        """A future of the outcome of `command`, an encoded envelope (state/envelope.py).
+        """Propose an encoded command (state/envelope.py) and return a future for its outcome.
 
-        It fails with NotApplied (safe to retry), OutcomeUnknown (retry with the same request id)
-        or NodeFault; with CommandRejected for a lock that somebody holds: of that the leader needs
-        no log entry. It always ends: at the latest after WRITE_TIMEOUT_S.
+        The future always completes within WRITE_TIMEOUT_S. It fails with NotApplied (safe to
+        retry), OutcomeUnknown (retry with the same request id) or NodeFault. An attempt to acquire
+        a held lock fails with CommandRejected, for which the leader needs no log entry.
         """
 
     def write(self, command: bytes, request_id: bytes, timeout_s: float) -> Outcome:
-        """The outcome of `command`, for a caller that waits for it: as `propose`, at less cost.
-        TimeoutError after `timeout_s` seconds."""
+        """Propose `command` and block until its outcome is known.
+
+        This is cheaper than waiting for the future from `propose`.
+
+        Raises:
+            TimeoutError: There is no outcome after `timeout_s` seconds.
+        """
 
     def time_ms(self) -> int:
-        """The state's time now, in milliseconds since 1970: as this node saw it move last, whatever
-        its own clock says; by that clock while it knows no better. It never goes back, so a clock
-        that was wrong for a moment may have put it ahead for years: what people plan and read goes
-        by `clock_ms`."""
+        """Return the replicated state's current time in Unix milliseconds.
+
+        The value is extrapolated from the last applied entry; the local wall clock is only a
+        fallback. State time never decreases, so a briefly wrong clock may have moved it years
+        ahead. Use `clock_ms` for schedules and for times shown to people.
+        """
 
     def clock_ms(self) -> int:
-        """The real time, in milliseconds since 1970; may go back. It is what this node's clock
-        shows, unless a majority of the members' clocks says that it is wrong."""
+        """Return the real time in Unix milliseconds, which may go backward.
+
+        This is the local wall clock, unless a majority of the members' clocks shows that it is
+        wrong.
+        """
 
     def read_barrier(self) -> Future[int]:
-        """A future that is done when this node's machine shows every write that was acknowledged
-        before the call (ReadIndex, Raft thesis 6.4); the result is the applied log index.
-        Fails with ReadOnly or NoLeader."""
+        """Return a future that completes once a local read would be linearizable.
+
+        The local state machine then includes every write acknowledged before this call (ReadIndex,
+        Raft thesis 6.4). The result is the applied index. The future fails with ReadOnly or
+        NoLeader.
+        """
 
     def call(self, function: Callable[[], T]) -> Future[T]:
-        """Runs `function` between two log entries on the engine's thread, as soon as possible.
-        It must be quick (under a millisecond): take a view there, work with it elsewhere."""
+        """Schedule `function` to run on the engine thread, between two log entries.
 
-    def ask_leader(self, order: Order, member: str = "") -> Future[tuple[Member, ...]]:
-        """A future of what the leader did, through any node: the members that it concerns, for
-        REMOVE none. Another leader is asked again until the deadline (10 s). Fails with
-        CommandRejected not_found, RecoveryError for what a guard refuses, NotApplied,
-        OutcomeUnknown or NodeFault."""
+        It must finish within a millisecond: take a view of the state there and process it
+        elsewhere.
+        """
+
+    def ask_leader(self, operation: Order, member: str = "") -> Future[tuple[Member, ...]]:
+        """Send an admin request to the leader and return a future for the affected members.
+
+        This works on any node. The result is empty for REMOVE. The request is resent after a leader
+        change, for up to 10 s. The future fails with CommandRejected (not_found), RecoveryError (a
+        safety check failed), NotApplied, OutcomeUnknown or NodeFault.
+        """
 
     def heartbeat(self, node: str = "") -> Future[Heard]:
-        """Tells the leader, through any node, that a catalogued node lives: it keeps that in memory
-        while it leads. Without a name, a future of all that it heard. Fails as `ask_leader`, and
-        with Overloaded beyond limits.NODES_HEARD."""
+        """Report to the leader that the catalog node `node` is alive.
+
+        The leader keeps heartbeats in memory while it leads. If `node` is empty, the future
+        resolves to all of them. It fails like `send_admin_request`, or with Overloaded beyond
+        limits.NODES_HEARD.
+        """
 
     def renew(
         self, leases: Collection[bytes] = (), waiting: Collection[Waiter] = ()
     ) -> Future[Renewal]:
-        """Tells the leader, through any node, which holders of locks live and who waits for one. No
-        log entry is made. A yes is worth the lease's ttl from the moment of this call, by a clock
-        that counts while the machine sleeps, less a fifth: clocks differ. Without any argument: who
-        waits. Fails with NotApplied or NodeFault after READ_TIMEOUT_S at the latest."""
+        """Renew lock leases and register lock waiters with the leader, without a log entry.
+
+        A renewed lease is valid for its TTL from the time of this call, less one fifth for clock
+        drift. Measure this with a clock that keeps running while the host is suspended. Without
+        arguments, the response lists all waiters. The future fails with NotApplied or NodeFault
+        within READ_TIMEOUT_S.
+        """
 
     def on_change(self, listener: Callable[[], None]) -> None:
-        """From now on calls `listener` on the engine's thread after it has applied something, and
-        when the machine's content is another one. It must be quick; there is one."""
+        """Set the one listener to call after entries are applied or the state is replaced.
+
+        It runs on the engine thread and must return quickly.
+        """
 
     def status(self) -> RaftStatus:
-        """The newest published status; does not wait for the engine."""
+        """Return the last published status without waiting for the engine."""
 
     def close(self) -> None:
-        """Stops taking part; waiting proposals fail. Idempotent."""
+        """Stop the node and fail pending proposals. Safe to call more than once."""

@@ -1,10 +1,13 @@
-"""What a leader does for locks: it hears the holders, drops the locks of silent ones, tells those
-who wait whose turn it is, and refuses a lock that is held before that costs a log entry.
+"""Manage lock leases on the leader.
 
-A renewal counts in one term only. The next leader knows nothing of it, and drops a lease by its own
-memory; so a yes is said only by who noted it and leads on, after a majority has confirmed that, and
-from rows that are as new. A drop is decided and appended in one turn: in a queue it could come
-through after the next leader has heard the holder.
+The leader records renewals, releases the locks of silent holders, tells waiters when they are next,
+and rejects attempts on a held lock before they cost a log entry.
+
+A renewal is valid only within one term: the next leader does not know about it and expires leases
+from its own records. A renewal is therefore confirmed only by the leader that recorded it, after a
+majority has confirmed its leadership, and from state that is at least that recent. An expiry is
+decided and appended in the same iteration, because a queued one could commit after the next leader
+has renewed the lease.
 """
 
 from __future__ import annotations
@@ -29,84 +32,97 @@ if TYPE_CHECKING:
 
 
 class Round(Future[int]):
-    """A linearizable read that calls `then` when it is confirmed. What fails there ends the engine;
-    in a callback of a future it would be lost."""
+    """A linearizable read that calls `callback` once it is confirmed.
 
-    def __init__(self, then: Callable[[], object]) -> None:
+    An exception in the callback stops the engine. A future's done callback would swallow it.
+    """
+
+    def __init__(self, callback: Callable[[], object]) -> None:
         super().__init__()
-        self._then = then
+        self._callback = callback
 
     def set_result(self, result: int) -> None:
         super().set_result(result)
-        self._then()
+        self._callback()
 
 
 class LockDuties:
-    """Those of one node. `refuses` may be called by any thread, the rest by the engine's only."""
+    """Manages the lock leases and waiters of one node while it leads.
+
+    `get_rejection` is thread-safe. Use everything else only from the engine thread.
+    """
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
-        self._leases, self._turns = Leases(), Turns()
-        self.opens_s = -math.inf  # before this the generation gives no locks: see locks_open_s
+        self._leases, self._wait_queues = Leases(), Turns()
+        # No locks are granted before this time; see `markers.compute_lock_grant_time_s`.
+        self.opens_s = -math.inf
 
     def begin(self) -> None:
-        """The node just became leader: it has heard nobody yet."""
-        self._leases, self._turns = Leases(), Turns()
+        """Forget all renewals and waiters after this node becomes leader."""
+        self._leases, self._wait_queues = Leases(), Turns()
 
     def renew(
         self,
         leases: Collection[bytes],
         waiting: Collection[Waiter],
-        answer: Callable[[Renewal], object],
+        respond: Callable[[Renewal], object],
     ) -> None:
-        """Notes what somebody asks, see Replicator.renew. The answer comes once it is certain that
-        this node still led; never when it did not."""
-        node, memory = self._node, self._leases
-        memory.hear(leases, node.machine.leases, node.clock.monotonic_s())
+        """Record a lease renewal; see `Replicator.renew_leases`.
 
-        def confirmed() -> None:
-            if node.leading and memory is self._leases:
-                answer(self._answer(leases, waiting))
+        `respond` is called once a quorum confirms that this node still leads, and never otherwise.
+        """
+        node, tracker = self._node, self._leases
+        tracker.hear(leases, node.machine.leases, node.clock.monotonic_s())
 
-        node.reads.submit(Round(confirmed))
+        def on_confirmed() -> None:
+            if node.leading and tracker is self._leases:
+                respond(self._build_renewal_response(leases, waiting))
 
-    def _answer(self, leases: Collection[bytes], waiting: Collection[Waiter]) -> Renewal:
+        node.reads.submit(Round(on_confirmed))
+
+    def _build_renewal_response(
+        self, leases: Collection[bytes], waiting: Collection[Waiter]
+    ) -> Renewal:
         node, now = self._node, self._node.clock.monotonic_s()
         alive = self._leases.alive(leases, node.machine.leases)
         if not leases and not waiting:
-            return Renewal(alive, waiting=self._turns.all(now))
+            return Renewal(alive, waiting=self._wait_queues.all(now))
         changes = node.machine.lock_changes
-        return Renewal(alive, self._turns.ask(waiting, self._is_held, changes, now))
+        return Renewal(alive, self._wait_queues.ask(waiting, self._is_lock_held, changes, now))
 
-    def _is_held(self, name: str) -> bool:
+    def _is_lock_held(self, name: str) -> bool:
         return self._node.machine.get(LOCKS, name) is not None
 
     def work(self, now: float) -> None:
-        """Drops the locks whose holders said nothing for their ttl."""
-        node, leading = self._node, self._node.leadership
-        if now < self._leases.due_s or not leading.has_room():
+        """Release the locks whose leases were not renewed within their TTL."""
+        node, leadership = self._node, self._node.leadership
+        if now < self._leases.due_s or not leadership.has_room():
             return
-        silent = self._leases.silent(node.machine.leases, now, leading.listens_since_s)
-        if silent:
-            # An index is applied once in a generation: nobody else makes the same id.
+        expired = self._leases.silent(node.machine.leases, now, leadership.listens_since_s)
+        if expired:
+            # An index is applied only once per generation, so this request id is unique.
             index = node.log.entries[-1][1] + 1
             time_ms = node.time_ms()
             request_id = new_request_id(time_ms, index.to_bytes(10))
-            drop = Envelope(request_id, time_ms, "leader", "raft", DropLocks(silent))
-            leading.append([encode(drop)], now)
+            drop = Envelope(request_id, time_ms, "leader", "raft", DropLocks(expired))
+            leadership.append([encode(drop)], now)
 
     def refuses(self, command: bytes) -> HeroctlError | None:
-        """Why a command that takes a lock needs no place in the log; None for every other one."""
+        """Return the error for a lock attempt that cannot succeed, or None otherwise."""
         if command[1] != TakeLock.kind:
             return None
-        left_s = self.opens_s - self._node.clock.monotonic_s()
-        if left_s > 0:
-            return _closed(left_s)
+        remaining_s = self.opens_s - self._node.clock.monotonic_s()
+        if remaining_s > 0:
+            return _make_locks_unavailable_error(remaining_s)
         return refusal_of_take(self._node.machine, command)
 
     def admitted(self, commands: list[bytes]) -> list[bytes]:
-        """Those that are not refused, for a leader whose generation gives no locks yet: some had
-        waited here since before this node led."""
+        """Fail the lock attempts in `commands` that must be rejected and return the rest.
+
+        This is needed while the generation grants no locks yet, because some commands were queued
+        before this node became leader.
+        """
         kept = []
         for command in commands:
             if (error := self.refuses(command)) is None:
@@ -117,25 +133,28 @@ class LockDuties:
 
 
 def refusal_of_take(machine: StateMachine, command: bytes) -> CommandRejected | None:
-    """Why a TakeLock would be refused by these rows: somebody has the lock. From any thread. Who
-    has it already by this attempt repeats it, and the state knows the answer."""
+    """Return a conflict error if the lock in a TakeLock command is held by another lease.
+
+    A retry by the current holder passes, because the state machine knows its outcome. This function
+    is thread-safe.
+    """
     name, lease, *_ = open_envelope(command)[6]
-    found = machine.get(LOCKS, name) if type(name) is str else None
-    row = None if found is None else unpack(found)
+    encoded_row = machine.get(LOCKS, name) if type(name) is str else None
+    row = None if encoded_row is None else unpack(encoded_row)
     if row is None or row["lease"] == lease:
         return None
     return CommandRejected("conflict", held(name, row))
 
 
-def _closed(left_s: float) -> NotApplied:
-    if left_s == math.inf:
+def _make_locks_unavailable_error(remaining_s: float) -> NotApplied:
+    if remaining_s == math.inf:
         return NotApplied(
-            "this cluster was restored and is not confirmed yet: it gives no locks, for the one "
-            "before may still have their holders",
-            hint="heroctl status says what confirms it",
+            "this cluster was restored and is not confirmed yet: it grants no locks, because the "
+            "previous cluster may still have lock holders",
+            hint="run heroctl status to see how to confirm it",
         )
     return NotApplied(
-        f"this cluster was restored: it gives locks again in {math.ceil(left_s)} s, when no holder "
-        "from before can still believe in one",
-        hint="try again then",
+        f"this cluster was restored: it grants locks again in {math.ceil(remaining_s)} s, when all "
+        "leases from before the restore have expired",
+        hint="retry after that time",
     )

@@ -1,7 +1,7 @@
-"""What a leader keeps in memory of locks: when each lease was renewed, and who waits for which.
+"""The leader's in-memory record of lease renewals and lock waiters.
 
-Pure: time and rows come from outside. It lasts for one term: the next leader gives every lease its
-full ttl again.
+This module is pure: time and state are passed in. The record lasts for one term, and the next
+leader gives every lease its full TTL again.
 """
 
 from __future__ import annotations
@@ -13,73 +13,86 @@ from typing import Final
 from .. import limits
 from .interface import Waiter
 
-CHECK_S: Final = 1.0  # how often all leases are looked at, beside when one may run out
-ASKS_S: Final = 2.0  # who did not ask for so long waits no more
-TRIES_S: Final = 0.5  # so long nobody else is told to try, unless the lock was taken meanwhile
+CHECK_S: Final = 1.0  # Interval between scans of all leases, unless one expires sooner.
+ASKS_S: Final = 2.0  # A waiter that has not polled for this long is dropped.
+# Head start for a notified waiter: no other is notified for this long, unless locks change.
+TRIES_S: Final = 0.5
 
-Held = Mapping[bytes, tuple[str, int, bool]]  # the leases of the rows; see state/rows.py, Lease
+# The leases in the state machine; see `Lease` in state/rows.py.
+Held = Mapping[bytes, tuple[str, int, bool]]
 
 
 class Leases:
-    """The holders, as one leader heard them in one term."""
+    """The last renewal time of each lease, as seen by one leader in one term."""
 
     def __init__(self) -> None:
-        self._heard: dict[bytes, float] = {}
-        # Their drop is in this leader's log. Renewed now, a holder would believe in a lock that is
-        # free a moment later.
+        self._renewed_at_s: dict[bytes, float] = {}
+        # Leases whose expiry is already in this leader's log. Renewing one would let its holder
+        # rely on a lock that is about to be released.
         self._dropped: set[bytes] = set()
-        self.due_s = 0.0  # when `silent` has something to do
+        self.due_s = 0.0  # When `collect_expired` must run next.
 
     def hear(self, leases: Iterable[bytes], held: Held, now_s: float) -> None:
-        """Notes that these holders live. One whose row is still to come counts from when it does,
-        and who says that he holds what he does not leaves nothing behind."""
-        self._heard |= {each: now_s for each in leases if each in held and not held[each][2]}
+        """Record that the holders of `leases` are alive.
+
+        Unknown leases are ignored, so false claims use no memory. A lease that is not applied yet
+        starts its TTL when it appears in the state.
+        """
+        self._renewed_at_s |= {
+            lease: now_s for lease in leases if lease in held and not held[lease][2]
+        }
 
     def alive(self, leases: Iterable[bytes], held: Held) -> frozenset[bytes]:
-        """Those that hold a lock and may go on with it."""
+        """Return those of `leases` that hold a lock and may keep it."""
         return frozenset(
-            each
-            for each in leases
-            if each in held and not held[each][2] and each not in self._dropped
+            lease
+            for lease in leases
+            if lease in held and not held[lease][2] and lease not in self._dropped
         )
 
-    def silent(self, held: Held, now_s: float, listens_since_s: float) -> list[list[str | bytes]]:
-        """Lock and lease of holders that said nothing for their ttl, as DropLocks takes them. Who
-        calls this appends the drop in the same turn. Nobody was heard before `listens_since_s`."""
+    def silent(self, held: Held, now_s: float, listening_since_s: float) -> list[list[str | bytes]]:
+        """Return [lock, lease] for each expired lease, in the format of DropLocks.
+
+        The caller must append the DropLocks command in the same iteration. No TTL starts before
+        `listening_since_s`, because the leader could not receive renewals earlier.
+        """
         self._dropped &= held.keys()
-        known = self._heard
-        self._heard = heard = {lease: known.get(lease, now_s) for lease in held}
+        previous = self._renewed_at_s
+        self._renewed_at_s = renewed_at_s = {lease: previous.get(lease, now_s) for lease in held}
         due_s = now_s + CHECK_S
-        found: list[bytes] = []
+        expired: list[bytes] = []
         for lease, (_, ttl_ms, _) in held.items():
-            end_s = max(heard[lease], listens_since_s) + ttl_ms / 1000
+            end_s = max(renewed_at_s[lease], listening_since_s) + ttl_ms / 1000
             if end_s < due_s and lease not in self._dropped:
-                if end_s <= now_s and len(found) < limits.TRANSACTION_OPERATIONS:
-                    found.append(lease)
+                if end_s <= now_s and len(expired) < limits.TRANSACTION_OPERATIONS:
+                    expired.append(lease)
                 else:
                     due_s = end_s
-        self._dropped.update(found)
+        self._dropped.update(expired)
         self.due_s = due_s
-        return [[held[lease][0], lease] for lease in found]
+        return [[held[lease][0], lease] for lease in expired]
 
 
 @dataclass(slots=True)
-class _Queue:
-    """Who waits for one lock: since when, when he asked last, and what he said."""
+class _WaitQueue:
+    """The waiters for one lock, each as (waiting since, last poll, last request)."""
 
     waiters: dict[bytes, tuple[float, float, Waiter]] = field(default_factory=dict)
-    first: bytes | None = None  # who has waited longest
-    told_s: float = -TRIES_S  # when somebody was told to try
-    changes: int = 0  # of locks, by then
+    first: bytes | None = None  # The longest waiter.
+    told_s: float = -TRIES_S  # When a waiter was last told to try.
+    changes: int = 0  # The state's lock change counter at that time.
 
 
 class Turns:
-    """Who waits, by lock, as one leader heard it. Order is a courtesy: only the state gives locks,
-    and who does not ask may be quicker."""
+    """The leader's queues of waiters, by lock name.
+
+    Ordering is best effort: only the state machine grants locks, and a client that does not queue
+    may be faster.
+    """
 
     def __init__(self) -> None:
-        self._queues: dict[str, _Queue] = {}
-        self._tidy_s = 0.0
+        self._queues: dict[str, _WaitQueue] = {}
+        self._next_cleanup_s = 0.0
         self._count = 0
 
     def ask(
@@ -89,60 +102,63 @@ class Turns:
         changes: int,
         now_s: float,
     ) -> frozenset[bytes]:
-        """Those of them who may try to take their lock now. `changes` is another number when a lock
-        was taken or let go since."""
-        if waiting and now_s >= self._tidy_s:
-            self._forget(now_s)
-        for each in waiting:
-            self._note(each, now_s)
+        """Record a poll from each waiter and return those that may try to acquire now.
+
+        `changes` is a counter that changes whenever a lock is acquired or released.
+        """
+        if waiting and now_s >= self._next_cleanup_s:
+            self._drop_stale_waiters(now_s)
+        for request in waiting:
+            self._record_waiter(request, now_s)
         return frozenset(
-            each.waiter
-            for each in waiting
-            if not is_held(each.lock) and self._is_next(each, changes, now_s)
+            request.waiter
+            for request in waiting
+            if not is_held(request.lock) and self._dequeue_if_next(request, changes, now_s)
         )
 
     def all(self, now_s: float) -> tuple[Waiter, ...]:
-        """Everybody who waits, as he said it last; who has waited longest comes first."""
-        self._forget(now_s)
-        found = [each for queue in self._queues.values() for each in queue.waiters.values()]
-        return tuple(waiter for _, _, waiter in sorted(found, key=lambda each: each[0]))
+        """Return the last request of every waiter, longest waiter first."""
+        self._drop_stale_waiters(now_s)
+        entries = [entry for queue in self._queues.values() for entry in queue.waiters.values()]
+        return tuple(waiter for _, _, waiter in sorted(entries, key=lambda entry: entry[0]))
 
-    def _note(self, asked: Waiter, now_s: float) -> None:
-        queue = self._queues.setdefault(asked.lock, _Queue())
-        if asked.waiter not in queue.waiters:
+    def _record_waiter(self, request: Waiter, now_s: float) -> None:
+        queue = self._queues.setdefault(request.lock, _WaitQueue())
+        if request.waiter not in queue.waiters:
             if self._count >= limits.LOCK_WAITERS:
-                return  # he may still take what he finds free
+                return  # An untracked waiter can still acquire a free lock.
             self._count += 1
-        since_s = now_s - asked.waited_ms / 1000
-        queue.waiters[asked.waiter] = (since_s, now_s, asked)
+        since_s = now_s - request.waited_ms / 1000
+        queue.waiters[request.waiter] = (since_s, now_s, request)
         if queue.first is None or since_s < queue.waiters[queue.first][0]:
-            queue.first = asked.waiter
+            queue.first = request.waiter
 
-    def _is_next(self, asked: Waiter, changes: int, now_s: float) -> bool:
-        queue = self._queues.setdefault(asked.lock, _Queue())  # `_forget` may have run since `ask`
+    def _dequeue_if_next(self, request: Waiter, changes: int, now_s: float) -> bool:
+        # `_drop_stale_waiters` may have removed the queue during this poll.
+        queue = self._queues.setdefault(request.lock, _WaitQueue())
         if now_s - queue.told_s < TRIES_S and changes == queue.changes:
             return False
         if queue.first is not None and now_s - queue.waiters[queue.first][1] > ASKS_S:
-            self._forget(now_s)
-            queue = self._queues.setdefault(asked.lock, _Queue())
-        if queue.first not in (asked.waiter, None):
+            self._drop_stale_waiters(now_s)
+            queue = self._queues.setdefault(request.lock, _WaitQueue())
+        if queue.first not in (request.waiter, None):
             return False
-        if queue.waiters.pop(asked.waiter, None):  # when he does not get it, he asks again
+        if queue.waiters.pop(request.waiter, None):  # A waiter that fails to acquire polls again.
             self._count -= 1
-        queue.first = _first(queue)
+        queue.first = _find_longest_waiter(queue)
         queue.told_s, queue.changes = now_s, changes
         return True
 
-    def _forget(self, now_s: float) -> None:
-        """Leaves out who asks no more."""
-        self._tidy_s = now_s + ASKS_S
+    def _drop_stale_waiters(self, now_s: float) -> None:
+        """Remove the waiters that have stopped polling."""
+        self._next_cleanup_s = now_s + ASKS_S
         for name, queue in list(self._queues.items()):
             queue.waiters = {w: e for w, e in queue.waiters.items() if now_s - e[1] <= ASKS_S}
-            queue.first = _first(queue)
+            queue.first = _find_longest_waiter(queue)
             if not queue.waiters and now_s - queue.told_s > ASKS_S:
                 del self._queues[name]
         self._count = sum(len(queue.waiters) for queue in self._queues.values())
 
 
-def _first(queue: _Queue) -> bytes | None:
+def _find_longest_waiter(queue: _WaitQueue) -> bytes | None:
     return min(queue.waiters, key=lambda waiter: queue.waiters[waiter][0], default=None)

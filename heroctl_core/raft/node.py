@@ -1,19 +1,22 @@
-"""One member of the cluster, without threads, sockets or a clock of its own.
+"""One Raft member, with no threads, sockets or clock of its own.
 
-The order of a turn is the heart of the safety argument (docs/engine.md, "One turn"):
+Safety depends on the order of steps in one event-loop iteration (see docs/engine.md):
 
-    1 receive frames → guard → core        4 leader: compose one entry, send it
-    2 log.sync() if dirty                  5 log.sync(): one fdatasync for all of the turn
-    3 tick: commit, apply                  6 release what promises: acknowledgements and votes
+1. Receive frames and pass them through the guard to the core.
+2. Sync the log if it has changed.
+3. Tick the core: commit and apply entries.
+4. On the leader, batch proposals into one entry and send it.
+5. Sync the log, with one fdatasync for the whole iteration.
+6. Send the deferred responses: acknowledgements and votes.
 
-Callers are told while the engine waits: for the disk in 5, or for what comes next.
+Callers are notified just before the engine waits, either for the disk in step 5 or for new events.
 
-Free messages (AppendEntries, questions) leave at once; promises only after the sync that covers
-them. An exception anywhere releases no promise: the caller stops the node.
+Requests such as AppendEntries are sent immediately. Acknowledgements and votes are sent only after
+the sync that covers them. After an exception none of them is sent, and the caller stops the node.
 
-The parts that get the node itself (Leadership, Changes, Clocks, Compaction ...) are one state in
-several files: each reads what another may just have replaced, as the machine, the configuration or
-who leads. They know this module by its type only.
+The components that receive the node (Leadership, AdminExecutor, Clocks, Compaction and others)
+share its state: each reads values that another may just have replaced, such as the state machine,
+the configuration or the leader. They import this module only for type checking.
 """
 
 from __future__ import annotations
@@ -52,14 +55,14 @@ from .reads import Freshness, Reads
 from .replication import Replication
 from .reply import AnyReply, OutcomeFuture
 
-# Followers that lag a little need no snapshot.
+# Entries kept after compaction, so that slightly lagging followers need no snapshot.
 ENTRIES_KEPT_BEHIND_DUMP: Final = 2_000
 
 
 class RaftNode:
-    """The engine of one member in one generation.
+    """The Raft engine of one member in one generation.
 
-    `send(member_id, frame)` queues a frame for a member, `flush()` lets the queued ones go.
+    `send(member_id, frame)` queues a frame for a member, and `flush()` transmits the queued frames.
     """
 
     def __init__(
@@ -78,7 +81,10 @@ class RaftNode:
         wake: Callable[[], None],
         kept_entries: int = ENTRIES_KEPT_BEHIND_DUMP,
     ) -> None:
-        """`machine` and `configuration` are those of the log's current dump, or of the start."""
+        """Start from the `machine` and `configuration` of the log's Raft snapshot.
+
+        If the log has no snapshot, pass the generation's initial state and configuration.
+        """
         self.member_id = member_id
         self.machine = machine
         self.log = log
@@ -88,13 +94,16 @@ class RaftNode:
         self.send = send
         self.promises: list[tuple[str, list[object]]] = []
         self.connected: set[str] = set()
-        self.candidates: dict[str, Candidate] = {}  # who is reached, members too
-        self.schemas = {member_id: SCHEMA}  # of each member that was met, itself included
-        self.extensions = {member_id: {each.name: each.version for each in machine.extensions}}
-        self.heard: dict[str, float] = {}  # last frame of each member
-        self.may_vote = False  # until the start-up questions are answered
-        self.lost_below = 0  # this node once acknowledged and may lack committed entries up to here
-        self.suspended: str | None = None  # why this node takes no part any more
+        self.candidates: dict[str, Candidate] = {}  # Reachable nodes, including members.
+        self.schemas = {member_id: SCHEMA}  # Command schema of each known member and this node.
+        self.extensions = {
+            member_id: {extension.name: extension.version for extension in machine.extensions}
+        }
+        self.heard: dict[str, float] = {}  # Time of the last frame from each member.
+        self.may_vote = False  # False until the startup check of the peers is complete.
+        # The log may have lost committed entries, up to this index, that this node acknowledged.
+        self.lost_below = 0
+        self.suspended: str | None = None  # The reason why this node no longer participates.
         self.proposals = Proposals(clock, wake)
         self.reads = Reads(clock, wake, number=rng.getrandbits(62))
         self.freshness = Freshness()
@@ -119,94 +128,103 @@ class RaftNode:
         self.votes: tuple[int, set[str]] = (0, set())
         self.answering_seq = 0
         self._heartbeat_due_s = 0.0
-        # A node that has heard nobody yet lets calls wait: the others may be there all the time.
-        self._patient_until_s = clock.monotonic_s() + elections.FIRST_QUORUM_S
+        # Let calls wait until the first quorum, because the peers may already be running.
+        self._quorum_grace_until_s = clock.monotonic_s() + elections.FIRST_QUORUM_S
         self.leader_changes = 0
-        self._known_leader: tuple[str, int] | None = None  # and its term
+        self._known_leader: tuple[str, int] | None = None  # (member id, term)
 
-    # -- what the outside asks
+    # -- Interface for the runtime
 
-    # The newest one in the log, committed or not.
+    # The latest configuration in the log, committed or not.
     configuration = cast(Configuration, property(attrgetter("configurations.newest")))
 
     @property
     def removed(self) -> Mapping[str, int]:
-        """Former members and the index of the committed entry that removed each."""
+        """Former members, with the index of the committed entry that removed each."""
         return self.configurations.at(self.core.commit_index).removed
 
     leading = cast(bool, property(attrgetter("core.leads")))
 
     @property
     def leader_id(self) -> str | None:
-        """Who leads as far as this node knows and hears."""
+        """The current leader, or None if this node has no recent contact with one."""
         if self.leading:
             return self.member_id
         leader = self.core.leader_id
         return leader if leader and self.elections.hears_leader() else None
 
     def has_quorum(self) -> bool:
-        """Whether a majority of voters was heard within one election timeout, seen from here, and
-        has a leader or may still elect one: not all who answer vote."""
+        """Check whether a majority of voters was reachable within one election timeout.
+
+        The majority must also have a leader or still be able to elect one, because a reachable node
+        may be withholding its vote.
+        """
         return roster.has_quorum(self)
 
     @property
     def warnings(self) -> list[str]:
-        """What an operator has to know."""
-        found, split = self.compaction.warnings, self.divergence.warning
-        told = [*found, split] if split else [*found]
+        """Problems that need an operator's attention."""
+        compaction, divergence = self.compaction.warnings, self.divergence.warning
+        warnings = [*compaction, divergence] if divergence else [*compaction]
         if elections.elects_nobody(self):
-            told.append(elections.NO_LEADER_FOUND)
+            warnings.append(elections.NO_LEADER_FOUND)
         if (last := self.log.entries[-1][1]) < self.lost_below:
-            told.append(
-                f"the log here ends at {last}, and this node had confirmed {self.lost_below}: its "
-                "folder is an older copy, or its disk lost writes; it does not vote until a leader "
-                "has given it the rest: start the other nodes"
+            warnings.append(
+                f"the log ends at index {last}, but this node had acknowledged index "
+                f"{self.lost_below}: its data directory is an older copy, or its disk lost writes; "
+                "it will not vote until a leader has sent it the missing entries, so start the "
+                "other nodes"
             )
-        return told
+        return warnings
 
     def members(self) -> tuple[Member, ...]:
-        """The members of the newest configuration, as this node sees them."""
+        """Return the members of the latest configuration, as seen by this node."""
         return roster.members(self)
 
     def propose(self, command: bytes, request_id: bytes) -> Future[Outcome]:
-        """Any thread. See Replicator.propose."""
+        """Propose a command from any thread; see `Replicator.propose`."""
         return self.submit(command, request_id, OutcomeFuture())
 
     def submit(self, command: bytes, request_id: bytes, reply: AnyReply) -> AnyReply:
-        """Any thread. As `propose`; the outcome goes to `reply`."""
+        """Propose a command from any thread and deliver its outcome to `reply`."""
         if (refusal := self.refuses(command)) is not None:
             raise refusal
         return self.proposals.submit(command, request_id, reply)
 
     def time_ms(self) -> int:
-        """Any thread. See Replicator.time_ms."""
+        """Return the state time. Thread-safe; see `Replicator.time_ms`."""
         return self.clocks.state_ms()
 
     def refuses(self, command: bytes) -> HeroctlError | None:
-        """Why a command must not enter the log: a voter does not know it; or need not, when this
-        node leads."""
+        """Return the error that keeps `command` out of the log, or None.
+
+        A command is rejected if a voter does not support it. The leader also rejects lock attempts
+        that cannot succeed.
+        """
         if schema_of(command) <= OLDEST_SCHEMA:
-            return None  # nearly every one
+            return None  # Nearly all commands take this path.
         refusal = refusal_of(command, self.configuration, self.schemas, self.extensions)
         return self.locks.refuses(command) if refusal is None and self.leading else refusal
 
     def begin_dump(self) -> None:
-        """Starts a dump of the machine as it is; the log is cut when it is durable."""
+        """Start a Raft snapshot of the current state; compact the log once it is durable."""
         self.compaction.begin_dump()
 
     def start_voting(self) -> None:
-        """The start-up questions are answered: this node takes part in elections from now on."""
+        """Join elections now that the startup check of the peers is complete."""
         self.may_vote = True
         self.elections.start(alone=self.is_only_voter())
 
     @property
     def takes_part(self) -> bool:
-        """Whether this node votes and campaigns: not before it has again what it acknowledged in a
-        former life, if its disk lost that (row 9)."""
+        """Whether this node votes and campaigns.
+
+        A node whose disk lost acknowledged entries does neither until it has them again (row 9).
+        """
         return self.may_vote and self.log.entries[-1][1] >= self.lost_below
 
     def suspend(self, reason: str) -> None:
-        """Takes no part in this generation any more: no votes, acknowledgements, elections."""
+        """Stop voting, acknowledging entries and campaigning in this generation."""
         self.suspended = reason
         self.may_vote = False
         if self.leading:
@@ -215,16 +233,16 @@ class RaftNode:
         self.promises.clear()
 
     def set_connected(self, member_id: str, *, connected: bool) -> None:
-        """The way to a member opened or closed."""
+        """Record that the outgoing connection to a member opened or closed."""
         if connected:
             self.connected.add(member_id)
             if self.leading:
                 self.replication.reconnected(member_id)
             elif member_id == self.core.leader_id:
-                self._ask_again()  # what was under way on the old connection may be lost
+                self._resend_pending_requests()  # The old connection may have lost them.
             self.clocks.tell(member_id)
-            if held := self.replication.held.get(member_id):
-                self.send(member_id, ["held", self.core.term, held])
+            if acknowledged_index := self.replication.held.get(member_id):
+                self.send(member_id, ["held", self.core.term, acknowledged_index])
         else:
             self.connected.discard(member_id)
             if follower := self.replication.followers.get(member_id):
@@ -232,12 +250,12 @@ class RaftNode:
         self.core.set_connected(member_id, connected=connected)
 
     def peer_closed(self, member_id: str) -> None:
-        """A member closed its connection to us: if it led, it is probably gone."""
+        """Handle a closed incoming connection, which suggests a crash if it was the leader's."""
         if member_id == self.core.leader_id and not self.leading:
             self.elections.lost_leader()
 
     def stop(self, error: Callable[[], HeroctlError]) -> None:
-        """Ends every waiting call; nothing is released any more."""
+        """Fail all pending calls and discard the deferred responses."""
         self.promises.clear()
         self.sender.stop()
         self.proposals.end(error)
@@ -245,36 +263,41 @@ class RaftNode:
         self.orders.end(error)
 
     def close(self) -> None:
-        """Closes log and dumps; after `stop`."""
+        """Close the log and the snapshot store. Call `stop` first."""
         self.log.close()
         self.compaction.dumps.close()
 
     def receive(self, sender: str, frame: list[Any]) -> str | None:
-        """Takes one frame of an accepted peer; a reason to cut the peer off, or None."""
+        """Handle a frame from a peer. Return a reason to disconnect it, or None."""
         if self.suspended is not None:
             return None
         self.heard[sender] = self.clock.monotonic_s()
         return inbound.receive(self, sender, frame)
 
     def answer(self, member_id: str, next_index: int, *, success: bool) -> None:
-        """A promise: it leaves after the sync that covers it, with the term it was made in."""
+        """Queue an AppendEntries response with the current term, to send after the next sync."""
         frame: list[object] = ["next", self.core.term, self.answering_seq, next_index, success]
         self.promises.append((member_id, frame))
 
     @property
     def awaits_callers(self) -> bool:
-        """Whether nothing but the callers who were just told matters for the moment."""
+        """Whether the leader is waiting only for recently answered callers to submit again."""
         return self.leading and self.leadership.awaits_callers
 
-    # -- one turn
+    # -- Event-loop iteration
 
     def turn(self) -> float:
-        """Does what is due; the seconds until the next turn is needed. `tell` comes after it."""
+        """Run one event-loop iteration and return the seconds until the next one is due.
+
+        Call `notify_callers` afterward.
+        """
         if self.suspended is not None:
-            return self._turn_suspended()
-        self._sync_and_release()
+            return self._run_suspended_iteration()
+        self._sync_log_and_send_responses()
         if self.leading:
-            assert self.log.synced_index == self.log.entries[-1][1], "the leader counts unsynced"
+            assert self.log.synced_index == self.log.entries[-1][1], (
+                "the leader has unsynced entries"
+            )
         self.proposals.drain()
         self.reads.drain()
         if self.leading:
@@ -282,34 +305,34 @@ class RaftNode:
         else:
             elections.run_elections(self)
         self.core.tick()
-        self._after_tick()
+        self._run_post_tick_work()
         self.flush()
         if self.log.dirty:
-            self.tell()  # while the disk works nobody else needs the interpreter
-        self._sync_and_release()
-        return self._next_turn_s()
+            self.tell()  # Callers can use the GIL while the disk syncs.
+        self._sync_log_and_send_responses()
+        return self._compute_next_wakeup_s()
 
     def tell(self) -> None:
-        """Tells callers about their writes; right before a wait: they want the interpreter."""
+        """Deliver write outcomes. Call just before blocking: woken callers need the GIL."""
         self.proposals.tell()
 
-    def _turn_suspended(self) -> float:
-        why = f"this node takes no part: {self.suspended}"
-        self.proposals.fail_unsent(lambda: ReadOnly(why, hint=SUSPENDED))
-        self.reads.end(lambda: ReadOnly(why, hint=SUSPENDED))
-        self.orders.end(lambda: ReadOnly(why, hint=SUSPENDED))
+    def _run_suspended_iteration(self) -> float:
+        reason = f"this node is suspended: {self.suspended}"
+        self.proposals.fail_unsent(lambda: ReadOnly(reason, hint=SUSPENDED))
+        self.reads.end(lambda: ReadOnly(reason, hint=SUSPENDED))
+        self.orders.end(lambda: ReadOnly(reason, hint=SUSPENDED))
         return self.timing.heartbeat_s
 
-    def _sync_and_release(self) -> None:
+    def _sync_log_and_send_responses(self) -> None:
         if self.log.dirty:
             self.log.sync()
         if self.promises:
             for member_id, frame in self.promises:
                 self.send(member_id, frame)
             self.promises.clear()
-            self.flush()  # at once: a leader waits for them
+            self.flush()  # Flush now, because the leader is waiting for these.
 
-    def _next_turn_s(self) -> float:
+    def _compute_next_wakeup_s(self) -> float:
         now = self.clock.monotonic_s()
         if self.core.applied_index < self.core.commit_index:
             return 0.0
@@ -320,11 +343,11 @@ class RaftNode:
             return max(0.0, min(due_s, self.leadership.next_entry_s(now)))
         return max(0.0, min(self.elections.deadline_s, self._heartbeat_due_s) - now)
 
-    def _after_tick(self) -> None:
-        """Heartbeats, quorum check, reads, membership, dumps: what is due by time."""
+    def _run_post_tick_work(self) -> None:
+        """Handle heartbeats, reads, membership, compaction, timeouts and quorum loss."""
         now = self.clock.monotonic_s()
         due = now >= self._heartbeat_due_s
-        self._note_leader()
+        self._detect_leader_change()
         self.orders.work()
         if self.leading:
             self.leadership.lead(now, due=due)
@@ -339,41 +362,43 @@ class RaftNode:
             self.divergence.work()
             self.clocks.work(now)
             if self.has_quorum():
-                self._patient_until_s = now
-            elif now > self._patient_until_s:
+                self._quorum_grace_until_s = now
+            elif now > self._quorum_grace_until_s:
                 elections.refuse_without_quorum(self)
 
-    # -- leading
+    # -- Leadership changes
 
     def started_leading(self) -> None:
-        """The core just became leader; its no-op is durable, nothing is sent yet."""
+        """Initialize the leader state once the no-op is durable, before anything is sent."""
         now = self.clock.monotonic_s()
         members = [m for m in self.configuration.members if m != self.member_id]
         self.replication.begin(members, now)
         self._heartbeat_due_s = now
         self.leadership.begin()
 
-    def lose_leadership(self, why: str) -> None:
-        """Without a majority: nobody knows what becomes of what waits, so it ends."""
+    def lose_leadership(self, reason: str) -> None:
+        """Step down and fail the in-flight writes, whose outcome is now unknown."""
         self.core.stop_leading()
         self.stopped_leading()
-        self.proposals.fail_sent(why)
+        self.proposals.fail_sent(reason)
 
     def stopped_leading(self) -> None:
-        """What waits is for the next leader."""
+        """Clear the leader state and requeue pending requests for the next leader."""
         self.elections.stopped_leading()
         self.changes.forget()
-        self._ask_again()
+        self._resend_pending_requests()
         self.sender.stop()
 
-    def _ask_again(self) -> None:
-        """What waits goes to the leader once more: a request id is applied once, reads and orders
-        may be repeated."""
+    def _resend_pending_requests(self) -> None:
+        """Requeue pending writes and reads for the leader.
+
+        This is safe because each request id is applied only once and reads have no effect.
+        """
         self.proposals.resend()
         self.reads.lost_leader()
 
     def members_changed(self) -> None:
-        """The newest configuration is another one."""
+        """Update the core and the replication state to the latest configuration."""
         voters = self.configuration.voters
         members = set(self.configuration.members)
         self.leadership.quorum_until_s = 0.0
@@ -384,14 +409,14 @@ class RaftNode:
     def is_only_voter(self) -> bool:
         return self.configuration.voters == {self.member_id}
 
-    def _note_leader(self) -> None:
-        """A leader of another term knows nothing of what was sent to the one before."""
+    def _detect_leader_change(self) -> None:
+        """Detect a new leader or term, and resend what the previous leader had received."""
         leader = self.core.leader_id
-        led = (leader, self.core.term) if leader is not None else None
-        if led != self._known_leader:
+        leader_and_term = (leader, self.core.term) if leader is not None else None
+        if leader_and_term != self._known_leader:
             if self._known_leader is not None:
                 self.leader_changes += 1
-                self._ask_again()
-            self._known_leader = led
+                self._resend_pending_requests()
+            self._known_leader = leader_and_term
             if leader == self.member_id:
                 self.leadership.forget_told()

@@ -1,8 +1,9 @@
-"""Waiting writes: from any thread into one queue, each with a reply that always ends.
+"""Queue writes from any thread and deliver their outcomes.
 
-A reply is found again by its request id when the command is applied here, whoever led when it was
-appended: so a follower's write is visible on that follower when its caller is told, and an answer
-can never belong to somebody else's entry (row 10 of docs/pysyncobj.md).
+Every write has a reply that is guaranteed to complete. The reply is looked up by request id when
+the command is applied locally, regardless of which leader appended it. A write made through a
+follower is therefore visible there when its caller is notified, and a caller never receives another
+entry's outcome (row 10 of docs/pysyncobj.md).
 """
 
 from __future__ import annotations
@@ -21,13 +22,18 @@ from ..state.outcome import Outcome
 from .interface import COMMIT_BOUNDS_S, WRITE_TIMEOUT_S, CommitTimes
 from .reply import Answerable, AnyReply, CallerQueue, Reply, fail
 
-# One entry is applied in one go: it is bounded in time, not only in bytes.
+# An entry is applied without interruption, so its duration must be bounded as well as its size.
 ENTRY_COMMANDS_MAX: Final = 512
 
 
 class Waiting:
-    """One write that waits; `sent` counts the copies that may be in some log, `queued` while it is
-    to be sent, `ended` when its outcome is known, though its caller may not be told yet."""
+    """A pending write.
+
+    Attributes:
+        sent: The number of copies that may be in some log.
+        queued: Whether the write is waiting to be sent.
+        ended: Whether the outcome is known. The caller may not have been notified yet.
+    """
 
     __slots__ = ("command", "deadline_s", "ended", "queued", "reply", "request_id", "sent")
 
@@ -44,7 +50,10 @@ class Waiting:
 
 
 class Proposals:
-    """The queue. `submit` may be called by any thread, the rest by the engine's only."""
+    """The queue of pending writes of one node.
+
+    `submit` is thread-safe. Use everything else only from the engine thread.
+    """
 
     def __init__(self, clock: Clock, wake: Callable[[], None]) -> None:
         self._clock = clock
@@ -52,76 +61,83 @@ class Proposals:
         self._callers = CallerQueue()
         self._inbox: deque[Waiting] = deque()
         self._queue: deque[Waiting] = deque()
-        self._forward_s = -math.inf
+        self._forward_after_s = -math.inf
         self._queued_bytes = 0
-        self._forwarded_here: deque[bytes] = deque()  # commands of followers' callers
-        self.took_forwarded = False  # the last `take` had a follower's command in it
-        self._wake_at = 1  # so many in the inbox are worth a turn
-        # Applied, not told yet; with the deadline, by which one knows when it came.
-        self._untold: list[tuple[Answerable, Outcome, float]] = []
-        self._took = [0] * (len(COMMIT_BOUNDS_S) + 1)
-        self._took_s = 0.0
+        self._forwarded: deque[bytes] = deque()  # Commands forwarded by followers.
+        self.took_forwarded = False  # Whether the last batch included a forwarded command.
+        self._wake_at = 1  # Wake the engine once the inbox has this many writes.
+        # Applied writes whose callers are not notified yet. The deadline gives the submission time.
+        self._undelivered: list[tuple[Answerable, Outcome, float]] = []
+        self._latency_counts = [0] * (len(COMMIT_BOUNDS_S) + 1)
+        self._latency_sum_s = 0.0
         self._by_id: dict[bytes, list[Waiting]] = {}
-        self._ended: Callable[[], HeroctlError] | None = None
+        self._closed_error: Callable[[], HeroctlError] | None = None
 
     def new_reply(self) -> Reply:
-        """For a thread that blocks until its write has ended."""
+        """Create a reply for a thread that blocks until its write completes."""
         return Reply(self._callers)
 
     def submit(self, command: bytes, request_id: bytes, reply: AnyReply) -> AnyReply:
-        """One write, whose outcome goes to `reply`; Overloaded when too many wait already."""
+        """Queue a write whose outcome goes to `reply`.
+
+        Raises:
+            Overloaded: The queue is full.
+        """
         if len(self._inbox) + len(self._queue) >= limits.PROPOSAL_QUEUE:
-            raise Overloaded(f"{limits.PROPOSAL_QUEUE} writes are waiting already")
-        waiting = Waiting(command, request_id, self._clock.monotonic_s() + WRITE_TIMEOUT_S, reply)
-        self._inbox.append(waiting)
-        if self._ended is not None:  # looked at after the append: `end` cannot have missed it
-            _fail(waiting, self._ended())
+            raise Overloaded(f"too many pending writes (the limit is {limits.PROPOSAL_QUEUE})")
+        write = Waiting(command, request_id, self._clock.monotonic_s() + WRITE_TIMEOUT_S, reply)
+        self._inbox.append(write)
+        # Check after appending, so that a concurrent `close` cannot miss the write.
+        if self._closed_error is not None:
+            _fail_write(write, self._closed_error())
         if len(self._inbox) >= self._wake_at:
             self._wake()
         return reply
 
     def accept_forwarded(self, commands: list[bytes]) -> int:
-        """How many of a follower's commands found room."""
-        room = max(0, limits.PROPOSAL_QUEUE - len(self._forwarded_here))
-        taken = commands[:room]
-        self._forwarded_here.extend(taken)
+        """Queue as many of a follower's commands as fit and return their number."""
+        capacity = max(0, limits.PROPOSAL_QUEUE - len(self._forwarded))
+        taken = commands[:capacity]
+        self._forwarded.extend(taken)
         self._queued_bytes += sum(map(len, taken))
         return len(taken)
 
     def drain(self) -> None:
-        """Takes in what other threads submitted."""
+        """Move the writes submitted by other threads into the send queue."""
         self._wake_at = 1
         inbox = self._inbox
         while inbox:
-            waiting = inbox.popleft()
-            self._queue.append(waiting)
-            self._queued_bytes += len(waiting.command)
-            self._by_id.setdefault(waiting.request_id, []).append(waiting)
+            write = inbox.popleft()
+            self._queue.append(write)
+            self._queued_bytes += len(write.command)
+            self._by_id.setdefault(write.request_id, []).append(write)
 
     @property
     def unsent(self) -> int:
-        """How many writes no entry and no frame has taken yet."""
-        return len(self._queue) + len(self._forwarded_here) + len(self._inbox)
+        """The number of writes that are not yet appended or forwarded."""
+        return len(self._queue) + len(self._forwarded) + len(self._inbox)
 
     def fill_entry(self) -> bool:
-        """Whether an entry has no room for more than what is unsent."""
+        """Check whether the unsent writes would fill a whole log entry."""
         return self._queued_bytes >= limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES
 
     def let_gather(self, enough: int) -> bool:
-        """No submission wakes the engine until so many writes are unsent, or until the next
-        `drain`; False when they are there already."""
-        self._wake_at = max(1, enough - len(self._queue) - len(self._forwarded_here))
-        return len(self._inbox) < self._wake_at  # looked at last: `submit` cannot have missed it
+        """Suppress wakeups until `enough` writes are unsent or `drain_inbox` runs.
+
+        Returns False if there are enough writes already.
+        """
+        self._wake_at = max(1, enough - len(self._queue) - len(self._forwarded))
+        return len(self._inbox) < self._wake_at  # Check last, so that no `submit` is missed.
 
     @property
     def anything_waiting(self) -> bool:
         return bool(self._by_id or self._inbox)
 
     def take(self, max_bytes: int) -> list[bytes]:
-        """The next commands for one entry (or one frame to the leader); they count as sent."""
+        """Dequeue the commands for one log entry or forwarding frame and mark them sent."""
         taken: list[bytes] = []
-        self.took_forwarded = bool(self._forwarded_here)
-        for queue in (self._queue, self._forwarded_here):
+        self.took_forwarded = bool(self._forwarded)
+        for queue in (self._queue, self._forwarded):
             while queue and len(taken) < ENTRY_COMMANDS_MAX:
                 head = queue[0]
                 command = head.command if isinstance(head, Waiting) else head
@@ -131,7 +147,7 @@ class Proposals:
                 self._queued_bytes -= len(command)
                 if isinstance(head, Waiting):
                     head.queued = False
-                    if head.ended:  # its deadline passed, or it was applied after all
+                    if head.ended:  # It timed out, or an earlier copy was applied.
                         queue.popleft()
                         continue
                     head.sent += 1
@@ -140,104 +156,117 @@ class Proposals:
         return taken
 
     def take_to_forward(self, max_bytes: int) -> list[bytes]:
-        """As `take`, but nothing while the leader that was asked last has no room."""
-        return self.take(max_bytes) if self._clock.monotonic_s() >= self._forward_s else []
+        """Dequeue commands to forward, or none while backing off after a rejection."""
+        return self.take(max_bytes) if self._clock.monotonic_s() >= self._forward_after_s else []
 
     def resolve(self, request_id: bytes, outcome: Outcome) -> None:
-        """The command was applied here; `tell` tells who waits for it."""
-        for waiting in self._by_id.pop(request_id, ()):
-            waiting.ended = True
-            self._untold.append((waiting.reply, outcome, waiting.deadline_s))
+        """Record the outcome of an applied command for `notify_callers` to deliver."""
+        for write in self._by_id.pop(request_id, ()):
+            write.ended = True
+            self._undelivered.append((write.reply, outcome, write.deadline_s))
 
     @property
     def untold(self) -> int:
-        """How many outcomes the next `tell` tells."""
-        return len(self._untold)
+        """The number of outcomes that the next `notify_callers` will deliver."""
+        return len(self._undelivered)
 
     def tell(self) -> None:
-        """Tells the outcomes of what was applied. Callers that wake up want the interpreter, so
-        this comes when the engine is about to wait, not before it has sent the next entry."""
-        if self._untold:
-            self._tell()
-        self._callers.wake_next()  # each turn: who was woken last may be gone, and wakes nobody
+        """Deliver the outcomes of applied writes.
 
-    def _tell(self) -> None:
+        Woken callers compete for the GIL, so call this when the engine is about to wait, after it
+        has sent the next entry.
+        """
+        if self._undelivered:
+            self._deliver_outcomes()
+        # Do this on every iteration: the last woken caller may be gone and will not wake the next.
+        self._callers.wake_next()
+
+    def _deliver_outcomes(self) -> None:
         now_s = self._clock.monotonic_s()
-        for reply, outcome, deadline_s in self._untold:
-            took_s = now_s - (deadline_s - WRITE_TIMEOUT_S)
-            self._took[bisect_left(COMMIT_BOUNDS_S, took_s)] += 1
-            self._took_s += took_s
+        for reply, outcome, deadline_s in self._undelivered:
+            latency_s = now_s - (deadline_s - WRITE_TIMEOUT_S)
+            self._latency_counts[bisect_left(COMMIT_BOUNDS_S, latency_s)] += 1
+            self._latency_sum_s += latency_s
             try:
                 reply.set_result(outcome)
             except InvalidStateError:
-                pass  # the node stopped meanwhile
-        self._untold.clear()
+                pass  # The node has stopped in the meantime.
+        self._undelivered.clear()
 
     def times(self) -> CommitTimes:
-        """How long the writes took that were told until now, from `submit` on."""
-        return CommitTimes(tuple(self._took), self._took_s)
+        """Return the latency histogram of completed writes, measured from `submit`."""
+        return CommitTimes(tuple(self._latency_counts), self._latency_sum_s)
 
     def resend(self, *, after_s: float = 0.0) -> None:
-        """What was sent and not applied goes to the next leader too, in the order of its arrival:
-        the state knows request ids, so of two copies one is applied. A follower sends it after a
-        moment, when it was the leader that wanted it so."""
-        self._drop_forwarded()  # who forwarded it does the same
-        self._forward_s = self._clock.monotonic_s() + after_s if after_s else -math.inf
-        again = [w for group in self._by_id.values() for w in group if not w.queued]
-        for waiting in again:
-            waiting.queued = True
-        self._queue.extendleft(reversed(again))
-        self._queued_bytes += sum(len(waiting.command) for waiting in again)
+        """Requeue the sent but unapplied writes in their original order.
+
+        The state machine deduplicates by request id, so only one copy is applied. A follower waits
+        `after_s` seconds before forwarding again if the leader rejected the writes.
+        """
+        self._drop_forwarded()  # The followers that forwarded them resend them too.
+        self._forward_after_s = self._clock.monotonic_s() + after_s if after_s else -math.inf
+        to_resend = [w for group in self._by_id.values() for w in group if not w.queued]
+        for write in to_resend:
+            write.queued = True
+        self._queue.extendleft(reversed(to_resend))
+        self._queued_bytes += sum(len(write.command) for write in to_resend)
 
     def _drop_forwarded(self) -> None:
-        self._queued_bytes -= sum(map(len, self._forwarded_here))
-        self._forwarded_here.clear()
+        self._queued_bytes -= sum(map(len, self._forwarded))
+        self._forwarded.clear()
 
-    def fail_sent(self, why: str) -> None:
-        """Nobody can be asked what became of these."""
+    def fail_sent(self, reason: str) -> None:
+        """Fail all writes that were already sent with OutcomeUnknown."""
         self._drop_forwarded()
         for group in list(self._by_id.values()):
-            for waiting in list(group):
-                if waiting.sent:
-                    self._end(waiting, OutcomeUnknown(why))
+            for write in list(group):
+                if write.sent:
+                    self._remove_and_fail_write(write, OutcomeUnknown(reason))
 
     def fail_unsent(self, error: Callable[[], HeroctlError]) -> None:
-        """Nobody can be asked to do these; what was sent before may be in some log."""
+        """Fail all queued writes, with OutcomeUnknown if an earlier copy was sent."""
         self.drain()
         while self._queue:
-            waiting = self._queue.popleft()
-            waiting.queued = False
-            self._queued_bytes -= len(waiting.command)
-            if waiting.ended:
+            write = self._queue.popleft()
+            write.queued = False
+            self._queued_bytes -= len(write.command)
+            if write.ended:
                 continue
-            self._end(waiting, OutcomeUnknown(error().message) if waiting.sent else error())
+            self._remove_and_fail_write(
+                write, OutcomeUnknown(error().message) if write.sent else error()
+            )
 
     def refused(self, request_id: bytes, error: HeroctlError) -> None:
-        """The leader did not take a write. An earlier copy may be in a log all the same."""
-        for waiting in list(self._by_id.get(request_id, ())):
-            only = waiting.sent <= 1
-            self._end(waiting, error if only else OutcomeUnknown(error.message))
+        """Fail a write that the leader rejected.
+
+        If it was sent more than once, its outcome is unknown: an earlier copy may be in a log.
+        """
+        for write in list(self._by_id.get(request_id, ())):
+            is_only_copy = write.sent <= 1
+            self._remove_and_fail_write(
+                write, error if is_only_copy else OutcomeUnknown(error.message)
+            )
 
     def expire(self, *, leading: bool = False) -> None:
-        """Ends what waited too long: for a leader, or at one that has too much to do."""
+        """Fail the writes that timed out because the leader is missing or overloaded."""
         now = self._clock.monotonic_s()
-        late = [w for group in self._by_id.values() for w in group if w.deadline_s <= now]
-        for waiting in late:
-            self._end(waiting, _late(waiting, leading=leading))
-        while self._queue and self._queue[0].ended:  # `take` may not come for long
+        expired = [w for group in self._by_id.values() for w in group if w.deadline_s <= now]
+        for write in expired:
+            self._remove_and_fail_write(write, _make_timeout_error(write, leading=leading))
+        while self._queue and self._queue[0].ended:  # `take_batch` may not run for a long time.
             self._queued_bytes -= len(self._queue.popleft().command)
 
-    def _end(self, waiting: Waiting, error: HeroctlError) -> None:
-        group = self._by_id.get(waiting.request_id, [])
-        if waiting in group:
-            group.remove(waiting)
+    def _remove_and_fail_write(self, write: Waiting, error: HeroctlError) -> None:
+        group = self._by_id.get(write.request_id, [])
+        if write in group:
+            group.remove(write)
             if not group:
-                del self._by_id[waiting.request_id]
-        _fail(waiting, error)
+                del self._by_id[write.request_id]
+        _fail_write(write, error)
 
     def end(self, error: Callable[[], HeroctlError]) -> None:
-        """Ends every write, and every later one at once, with the reason why the node ended."""
-        self._ended = error
+        """Fail all pending and future writes with the reason why the node stopped."""
+        self._closed_error = error
         self.tell()
         while self._callers.wake_next():
             pass
@@ -245,15 +274,17 @@ class Proposals:
         self.fail_unsent(error)
 
 
-def _late(waiting: Waiting, *, leading: bool) -> HeroctlError:
-    """What is known of a write whose time is over."""
-    if waiting.sent:
-        return OutcomeUnknown(f"no answer from the cluster within {WRITE_TIMEOUT_S:g} s")
+def _make_timeout_error(write: Waiting, *, leading: bool) -> HeroctlError:
+    """Return the error that describes a timed-out write."""
+    if write.sent:
+        return OutcomeUnknown(f"no response from the cluster within {WRITE_TIMEOUT_S:g} s")
     if leading:
-        return Overloaded(f"the leader did not get to this write within {WRITE_TIMEOUT_S:g} s")
+        return Overloaded(
+            f"the leader was too busy to process this write within {WRITE_TIMEOUT_S:g} s"
+        )
     return NoLeader(f"no leader within {WRITE_TIMEOUT_S:g} s")
 
 
-def _fail(waiting: Waiting, error: HeroctlError) -> None:
-    waiting.ended = True
-    fail(waiting.reply, error)
+def _fail_write(write: Waiting, error: HeroctlError) -> None:
+    write.ended = True
+    fail(write.reply, error)

@@ -1,16 +1,16 @@
-"""The adapter of pysyncobj: its Raft core, driven and watched from outside.
+"""Drive pysyncobj's Raft core from HeroCtl's own event loop.
 
-What stays pysyncobj's: elections, a follower's appends, nextIndex and matchIndex, the commit rule.
-Everything else – time, transport, durability, membership, snapshots, applying – is ours and
-reaches the core through this module. Nothing global is patched, so any number of cores live in one
-process: the core never asks its clock for anything that matters, because
+pysyncobj handles elections, a follower's appends, nextIndex and matchIndex, and the commit rule.
+HeroCtl handles time, transport, durability, membership, snapshots and applying, and reaches the
+core only through this module. Nothing global is patched, so one process can run any number of
+cores. The core's own clock never matters, because:
 
-- its election deadline is always infinity or 0 (`_SyncObj__generateRaftTimeout`),
-- it never sends AppendEntries itself (`_SyncObj__newAppendEntriesTime` is infinity),
-- its fallback timeout never strikes; the node steps down through `stop_leading`.
+- Its election deadline is always infinity or 0 (`_SyncObj__generateRaftTimeout`).
+- It never sends AppendEntries itself (`_SyncObj__newAppendEntriesTime` is infinity).
+- Its fallback timeout never fires; the node steps down through `stop_leading`.
 
-tests/contract/test_contract_pysyncobj_*.py hold what this relies on. "Row 8" and the like, here and
-in the rest of raft/, is a defect of pysyncobj and its cure: docs/pysyncobj.md has the numbers.
+tests/contract/test_contract_pysyncobj_*.py verify these assumptions. References such as "row 8" in
+this package point to the numbered pysyncobj defects and workarounds in docs/pysyncobj.md.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ _NEVER = 10**9
 
 
 class DurableLog(Protocol):
-    """What the core needs of a log: raft/log/entry_log.py and tests/harness/memory_log.py."""
+    """The log interface that the Raft core needs.
+
+    It is implemented by raft/log/entry_log.py and tests/harness/memory_log.py.
+    """
 
     entries: list[Entry]
     term: int
@@ -46,27 +49,30 @@ class DurableLog(Protocol):
 
 
 class CoreOwner(Protocol):
-    """Who drives the core; called back on the same thread, inside `tick` or a message."""
+    """Callbacks that the Raft core invokes synchronously during a tick or a message."""
 
     def core_sends(self, member_id: str, message: dict[str, Any]) -> None:
-        """A message of the core: request_vote, response_vote or next_node_idx."""
+        """Send a request_vote, response_vote or next_node_idx message to a member."""
 
     def core_applies(self) -> bool:
-        """Apply committed entries; True when followers should hear the commit index now."""
+        """Apply committed entries. Return True if followers need the commit index now."""
 
     def core_composes(self) -> None:
-        """Turn waiting proposals into one entry."""
+        """Batch the pending proposals into one log entry."""
 
     def core_leads(self) -> None:
-        """The core just became leader; its no-op is appended, nothing is sent yet."""
+        """Handle a won election, after the no-op is appended and before anything is sent."""
 
     def log_changed(self, index: int, *, truncated: bool, data: bytes | None) -> None:
-        """An entry was appended at, or everything was cut off from, `index`."""
+        """Handle an append at `index`, or a truncation of the log from `index` onward."""
 
 
 class _Peer(Node, int):  # type: ignore[misc]
-    """A node whose hash does not depend on PYTHONHASHSEED, so that simulations repeat (row 27). It
-    is that of a number: a write looks up peers some fifty times, and asks for it without Python."""
+    """A pysyncobj node whose hash does not depend on PYTHONHASHSEED.
+
+    This makes simulations reproducible (row 27). It uses the hash of an integer because each write
+    looks up peers about fifty times, and that hash runs no Python code.
+    """
 
     def __new__(cls, member_id: str) -> _Peer:
         return int.__new__(cls, int(member_id[:15], 16))
@@ -75,7 +81,7 @@ class _Peer(Node, int):  # type: ignore[misc]
 
 
 class _Peers(dict[str, _Peer]):
-    """The same object for a member each time: finding what it is the key of costs no __eq__."""
+    """A cache of one `_Peer` per member id, so that lookups never need `__eq__`."""
 
     def __missing__(self, member_id: str) -> _Peer:
         peer = self[member_id] = _Peer(member_id)
@@ -83,7 +89,7 @@ class _Peers(dict[str, _Peer]):
 
 
 class _LogJournal(Journal):  # type: ignore[misc]
-    """pysyncobj's journal over our durable log. Positions count from the anchor."""
+    """pysyncobj's journal interface over the durable log. Position 0 is the anchor entry."""
 
     def __init__(self, log: DurableLog, owner: CoreOwner) -> None:
         self._log = log
@@ -124,7 +130,7 @@ class _LogJournal(Journal):  # type: ignore[misc]
 
 
 class _CoreTransport(Transport):  # type: ignore[misc]
-    """Hands the core's messages to the owner; delivery is the node's business."""
+    """A pysyncobj transport that passes outgoing messages to the core's owner."""
 
     def __init__(self, owner: CoreOwner) -> None:
         super().__init__(None, None, [])
@@ -136,16 +142,16 @@ class _CoreTransport(Transport):  # type: ignore[misc]
 
 
 class _NoPoller:
-    """The node has its own loop; the core must not wait for anything."""
+    """A poller that never blocks, because the node has its own event loop."""
 
     def poll(self, timeout: float) -> None:
         pass
 
 
 class RaftCore(SyncObj):  # type: ignore[misc]
-    """pysyncobj's core for the member `self_id` over `log`.
+    """pysyncobj's Raft core for member `self_id`, backed by `log`.
 
-    One thread only. `applied_index` starts at the index of the machine's content.
+    It is not thread-safe. `applied_index` starts at the index that the state machine reflects.
     """
 
     def __init__(
@@ -163,11 +169,11 @@ class RaftCore(SyncObj):  # type: ignore[misc]
             leaderFallbackTimeout=1e9,
             logCompactionMinEntries=_NEVER,
             logCompactionMinTime=_NEVER,
-            onStateChanged=self._state_changed,
+            onStateChanged=self._on_state_changed,
         )
         super().__init__(self._peers[self_id], [], conf, transport=_CoreTransport(owner))
         self._poller = _NoPoller()
-        # The journal is exchanged after construction: pysyncobj would open a file otherwise.
+        # Replace the journal after construction, because pysyncobj would otherwise open a file.
         self._SyncObj__raftLog = _LogJournal(log, owner)
         self._SyncObj__raftCurrentTerm = max(log.term, log.entries[-1][2])
         self._SyncObj__votedForNodeId = log.vote
@@ -176,10 +182,10 @@ class RaftCore(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftElectionDeadline = math.inf
         self._SyncObj__newAppendEntriesTime = math.inf
 
-    def _state_changed(self, _: int, state: int) -> None:
+    def _on_state_changed(self, _: int, state: int) -> None:
         self.leads = state == LEADER
 
-    # -- what pysyncobj calls and we decide
+    # -- Overrides of pysyncobj internals
 
     def _SyncObj__generateRaftTimeout(self) -> float:
         return math.inf
@@ -191,7 +197,7 @@ class RaftCore(SyncObj):  # type: ignore[misc]
         self._owner.core_composes()
 
     def _SyncObj__sendAppendEntries(self) -> None:
-        """Entries leave in Leadership.lead, once a turn."""
+        """Send nothing; `Leadership.run_leader_iteration` sends the entries instead."""
         self._SyncObj__newAppendEntriesTime = math.inf
 
     def _SyncObj__onBecomeLeader(self) -> None:
@@ -199,41 +205,41 @@ class RaftCore(SyncObj):  # type: ignore[misc]
         self._owner.core_leads()
 
     def _SyncObj__tryLogCompaction(self) -> None:
-        """Dumps are made and named by our own log (rows 4 to 6)."""
+        """Do nothing; HeroCtl takes Raft snapshots and compacts the log (rows 4 to 6)."""
 
-    # -- what the node does with the core
+    # -- Operations used by the node
 
     def tick(self) -> None:
-        """Elections, commit, apply, compose: one round of the core's own order."""
+        """Run one round of the core: elect, commit, apply and batch proposals."""
         self._onTick(0.0)
 
     def campaign(self) -> None:
-        """The next tick starts an election."""
+        """Start an election on the next tick."""
         self._SyncObj__raftElectionDeadline = 0.0
 
-    def step_down(self, term: int, leader_unknown_to: str) -> None:
-        """Takes `term`, becomes follower, votes for nobody (docs/engine.md, "The guard")."""
+    def step_down(self, term: int, sender: str) -> None:
+        """Become a follower in `term` without voting (docs/engine.md, "The guard")."""
         message = {
             "type": "request_vote",
             "term": term,
             "last_log_term": -1,
             "last_log_index": 0,
         }
-        self._SyncObj__onMessageReceived(self._peers[leader_unknown_to], message)
+        self._SyncObj__onMessageReceived(self._peers[sender], message)
 
     def stop_leading(self) -> None:
-        """Becomes follower of nobody in the same term: a leader that lost its quorum."""
+        """Become a follower with no leader in the same term, after losing the quorum."""
         self._SyncObj__raftState = FOLLOWER
         self.leads = False
         self._SyncObj__raftLeader = None
         self._SyncObj__raftElectionDeadline = math.inf
 
     def receive(self, sender: str, message: dict[str, Any]) -> None:
-        """Hands on one message that the guard let through."""
+        """Pass a validated message to pysyncobj."""
         self._SyncObj__onMessageReceived(self._peers[sender], message)
 
     def receive_append(self, sender: str, message: AppendEntries) -> None:
-        """Hands on an AppendEntries of the guard."""
+        """Pass an AppendEntries request that the guard approved to pysyncobj."""
         wire: dict[str, Any] = {
             "type": "append_entries",
             "term": message.term,
@@ -246,16 +252,16 @@ class RaftCore(SyncObj):  # type: ignore[misc]
         self.receive(sender, wire)
 
     def append(self, data: bytes) -> int:
-        """Appends an entry of the present term; only a leader may. Its index."""
+        """Append an entry in the current term and return its index. Leader only."""
         if not self.leads:
-            raise AssertionError("only a leader appends")
+            raise AssertionError("only the leader may append entries")
         index: int = self._log.entries[-1][1] + 1
         self._SyncObj__raftLog.add(data, index, self.term)
         return index
 
     def set_members(self, voters: Iterable[str], learners: Iterable[str]) -> None:
-        """The other members of the newest configuration; progress of those who stay is kept."""
-        # Sorted: where hashes collide in a set, the order of insertion counts (row 27).
+        """Set the voters and learners, keeping the progress of the remaining members."""
+        # Sort, because set order depends on insertion order when hashes collide (row 27).
         other = {self._peers[m] for m in sorted(voters) if m != self.selfNode.id}
         readonly = {self._peers[m] for m in sorted(learners) if m != self.selfNode.id}
         self._SyncObj__otherNodes = other
@@ -265,30 +271,30 @@ class RaftCore(SyncObj):  # type: ignore[misc]
             (self._SyncObj__raftMatchIndex, 0),
             (self._SyncObj__lastResponseTime, math.inf),
         ):
-            for gone in [n for n in table if n not in other and n not in readonly]:
-                del table[gone]
+            for removed in [n for n in table if n not in other and n not in readonly]:
+                del table[removed]
             for node in other | readonly:
                 table.setdefault(node, start)
 
     def set_connected(self, member_id: str, *, connected: bool) -> None:
-        """The core campaigns only when it is connected to anyone."""
+        """Update a member's connection state. The core campaigns only while it has a peer."""
         report: Callable[[Node], None] = (
             self._SyncObj__onNodeConnected if connected else self._SyncObj__onNodeDisconnected
         )
         report(self._peers[member_id])
 
     def installed(self, index: int) -> None:
-        """The log was replaced by a snapshot up to `index`, and the machine with it."""
+        """Advance the applied and commit indexes after installing a snapshot at `index`."""
         self._SyncObj__raftLastApplied = index
         self._SyncObj__raftCommitIndex = max(index, self._SyncObj__raftCommitIndex)
         self._log.set_commit(self._SyncObj__raftCommitIndex)
 
-    # -- what the node reads, most of it a hundred times for each write: without a line of Python
+    # -- Accessors. Most are read a hundred times per write, so they run no Python code.
 
     state = cast(int, property(attrgetter("_SyncObj__raftState")))
     term = cast(int, property(attrgetter("_SyncObj__raftCurrentTerm")))
     commit_index = cast(int, property(attrgetter("_SyncObj__raftCommitIndex")))
-    # The index of the no-op of the newest term that this node led.
+    # The index of the no-op entry of the last term in which this node was leader.
     noop_index = cast(int | None, property(attrgetter("_SyncObj__noopIDx")))
 
     @property
@@ -296,10 +302,10 @@ class RaftCore(SyncObj):  # type: ignore[misc]
         node = self._SyncObj__raftLeader
         return None if node is None else node.id
 
-    def _set_applied(self, index: int) -> None:
+    def _set_applied_index(self, index: int) -> None:
         self._SyncObj__raftLastApplied = index
 
-    applied_index = cast(int, property(attrgetter("_SyncObj__raftLastApplied"), _set_applied))
+    applied_index = cast(int, property(attrgetter("_SyncObj__raftLastApplied"), _set_applied_index))
 
     def next_index(self, member_id: str) -> int:
         return self._SyncObj__raftNextIndex[self._peers[member_id]]  # type: ignore[no-any-return]
@@ -308,7 +314,7 @@ class RaftCore(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftNextIndex[self._peers[member_id]] = index
 
     def forget_match(self, member_id: str) -> None:
-        """The follower has to show anew what it holds."""
+        """Reset a follower's matchIndex, so that it must acknowledge its log again."""
         self._SyncObj__raftMatchIndex[self._peers[member_id]] = 0
 
     def match_index(self, member_id: str) -> int:

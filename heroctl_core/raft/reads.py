@@ -1,8 +1,8 @@
-"""ReadIndex (Raft thesis 6.4): linearizable reads without a log entry.
+"""Serve linearizable reads without a log entry, using ReadIndex (Raft thesis 6.4).
 
-The leader remembers its commit index, lets a majority of voters confirm – with answers to messages
-that were sent afterwards – that it still leads, and only then says which index the reader's machine
-must have applied. All reads that wait share one round.
+The leader records its commit index and waits until a majority of voters has responded to messages
+sent after that point, which proves that it still leads. It then tells the reader which index must
+be applied before reading. All pending reads share one round.
 """
 
 from __future__ import annotations
@@ -21,27 +21,32 @@ from .reply import EngineFuture, fail
 
 
 @dataclass(slots=True)
-class _Round:
-    """Reads of one turn on the leader: confirmed by answers to sequence numbers above `seq`."""
+class _ReadRound:
+    """The reads of one leader iteration, confirmed by responses to messages after `seq`."""
 
     index: int
     seq: int
     local: list[Future[int]]
-    remote: list[tuple[str, int]]  # (member, its read number)
+    remote: list[tuple[str, int]]  # (member id, that member's request number)
 
 
 @dataclass(slots=True)
-class _Applying:
+class _ConfirmedReads:
+    """Confirmed reads that are waiting for `index` to be applied."""
+
     index: int
     futures: list[Future[int]]
 
 
 @dataclass(slots=True)
 class Reads:
-    """Reads that wait. `submit` may be called by any thread, the rest by the engine's only.
+    """The pending linearizable reads of one node.
 
-    `number` is that of the last question. It starts elsewhere after each boot, or a late answer to
-    a question from before would count as one to ours."""
+    `submit` is thread-safe. Use everything else only from the engine thread.
+
+    `number` identifies the last ReadIndex request. It must start at a different value on every
+    boot, or a late response from before a restart could match a new request.
+    """
 
     clock: Clock
     wake: Callable[[], None]
@@ -49,26 +54,32 @@ class Reads:
     _inbox: deque[tuple[float, Future[int]]] = field(default_factory=deque)
     _waiting: list[Future[int]] = field(default_factory=list)
     _remote: list[tuple[str, int]] = field(default_factory=list)
-    _rounds: deque[_Round] = field(default_factory=deque)
-    _asked: dict[int, list[Future[int]]] = field(default_factory=dict)  # at the leader, by number
-    _applying: list[_Applying] = field(default_factory=list)
+    _rounds: deque[_ReadRound] = field(default_factory=deque)
+    # Reads sent to the leader, by request number.
+    _requested: dict[int, list[Future[int]]] = field(default_factory=dict)
+    _confirmed: list[_ConfirmedReads] = field(default_factory=list)
     _deadlines: deque[tuple[float, Future[int]]] = field(default_factory=deque)
-    _ended: Callable[[], HeroctlError] | None = None
+    _closed_error: Callable[[], HeroctlError] | None = None
 
     def submit(self, future: Future[int] | None = None) -> Future[int]:
-        """A future, this one if it is given, of the applied index that a linearizable read needs
-        here."""
+        """Queue a linearizable read and return a future for the applied index.
+
+        `future` is used if given; otherwise a new one is created.
+        """
         future = future or EngineFuture()
         future.set_running_or_notify_cancel()
         self._inbox.append((self.clock.monotonic_s() + READ_TIMEOUT_S, future))
-        if self._ended is not None:  # looked at after the append: `end` cannot have missed it
-            fail(future, self._ended())
+        # Check after appending, so that a concurrent `close` cannot miss the read.
+        if self._closed_error is not None:
+            fail(future, self._closed_error())
         self.wake()
         return future
 
     @property
     def anything_waiting(self) -> bool:
-        return bool(self._inbox or self._waiting or self._rounds or self._asked or self._applying)
+        return bool(
+            self._inbox or self._waiting or self._rounds or self._requested or self._confirmed
+        )
 
     def drain(self) -> None:
         while self._inbox:
@@ -76,86 +87,92 @@ class Reads:
             self._waiting.append(read[1])
             self._deadlines.append(read)
 
-    # -- on the leader
+    # -- Leader
 
     def asked_by(self, member_id: str, number: int) -> None:
-        """A follower wants to know the index for its reads."""
+        """Queue a follower's ReadIndex request."""
         self._remote.append((member_id, number))
 
     def register(self, commit_index: int, seq: int) -> bool:
-        """Opens a round for all that wait; True when there is one to confirm."""
+        """Start a confirmation round for all pending reads. Return False if there are none."""
         if not self._waiting and not self._remote:
             return False
         local = [future for future in self._waiting if not future.done()]
-        self._rounds.append(_Round(commit_index, seq, local, self._remote))
+        self._rounds.append(_ReadRound(commit_index, seq, local, self._remote))
         self._waiting, self._remote = [], []
         return True
 
     @property
     def awaits_quorum(self) -> bool:
-        """Whether a round is open."""
+        """Whether a confirmation round is in progress."""
         return bool(self._rounds)
 
-    def confirm(self, quorum_seq: int, answer: Callable[[str, int, int], None]) -> None:
-        """A majority answered messages up to `quorum_seq`; `answer(member, number, index)` tells
-        the followers that asked."""
+    def confirm(self, quorum_seq: int, respond: Callable[[str, int, int], None]) -> None:
+        """Complete the rounds that a majority has confirmed, up to message `quorum_seq`.
+
+        `respond(member_id, number, index)` is called for each follower's request.
+        """
         while self._rounds and self._rounds[0].seq < quorum_seq:
             confirmed = self._rounds.popleft()
             if confirmed.local:
-                self._applying.append(_Applying(confirmed.index, confirmed.local))
+                self._confirmed.append(_ConfirmedReads(confirmed.index, confirmed.local))
             for member_id, number in confirmed.remote:
-                answer(member_id, number, confirmed.index)
+                respond(member_id, number, confirmed.index)
 
-    # -- on a follower
+    # -- Follower
 
     def ask(self) -> int | None:
-        """The number under which all waiting reads are asked at the leader, or None."""
+        """Group all pending reads into one ReadIndex request. Return its number, or None."""
         if not self._waiting:
             return None
         self.number += 1
-        self._asked[self.number] = self._waiting
+        self._requested[self.number] = self._waiting
         self._waiting = []
         return self.number
 
     def told(self, number: int, index: int) -> None:
-        """The leader's answer to `ask`."""
-        if futures := self._asked.pop(number, None):
-            self._applying.append(_Applying(index, futures))
+        """Record the read index that the leader returned for request `number`."""
+        if futures := self._requested.pop(number, None):
+            self._confirmed.append(_ConfirmedReads(index, futures))
 
-    # -- everywhere
+    # -- Any role
 
     def applied(self, index: int) -> None:
-        """The machine here shows everything up to `index`."""
-        if not self._applying:
+        """Complete the reads whose read index is at most the applied `index`."""
+        if not self._confirmed:
             return
-        for ready in [a for a in self._applying if a.index <= index]:
+        for ready in [a for a in self._confirmed if a.index <= index]:
             for future in ready.futures:
                 if not future.done():
                     future.set_result(index)
-        self._applying = [a for a in self._applying if a.index > index]
+        self._confirmed = [a for a in self._confirmed if a.index > index]
 
     def lost_leader(self) -> None:
-        """What was asked or registered goes back to the queue: reads have no effect. They keep
-        their deadlines."""
-        again = [f for r in self._rounds for f in r.local]
-        again += [f for futures in self._asked.values() for f in futures]
+        """Requeue all unconfirmed reads with their original deadlines.
+
+        Repeating a read is safe because it has no effect.
+        """
+        to_requeue = [f for r in self._rounds for f in r.local]
+        to_requeue += [f for futures in self._requested.values() for f in futures]
         self._rounds.clear()
-        self._asked.clear()
+        self._requested.clear()
         self._remote.clear()
-        self._waiting += [f for f in again if not f.done()]
+        self._waiting += [f for f in to_requeue if not f.done()]
 
     def end(self, error: Callable[[], HeroctlError]) -> None:
-        """Ends every read, also one whose index is known, and every later one at once: nothing
-        will be applied here any more."""
-        self._ended = error
+        """Fail all pending and future reads because no more entries will be applied.
+
+        This includes reads whose index is already confirmed.
+        """
+        self._closed_error = error
         self.fail(error)
-        for waiting in self._applying:
+        for waiting in self._confirmed:
             for future in waiting.futures:
                 fail(future, error())
-        self._applying.clear()
+        self._confirmed.clear()
 
     def fail(self, error: Callable[[], HeroctlError]) -> None:
-        """Ends every read that waits for a leader."""
+        """Fail every read that is waiting for a leader."""
         self.drain()
         self.lost_leader()
         for future in self._waiting:
@@ -163,18 +180,18 @@ class Reads:
         self._waiting.clear()
 
     def expire(self) -> None:
-        """Ends what waited too long."""
+        """Fail the reads whose deadline has passed."""
         now = self.clock.monotonic_s()
         while self._deadlines and (self._deadlines[0][0] <= now or self._deadlines[0][1].done()):
             _, future = self._deadlines.popleft()
-            fail(future, NoLeader(f"no leader confirmed within {READ_TIMEOUT_S:g} s"))
-        # A leader that never answered would keep them for ever.
-        done = [n for n, futures in self._asked.items() if all(f.done() for f in futures)]
+            fail(future, NoLeader(f"no leader confirmed the read within {READ_TIMEOUT_S:g} s"))
+        # Otherwise requests that the leader never answers would accumulate forever.
+        done = [n for n, futures in self._requested.items() if all(f.done() for f in futures)]
         for number in done:
-            del self._asked[number]
+            del self._requested[number]
 
 
-class _Told(NamedTuple):
+class _CommitNotice(NamedTuple):
     term: int
     commit_index: int
     at_s: float
@@ -182,28 +199,32 @@ class _Told(NamedTuple):
 
 @dataclass(slots=True)
 class Freshness:
-    """The last moment of which this node shows everything that was committed then, as far as its
-    leader knew. Seconds are monotonic.
+    """Tracks how stale this node's state machine may be.
 
-    Hearing a leader is not enough: who comes back after an hour hears it long before it has the
-    entries of that hour, or the snapshot in place of them.
+    `current_at_s` is the last monotonic time for which this node has applied everything that its
+    leader knew to be committed. Contact with a leader is not enough: a node that returns after an
+    hour hears from the leader long before it has received that hour's entries or a snapshot.
     """
 
     shown_s: float = -math.inf
-    _told: _Told | None = None  # what is still to be applied
+    _pending_notice: _CommitNotice | None = None  # A commit index that is not applied yet.
 
     def told(self, term: int, commit_index: int, now_s: float) -> None:
-        """The leader of `term` said that everything up to `commit_index` is committed."""
-        if self._told is None:  # one at a time: under load the next one is always further on
-            self._told = _Told(term, commit_index, now_s)
+        """Record that the leader of `term` reported `commit_index`."""
+        # Track one at a time: under load, the latest commit index is always ahead.
+        if self._pending_notice is None:
+            self._pending_notice = _CommitNotice(term, commit_index, now_s)
 
     def applied(self, index: int, term: int) -> None:
-        """The machine here shows everything up to `index`, an entry of `term`. Before an entry of
-        its own term is committed, a leader does not know how much of the earlier ones is."""
-        told = self._told
-        if told is not None and index >= told.commit_index and term >= told.term:
-            self.shown_s, self._told = told.at_s, None
+        """Record that entries up to `index`, an entry of `term`, have been applied.
+
+        The term matters because a leader does not know how much is committed until it has committed
+        an entry of its own term.
+        """
+        notice = self._pending_notice
+        if notice is not None and index >= notice.commit_index and term >= notice.term:
+            self.shown_s, self._pending_notice = notice.at_s, None
 
     def led(self, now_s: float) -> None:
-        """This node leads, knows what is committed, and a majority answers it."""
+        """Record that this node is an up-to-date leader with a quorum."""
         self.shown_s = now_s

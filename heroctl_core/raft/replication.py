@@ -1,8 +1,8 @@
-"""The leader's side of replication: what each follower has been sent and has answered.
+"""Replicate the log from the leader and track each follower's progress.
 
-pysyncobj keeps nextIndex and matchIndex; this module adds what it lacks (rows 24 to 28 of
-docs/pysyncobj.md): a bounded window for each follower, one probe at a time after a refusal, answers
-of the present term only, and sequence numbers that tell which message an answer belongs to.
+pysyncobj keeps nextIndex and matchIndex. This module adds what it lacks (rows 24 to 28 of
+docs/pysyncobj.md): a bounded in-flight window per follower, one probe at a time after a rejection,
+filtering of responses by term, and sequence numbers that match responses to requests.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ CAUGHT_UP_ENTRIES: Final = 64
 
 @dataclass(slots=True)
 class Follower:
-    """Progress beyond nextIndex and matchIndex. Times are monotonic seconds."""
+    """A follower's replication progress, beyond nextIndex and matchIndex.
+
+    Times are monotonic seconds.
+    """
 
     answered_s: float
     answered_seq: int = 0
@@ -39,7 +42,7 @@ class Follower:
         return len(self.in_flight) < WINDOW_MESSAGES and self.in_flight_bytes < WINDOW_BYTES
 
     def answered(self, seq: int, now_s: float) -> None:
-        """An answer came: what was sent before it needs no room any more."""
+        """Record a response to message `seq` and free the window up to that message."""
         self.answered_s = now_s
         self.answered_seq = max(self.answered_seq, seq)
         while self.in_flight and self.in_flight[0][0] <= seq:
@@ -52,7 +55,7 @@ class Follower:
 
 
 class Replication:
-    """Sends AppendEntries for a leader. `send(member, frame)` queues a frame."""
+    """Sends AppendEntries on the leader. `send(member_id, frame)` queues a frame."""
 
     def __init__(
         self, core: RaftCore, log: DurableLog, send: Callable[[str, list[object]], None]
@@ -63,24 +66,24 @@ class Replication:
         self.followers: dict[str, Follower] = {}
         self.seq = 0
         self.needs_snapshot: set[str] = set()
-        self.held: dict[str, int] = {}  # what a member acknowledged and is committed
+        self.held: dict[str, int] = {}  # Highest committed index that each member acknowledged.
 
     def begin(self, members: Iterable[str], now_s: float) -> None:
-        """Leadership begins: nobody has answered in this term."""
+        """Reset the progress of all followers at the start of a leadership."""
         self.followers = {m: Follower(now_s) for m in members}
         self.needs_snapshot.clear()
 
     def set_members(self, members: Iterable[str], now_s: float) -> None:
-        """The configuration changed: keep who stays."""
+        """Update the set of followers, keeping the progress of those that remain."""
         old = self.followers
         self.followers = {m: old.get(m) or Follower(now_s) for m in members}
         self.needs_snapshot &= set(self.followers)
 
     def send_all(self, connected: set[str], *, heartbeat: bool) -> None:
-        """Entries to everyone with room; with `heartbeat` also an empty message to the others."""
+        """Send entries to each follower with window space, and heartbeats if requested."""
         for member_id in self.followers:
             if member_id in connected and not self._send_entries(member_id) and heartbeat:
-                self._send_empty(member_id)
+                self._send_heartbeat(member_id)
 
     def _send_entries(self, member_id: str) -> bool:
         follower = self.followers[member_id]
@@ -91,24 +94,26 @@ class Replication:
             if next_index <= first:
                 self.needs_snapshot.add(member_id)
                 return sent
-            batch, size = _batch(log.entries, next_index - first)
-            self._append_entries(member_id, log.entries[next_index - 1 - first], batch)
+            batch, size = _build_entry_batch(log.entries, next_index - first)
+            self._send_append_entries(member_id, log.entries[next_index - 1 - first], batch)
             follower.in_flight.append((self.seq, size))
             follower.in_flight_bytes += size
             core.set_next_index(member_id, next_index + len(batch))
             sent = True
         return sent
 
-    def _send_empty(self, member_id: str) -> None:
+    def _send_heartbeat(self, member_id: str) -> None:
         first = self._log.entries[0][1]
         previous = self._core.next_index(member_id) - 1
         if previous < first:
             self.needs_snapshot.add(member_id)
-            self._append_entries(member_id, None, [])
+            self._send_append_entries(member_id, None, [])
         else:
-            self._append_entries(member_id, self._log.entries[previous - first], [])
+            self._send_append_entries(member_id, self._log.entries[previous - first], [])
 
-    def _append_entries(self, member_id: str, previous: Entry | None, batch: list[Entry]) -> None:
+    def _send_append_entries(
+        self, member_id: str, previous: Entry | None, batch: list[Entry]
+    ) -> None:
         self.seq += 1
         core = self._core
         prev_index, prev_term = (previous[1], previous[2]) if previous else (None, 0)
@@ -118,19 +123,22 @@ class Replication:
     def answered(
         self, member_id: str, next_index: int, seq: int, now_s: float, *, success: bool
     ) -> str | None:
-        """Takes one next_node_idx of the present term; a reason to cut the peer off, or None."""
+        """Process an AppendEntries response of the current term.
+
+        Returns a reason to disconnect the peer, or None.
+        """
         follower = self.followers.get(member_id)
         if follower is None:
             return None
         if next_index > self._log.entries[-1][1] + 1:
-            return f"it acknowledges up to {next_index - 1}, beyond our log"
+            return f"the peer acknowledged index {next_index - 1}, which is beyond the leader's log"
         if seq > self.seq:
-            return f"it answers message {seq}, the last one was {self.seq}"
+            return f"the peer responded to message {seq}, but the last message sent was {self.seq}"
         follower.answered(seq, now_s)
         before = self._core.next_index(member_id)
         matched = self._core.match_index(member_id)
         if not success and next_index <= matched:
-            # Duplicated or reordered refusals end here too; the next answer settles it.
+            # Duplicated or reordered rejections also end up here; the next response resolves it.
             next_index = matched + 1
         self._core.receive(
             member_id,
@@ -144,65 +152,74 @@ class Replication:
         if success:
             follower.probing = False
             self.needs_snapshot.discard(member_id)
-            # pysyncobj sets nextIndex back to the answered message and would send all again.
+            # pysyncobj resets nextIndex to the acknowledged message and would resend the rest.
             self._core.set_next_index(member_id, max(before, self._core.next_index(member_id)))
         else:
             follower.probing = True
         return None
 
     def note_held(self) -> None:
-        """Remembers, beyond this leadership, what each follower certainly has on its disk."""
+        """Record the committed index that each follower has on disk, for later terms too."""
         commit_index = self._core.commit_index
         for member_id in self.followers:
             index = min(self._core.match_index(member_id), commit_index)
             self.held[member_id] = max(index, self.held.get(member_id, 0))
 
     def reconnected(self, member_id: str) -> None:
-        """The follower may have started anew: what it acknowledged before is asked again, so that
-        a disk which lost what it had synced is noticed and filled (row 9)."""
+        """Probe a reconnected follower again, because it may have restarted.
+
+        This detects and repairs a disk that lost synced entries (row 9).
+        """
         if follower := self.followers.get(member_id):
             follower.disconnected()
             self._core.forget_match(member_id)
 
     def quorum_seq(self, configuration: Configuration, self_id: str) -> int:
-        """The highest sequence number that a majority of voters has answered."""
+        """Return the highest sequence number that a majority of voters has responded to."""
         answered = [
-            self.seq + 1 if voter == self_id else self._answered_seq(voter)
+            self.seq + 1 if voter == self_id else self._get_last_response_seq(voter)
             for voter in configuration.voters
         ]
         answered.sort(reverse=True)
         return answered[configuration.quorum - 1] if answered else 0
 
     def quorum_heard_s(self, configuration: Configuration, self_id: str) -> float:
-        """When the last majority of voters had answered; infinity when this node is enough."""
-        heard = [
+        """Return when a majority of voters last responded, or infinity for a sole voter."""
+        contact_times = [
             math.inf if voter == self_id else self.followers[voter].answered_s
             for voter in configuration.voters
             if voter == self_id or voter in self.followers
         ]
-        heard.sort(reverse=True)
-        return heard[configuration.quorum - 1] if len(heard) >= configuration.quorum else -math.inf
+        contact_times.sort(reverse=True)
+        return (
+            contact_times[configuration.quorum - 1]
+            if len(contact_times) >= configuration.quorum
+            else -math.inf
+        )
 
-    def _answered_seq(self, member_id: str) -> int:
+    def _get_last_response_seq(self, member_id: str) -> int:
         follower = self.followers.get(member_id)
         return follower.answered_seq if follower else 0
 
     def recently(self, now_s: float, within_s: float) -> set[str]:
-        """Who answered in this term within the last `within_s` seconds."""
+        """Return the followers that responded in this term within the last `within_s`."""
         return {m for m, f in self.followers.items() if now_s - f.answered_s < within_s}
 
     def caught_up(self) -> frozenset[str]:
-        """Who holds all but the newest few entries."""
-        enough = self._log.entries[-1][1] - CAUGHT_UP_ENTRIES
+        """Return the followers that are missing at most the last few entries."""
+        threshold = self._log.entries[-1][1] - CAUGHT_UP_ENTRIES
         return frozenset(
             m
             for m in self.followers
-            if self._core.match_index(m) >= max(enough, self._log.entries[0][1])
+            if self._core.match_index(m) >= max(threshold, self._log.entries[0][1])
         )
 
 
-def _batch(entries: list[Entry], start: int) -> tuple[list[Entry], int]:
-    """Entries from position `start` of at most APPEND_BATCH_BYTES, at least one, and their size."""
+def _build_entry_batch(entries: list[Entry], start: int) -> tuple[list[Entry], int]:
+    """Return a batch of entries from position `start`, and its size in bytes.
+
+    The batch has at least one entry and otherwise at most APPEND_BATCH_BYTES.
+    """
     size = 0
     stop = start
     for stop in range(start, len(entries)):

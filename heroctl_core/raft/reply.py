@@ -1,8 +1,8 @@
-"""The outcome of one write, for whoever waits for it.
+"""Lightweight futures that deliver the outcome of a write.
 
-A future of the standard library makes a condition and two lists before anybody waits, which costs a
-write a quarter of its CPU. So there are two lighter ones: a Reply for the one thread that blocks,
-an OutcomeFuture for everybody else.
+A standard library future allocates a condition and two lists up front, which accounts for a quarter
+of a write's CPU time. This module has two cheaper alternatives: `BlockingReply` for a single
+blocked thread and `OutcomeFuture` for all other callers.
 """
 
 from __future__ import annotations
@@ -19,14 +19,16 @@ from typing import Any, Final, Protocol, TypeVar
 
 from ..state.outcome import Outcome
 
-# Held for a moment: two threads may end a write at once. A signal's handler may come in between,
-# and wait for another write on the same thread.
-_ENDING: Final = threading.RLock()
+# Held briefly, because two threads may complete the same write at once. It is reentrant because a
+# signal handler may interrupt and wait for another write on the same thread.
+_COMPLETION_LOCK: Final = threading.RLock()
 
 
 class Answerable(Protocol):
-    """Where the outcome of a write goes: a Reply or a Future[Outcome]. Only its first end counts,
-    every other one is an InvalidStateError."""
+    """The receiver of a write's outcome: a `BlockingReply` or a `Future[Outcome]`.
+
+    It can be completed only once. Later attempts raise InvalidStateError.
+    """
 
     def done(self) -> bool: ...
     def set_result(self, result: Outcome, /) -> None: ...
@@ -34,7 +36,10 @@ class Answerable(Protocol):
 
 
 def fail(reply: Answerable | Future[Any], error: BaseException) -> None:
-    """Ends what waits, unless it has ended: two threads may do so at once when the node stops."""
+    """Fail `reply` unless it is already complete.
+
+    Two threads may do this at the same time when the node stops.
+    """
     with suppress(InvalidStateError):
         reply.set_exception(error)
 
@@ -44,20 +49,20 @@ T = TypeVar("T")
 
 
 class CallerQueue:
-    """Callers whose writes have ended, woken one by one: each wakes the next. Any thread.
+    """A thread-safe queue of callers with completed writes, each of which wakes the next.
 
-    Woken together they would wait for the interpreter once more, and everybody for all of them.
+    Waking them all at once would make them contend for the GIL and delay every other thread.
     """
 
     def __init__(self) -> None:
         self._replies: deque[Reply] = deque()
 
     def join(self, reply: Reply) -> None:
-        """Its caller is woken when it is his turn."""
+        """Queue `reply` so that its caller is woken in order."""
         self._replies.append(reply)
 
     def wake_next(self) -> bool:
-        """Wakes one that still waits; False when nobody is left."""
+        """Wake the next caller that is still waiting. Return False if there is none."""
         while True:
             try:
                 reply = self._replies.popleft()
@@ -69,136 +74,154 @@ class CallerQueue:
 
 
 class Reply:
-    """`result` is for one thread and one call, the rest for any."""
+    """The outcome of a write for one blocked thread.
 
-    __slots__ = ("_callers", "_end", "_gate", "has_left")
+    Only one thread may call `result`, and only once. The other methods are thread-safe.
+    """
+
+    __slots__ = ("_callers", "_gate", "_outcome", "has_left")
 
     def __init__(self, callers: CallerQueue) -> None:
         self._callers = callers
-        self.has_left = False  # its caller had no patience, and will wake nobody
-        self._end: Outcome | BaseException | None = None
-        # No Lock: free-threaded Python spins at one before it waits, which halves the writes.
+        self.has_left = False  # The caller timed out and will not wake the next one.
+        self._outcome: Outcome | BaseException | None = None
+        # Not a Lock: free-threaded Python spins before blocking on one, which halves write
+        # throughput.
         self._gate: SimpleQueue[None] = SimpleQueue()
 
     def done(self) -> bool:
-        """Whether it has ended."""
-        return self._end is not None
+        """Return whether the write has completed."""
+        return self._outcome is not None
 
     def set_result(self, result: Outcome) -> None:
-        """The command was applied. Its caller goes on when it is his turn."""
-        self._finish(result)
+        """Store the outcome of the applied command and queue the caller to be woken."""
+        self._store_outcome(result)
         self._callers.join(self)
 
     def set_exception(self, exception: BaseException | None) -> None:
-        """It was not, or nobody knows; never None, which only a Future's signature allows."""
+        """Fail the write and wake the caller.
+
+        `exception` must not be None; the type allows it only to match Future's signature.
+        """
         assert exception is not None
-        self._finish(exception)
+        self._store_outcome(exception)
         self.wake()
 
     def wake(self) -> None:
-        """Lets the caller go on."""
+        """Unblock the waiting caller."""
         self._gate.put(None)
 
-    def _finish(self, end: Outcome | BaseException) -> None:
-        with _ENDING:
-            if self._end is not None:
-                raise InvalidStateError("this write has ended already")
-            self._end = end
+    def _store_outcome(self, outcome: Outcome | BaseException) -> None:
+        with _COMPLETION_LOCK:
+            if self._outcome is not None:
+                raise InvalidStateError("this write has already completed")
+            self._outcome = outcome
 
     def result(self, timeout_s: float) -> Outcome:
-        """The outcome, or its failure; TimeoutError when there is none in time."""
+        """Wait for the write, then return its outcome or raise its error.
+
+        Raises:
+            TimeoutError: The write did not complete within `timeout_s` seconds.
+        """
         try:
             self._gate.get(timeout=timeout_s)
         except Empty:
             self.has_left = True
-            raise TimeoutError(f"no outcome within {timeout_s:g} s") from None
+            raise TimeoutError(f"the write did not complete within {timeout_s:g} s") from None
         self._callers.wake_next()
-        end = self._end
-        assert end is not None
-        if isinstance(end, BaseException):
-            raise end
-        return end
+        outcome = self._outcome
+        assert outcome is not None
+        if isinstance(outcome, BaseException):
+            raise outcome
+        return outcome
 
 
-class _Condition(threading.Condition):
-    """Takes and gives its lock without a line of Python. There an exception of a signal's handler
-    would leave it locked, and the engine, which takes it too, would wait for ever."""
+class _SignalSafeCondition(threading.Condition):
+    """A condition that acquires and releases its lock without running Python code.
+
+    Otherwise an exception from a signal handler could leave the lock held, and the engine, which
+    also acquires it, would block forever.
+    """
 
     __enter__ = property(attrgetter("_lock.__enter__"))
     __exit__ = property(attrgetter("_lock.__exit__"))
 
 
 class EngineFuture(Future[T]):
-    """What the engine ends, whatever becomes of the thread that waits for it."""
+    """A future that the engine can complete even if the waiting thread is interrupted."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._condition = _Condition()
+        self._condition = _SignalSafeCondition()
 
     def result(self, timeout: float | None = None) -> T:
-        """As Future.result, which gives the lock back while it waits."""
-        ended: SimpleQueue[Future[T]] = SimpleQueue()
-        self.add_done_callback(ended.put)
+        """Wait for the result like `Future.result`, but without waiting on the condition."""
+        completed: SimpleQueue[Future[T]] = SimpleQueue()
+        self.add_done_callback(completed.put)
         with suppress(Empty):
-            ended.get(timeout=timeout and max(timeout, 0))  # less than 0 is an error there
+            # A negative timeout would raise an error.
+            completed.get(timeout=timeout and max(timeout, 0))
         return super().result(0)
 
 
 class OutcomeFuture(EngineFuture[Outcome]):
-    """A running future, which nobody can cancel: its command may be in a log.
+    """A future for a write. It cannot be canceled, because the command may be in a log.
 
-    Everything that Future does with its condition goes through `_condition`, so one that ended
-    before anybody asked for it never has one. tests/contract holds what this relies on.
+    Future accesses its condition only through `_condition`, so the condition is created lazily and
+    never exists if the write completes first. tests/contract verifies this assumption.
     """
 
     _state = RUNNING
     _result = _exception = None
     _waiters: Any = ()
     _done_callbacks: Any = ()
-    _made: threading.Condition | None = None
-    _callback: Callable[[Future[Outcome]], object] | None = None  # the only one, as a rule
+    _lazy_condition: threading.Condition | None = None
+    # There is usually only one callback.
+    _callback: Callable[[Future[Outcome]], object] | None = None
 
     def __init__(self) -> None:
-        pass  # Future's makes all that is left out here
+        pass  # Future.__init__ would allocate everything that this class avoids.
 
     @property
     def _condition(self) -> threading.Condition:  # type: ignore[override]
-        made = self._made or _Condition()  # before, so that the lock is held for less
-        with _ENDING:
-            if self._made is None:
+        condition = (
+            self._lazy_condition or _SignalSafeCondition()
+        )  # Create it first to hold the lock for less time.
+        with _COMPLETION_LOCK:
+            if self._lazy_condition is None:
                 self._waiters, self._done_callbacks = [], []
                 if self._callback is not None and self._state == RUNNING:
                     self._done_callbacks.append(self._callback)
-                self._made = made
-            return self._made
+                self._lazy_condition = condition
+            return self._lazy_condition
 
     def done(self) -> bool:
-        """As Future.done."""
+        """Return whether the write has completed."""
         return bool(self._state == FINISHED)
 
     def add_done_callback(self, fn: Callable[[Future[Outcome]], object]) -> None:
-        """As Future.add_done_callback."""
-        with _ENDING:
-            if self._made is None and self._callback is None and self._state == RUNNING:
+        """Call `fn` with this future when the write completes."""
+        with _COMPLETION_LOCK:
+            if self._lazy_condition is None and self._callback is None and self._state == RUNNING:
                 self._callback = fn
                 return
         super().add_done_callback(fn)
 
     def set_result(self, result: Outcome) -> None:
-        """As Future.set_result."""
-        with _ENDING:
-            is_light = self._made is None and self._state == RUNNING
-            if is_light:
+        """Complete the write with `result` and run the callbacks."""
+        with _COMPLETION_LOCK:
+            is_fast_path = self._lazy_condition is None and self._state == RUNNING
+            if is_fast_path:
                 self._result = result
-                self._state = FINISHED  # last: `result` looks at it without a lock
-        if not is_light:
+                self._state = FINISHED  # Set last, because `result` reads it without the lock.
+        if not is_fast_path:
             super().set_result(result)
         elif self._callback is not None:
             self._done_callbacks = (self._callback,)
             self._invoke_callbacks()  # type: ignore[attr-defined]
 
     def result(self, timeout: float | None = None) -> Outcome:
-        """As Future.result."""
+        """Wait for the write, then return its outcome or raise its error."""
         if self._state == FINISHED and self._exception is None:
             return self._result  # type: ignore[return-value]
         return super().result(timeout)

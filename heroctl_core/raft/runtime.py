@@ -1,8 +1,9 @@
-"""The engine's thread: network, member and data folder of one node, over all its generations.
+"""Run the engine thread, which owns a node's network, Raft member and data directory.
 
-The adapter behind raft/port.Replicator. It owns what RaftNode must not know: the loop, the folder,
-and the change from one generation to the next; what follows from other nodes is for
-raft/generations/actions.py. An exception in the loop releases nothing and stops the node, loudly.
+`Runtime` implements `interface.Replicator`. It owns what RaftNode must not know about: the event
+loop, the data directory and switching between generations. Reactions to other nodes are in
+raft/generations/actions.py. An exception in the loop stops the node with an error, and no deferred
+response is sent.
 """
 
 from __future__ import annotations
@@ -46,40 +47,47 @@ log = logging.getLogger("heroctl.raft")
 
 
 class Runtime:
-    """One node, running. Methods may be called from any thread unless they say otherwise."""
+    """A running Raft node. Methods are thread-safe unless stated otherwise."""
 
     def __init__(
-        self, folder: DataFolder, settings: RaftSettings, clock: Clock, trust: Trust
+        self, directory: DataFolder, settings: RaftSettings, clock: Clock, trust: Trust
     ) -> None:
-        """Opens log and dump; NodeFault, Damaged and the like when they cannot be used."""
-        self._folder = folder
+        """Open the log and its Raft snapshot.
+
+        Raises:
+            HeroctlError: They cannot be used, for example NodeFault or Damaged.
+        """
+        self._directory = directory
         self._settings = settings
         self._clock = clock
         self._transport = Transport(settings.listen, Dispatcher(self, clock), clock, trust)
         self._address = settings.advertise or self._transport.address
-        # Only the engine's thread may call what it finds here.
-        self.generations = GenerationActions(self, folder, settings, self._address)
+        # Only the engine thread may use this object.
+        self.generations = GenerationActions(self, directory, settings, self._address)
         self._rng = random.Random(os.urandom(16))
-        self._free_space = FreeSpace(folder.path)
-        self._files = FileMonitor(folder)
+        self._free_space = FreeSpace(directory.path)
+        self._files = FileMonitor(directory)
         self._lost: FileLost | None = None
         self._calls = Calls(self._transport.wake)
         self.node: RaftNode | None = None
-        self._machine = StateMachine()  # while no node runs
+        self._machine = StateMachine()  # Used while no RaftNode is open.
         self._machine.register(settings.extensions)
         self._next_check_s = self._wait_s = 0.0
         self._closing = self._stopping = False
         self._has_ended = False
-        self._frozen = False  # a forced bootstrap is under way
+        self._frozen = False  # A forced bootstrap is in progress.
         self._fault: HeroctlError | None = None
         self._check: Callable[[], object] = lambda: None
         self._listener: Callable[[], None] = lambda: None
-        self._told: tuple[object, int] = (None, 0)  # history and revision
+        # Last history and revision reported to the listener.
+        self._notified_version: tuple[object, int] = (None, 0)
         self._observed = Observed.at(clock)
-        self._thread = threading.Thread(target=self._run, name="heroctl-raft", daemon=True)
+        self._thread = threading.Thread(
+            target=self._run_event_loop, name="heroctl-raft", daemon=True
+        )
         try:
             self._open_generation()
-            self._ask_others()
+            self._start_peer_discovery()
         except BaseException:
             self.close_generation()
             self._transport.close()
@@ -87,262 +95,285 @@ class Runtime:
         files.tell_of_forks(self)
 
     def start(self, check: Callable[[], object] = lambda: None) -> None:
-        """Starts the thread. `check` is called on it now and then, and raises a HeroctlError for a
-        state that this node cannot serve, which stops it: secrets under another key."""
+        """Start the engine thread.
+
+        `check` is called periodically on that thread. It stops the node by raising a HeroctlError
+        if the node cannot serve the state, for example because secrets use a different key.
+        """
         self._check = check
         self._transport.accept_connections()
         self._thread.start()
 
-    # -- the port
+    # -- Replicator interface
 
     @property
     def machine(self) -> StateMachine:
-        self._calls.refuse_fork()  # there it would show the same for ever
+        self._calls.refuse_fork()  # A forked child would see a frozen copy of the state.
         node = self.node
         return node.machine if node is not None else self._machine
 
     @property
     def address(self) -> str:
-        """Where other members reach this node."""
+        """The address at which other members reach this node."""
         return self._address
 
     @property
     def header(self) -> Header | None:
-        """That of the generation which CURRENT names."""
-        return self._folder.header
+        """The header of the current generation, or None if the data directory is empty."""
+        return self._directory.header
 
     @property
     def fault(self) -> HeroctlError | None:
-        """Why the node stopped itself, or None."""
+        """The error that made the node stop itself, or None."""
         return self._fault
 
     def propose(self, command: bytes, request_id: bytes) -> Future[Outcome]:
-        """See Replicator.propose."""
-        node = self._taking_calls()
-        return node.propose(command, request_id) if node else failed(self._not_serving())
+        """Propose a command and return a future for its outcome; see `Replicator.propose`."""
+        node = self._get_serving_node()
+        return node.propose(command, request_id) if node else failed(self._make_unavailable_error())
 
     def write(self, command: bytes, request_id: bytes, timeout_s: float) -> Outcome:
-        """See Replicator.write."""
-        node = self._waited_for()
+        """Propose a command and block until its outcome is known; see `Replicator.write`."""
+        node = self._get_node_for_blocking_call()
         if node is None:
-            raise self._not_serving()
+            raise self._make_unavailable_error()
         reply = node.submit(command, request_id, node.proposals.new_reply())
         return reply.result(timeout_s)
 
     def time_ms(self) -> int:
-        """See Replicator.time_ms."""
+        """Return the replicated state's current time; see `Replicator.time_ms`."""
         node = self.node
         return node.time_ms() if node is not None else self._clock.time_ms()
 
     def clock_ms(self) -> int:
-        """See Replicator.clock_ms."""
+        """Return the estimated real time; see `Replicator.clock_ms`."""
         node = self.node
         return node.clocks.real_ms() if node is not None else self._clock.time_ms()
 
     def read_barrier(self) -> Future[int]:
-        """See Replicator.read_barrier."""
-        node = self._waited_for()
-        return node.reads.submit() if node else failed(self._not_serving())
+        """Return a future that completes once a local read would be linearizable."""
+        node = self._get_node_for_blocking_call()
+        return node.reads.submit() if node else failed(self._make_unavailable_error())
 
-    def ask_leader(self, order: Order, member: str = "") -> Future[tuple[Member, ...]]:
-        """See Replicator.ask_leader."""
-        node = self._waited_for()
-        return node.orders.submit(order, member) if node else failed(self._not_serving())
+    def ask_leader(self, operation: Order, member: str = "") -> Future[tuple[Member, ...]]:
+        """Send an admin request to the leader; see `Replicator.send_admin_request`."""
+        node = self._get_node_for_blocking_call()
+        return (
+            node.orders.submit(operation, member)
+            if node
+            else failed(self._make_unavailable_error())
+        )
 
     def heartbeat(self, node: str = "") -> Future[Heard]:
-        """See Replicator.heartbeat."""
+        """Report to the leader that a catalog node is alive; see `Replicator.heartbeat`."""
         return cast(Future[Heard], self.ask_leader(Order.HEARTBEAT, node))
 
     def renew(
         self, leases: Collection[bytes] = (), waiting: Collection[Waiter] = ()
     ) -> Future[Renewal]:
-        """See Replicator.renew."""
-        node = self._waited_for()
-        return node.orders.renew(leases, waiting) if node else failed(self._not_serving())
+        """Renew lock leases with the leader; see `Replicator.renew_leases`."""
+        node = self._get_node_for_blocking_call()
+        return (
+            node.orders.renew(leases, waiting) if node else failed(self._make_unavailable_error())
+        )
 
     def refuse_engine(self) -> None:
-        """See Calls.refuse_engine."""
+        """Raise UsageError on the engine thread, where waiting would deadlock the node."""
         self._calls.refuse_engine()
 
-    def _waited_for(self) -> RaftNode | None:
+    def _get_node_for_blocking_call(self) -> RaftNode | None:
         self.refuse_engine()
-        return self._taking_calls()
+        return self._get_serving_node()
 
-    def _taking_calls(self) -> RaftNode | None:
+    def _get_serving_node(self) -> RaftNode | None:
         self._calls.refuse_fork()
         return None if self._fault is not None or self._closing else self.node
 
     def on_change(self, listener: Callable[[], None]) -> None:
-        """See Replicator.on_change."""
+        """Set the listener to call after the state changes; see `Replicator.on_change`."""
         self._listener = listener
 
     def call(self, function: Callable[[], T]) -> Future[T]:
-        """See Replicator.call."""
+        """Schedule `function` to run on the engine thread; see `Replicator.call`."""
         return self._calls.submit(function)
 
     def status(self) -> RaftStatus:
-        """The newest published one."""
+        """Return the last published status without waiting for the engine."""
         return self._observed.status(self._clock)
 
     def close(self) -> None:
-        """Hands over when this node leads, stops the thread, closes log and sockets. Idempotent."""
+        """Transfer leadership if needed, stop the thread, and close the log and sockets.
+
+        It is safe to call this more than once.
+        """
         self._closing, node = True, self.node
         if node is not None and self._thread.is_alive():
             hand_over(node, self.call)
         self._stopping = True
-        if self._thread.ident is None:  # never started
-            self._end()
+        if self._thread.ident is None:  # The thread was never started.
+            self._shut_down()
         elif self._thread.is_alive():
             self._transport.wake()
             self._thread.join()
 
     def leave_to_parent(self) -> None:
-        """In a fork, where no thread runs: every call is refused, nothing is held."""
+        """Close the inherited sockets in a forked child, where all calls are rejected."""
         if not self._has_ended:
             self._has_ended = True
             self._transport.leave_to_parent()
 
-    # -- for a forced bootstrap of a running node (generations.md); on the engine's thread
+    # -- Forced bootstrap of a running node (docs/generations.md). Engine thread only.
 
     def freeze(self, reason: str) -> None:
-        """Takes no part in this generation from now on, durably. RecoveryError with a quorum."""
+        """Durably suspend this node's participation in the current generation.
+
+        Raises:
+            RecoveryError: The node has a quorum.
+        """
         node = opening.without_quorum(self.node)
-        node.log.sync_commit()  # first: where that fails, nothing is frozen
-        self._folder.set_mark("frozen", {"reason": reason})
+        node.log.sync_commit()  # Do this first, so that a failure leaves nothing frozen.
+        self._directory.set_mark("frozen", {"reason": reason})
         self._frozen = True
         node.suspend(reason)
         self._transport.close_all()
 
     def thaw(self) -> None:
-        """Goes on in the generation that CURRENT names: the next one, or the same after an
-        error. A node that cannot stops itself; one that is not frozen is left alone."""
+        """Resume a frozen node in the generation that CURRENT names.
+
+        This is the new generation, or the old one if the restore failed. The node stops itself if
+        it cannot resume. A node that is not frozen is unaffected.
+        """
         if not self._frozen:
             return
         try:
-            self._folder.clear_mark("frozen")
+            self._directory.clear_mark("frozen")
             self.reopen()
         except HeroctlError as error:
-            self._stop_for(error)
+            self._stop_with_error(error)
             raise
 
-    # -- changes of generation; on the engine's thread
+    # -- Switching generations. Engine thread only.
 
     def reopen(self) -> None:
-        """Goes on in the generation that CURRENT names."""
+        """Close the Raft node and reopen it in the generation that CURRENT names."""
         self._frozen = False
         self.close_generation()
-        self._folder.reload()
+        self._directory.reload()
         self._open_generation()
-        self._ask_others()
+        self._start_peer_discovery()
 
     def close_generation(self) -> None:
-        """Ends the node and closes its log."""
+        """Stop the Raft node and close its log."""
         if self.node is not None:
-            self.node.stop(self._not_serving)
+            self.node.stop(self._make_unavailable_error)
             self.node.close()
             self.node = None
 
     def act_soon(self) -> None:
-        """Another node said something new: what follows from it is done in this turn."""
+        """Evaluate the generation rules in this iteration, after news from another node."""
         self._next_check_s = 0.0
 
     def drop(self, member_id: str) -> None:
-        """Ends the connections with one member."""
+        """Close the connections to one member."""
         self._transport.drop(member_id)
 
     def hang_up(self) -> None:
-        """Ends all connections; they come back with a new hello."""
+        """Close all peer connections. They are reopened with a new handshake."""
         self._transport.close_all()
 
     def _open_generation(self) -> None:
-        """The node of the generation that CURRENT names; none in an empty folder."""
+        """Open the Raft node of the generation that CURRENT names, if there is one."""
         settings = self._settings
-        if self._folder.header is None and self.generations.founds_alone:
+        if self._directory.header is None and self.generations.founds_alone:
             self.generations.found([])
-        if self._folder.header is None:
+        if self._directory.header is None:
             return
         self.node = opening.open_node(
-            self._folder,
+            self._directory,
             clock=self._clock,
             rng=self._rng,
             timing=Timing(settings.election_timeout_s),
             transport=self._transport,
             extensions=settings.extensions,
         )
-        if self._folder.mark("frozen") is not None:
-            # Killed in a forced bootstrap before CURRENT was changed: nobody saw the next
-            # generation, so this one goes on.
-            self._folder.clear_mark("frozen")
+        if self._directory.mark("frozen") is not None:
+            # The process was killed during a forced bootstrap, before CURRENT changed. No node has
+            # seen the next generation, so this one continues.
+            self._directory.clear_mark("frozen")
 
-    def _ask_others(self) -> None:
+    def _start_peer_discovery(self) -> None:
         self._transport.close_all()
         self.generations.begin(self._clock.monotonic_s())
         self._transport.dial(self.generations.addresses())
         self._next_check_s = 0.0
 
-    # -- the loop
+    # -- Event loop
 
-    def _run(self) -> None:
+    def _run_event_loop(self) -> None:
         self._calls.engine = threading.get_ident()
         try:
             while not self._stopping and self._fault is None:
                 try:
-                    self._turn()
+                    self._run_iteration()
                 except LogFull as error:
-                    self._wait_for_space(error)
+                    self._pause_until_disk_space(error)
                 except FileLost as error:
                     self._stop_writing(error)
             if self.node is not None and self._fault is None:
                 self.node.log.sync_commit()
         except HeroctlError as error:
-            self._stop_for(error)
-        except Exception as error:  # the node stops, and says why
+            self._stop_with_error(error)
+        except Exception as error:  # Stop the node and report the cause.
             log.exception("the engine stopped")
-            self._stop_for(NodeFault(f"the engine stopped: {error!r}"))
+            self._stop_with_error(NodeFault(f"the engine stopped: {error!r}"))
         finally:
-            self._end()
-            self._calls.engine = None  # the next thread may get its number
+            self._shut_down()
+            self._calls.engine = None  # Another thread may reuse this id.
 
-    def _end(self) -> None:
-        """Everything that waits ends, whatever the disk says to it."""
-        self._machine = self.machine  # what was read until now can still be read as stale
+    def _shut_down(self) -> None:
+        """Fail all pending calls and release resources, even if closing the log fails."""
+        self._machine = self.machine  # Keep the state available for stale reads.
         try:
             self.close_generation()
         except (HeroctlError, OSError):
             log.exception("the log was not closed cleanly")
         self._has_ended = True
-        self._calls.end(self._not_serving)
+        self._calls.end(self._make_unavailable_error)
         self._transport.close()
         self.publish()
 
-    def _wait_for_space(self, error: LogFull) -> None:
-        """The node takes no part, as after a power cut, until the disk has room: what was not
-        synced does not count, and nothing was promised of it."""
-        log.critical("%s: this node is read-only until there is room", error)
+    def _pause_until_disk_space(self, error: LogFull) -> None:
+        """Withdraw from the cluster until the disk has free space.
+
+        As after a power failure, unsynced entries are discarded. None of them was acknowledged.
+        """
+        log.critical("%s: this node is read-only until disk space is freed", error)
         self._free_space.ran_out(error, self._clock.monotonic_s())
-        self._withdraw()
+        self._withdraw_from_cluster()
 
     def _stop_writing(self, error: FileLost) -> None:
         """Become read-only instead of stopping: memory may hold the only copy of the state."""
         self._files.check_directory()
         log.critical("%s: this node is read-only", error, extra={"hint": error.hint})
         self._lost = error
-        self._withdraw()
+        self._withdraw_from_cluster()
         self.publish()
 
-    def _withdraw(self) -> None:
+    def _withdraw_from_cluster(self) -> None:
         """Close the log and all peer connections, and keep the state for stale reads."""
         self._machine = self.machine
         self.close_generation()
         self._transport.close_all()
 
-    def _turn(self) -> None:
+    def _run_iteration(self) -> None:
         if self._free_space.is_back(self._clock.monotonic_s()):
             self.reopen()
             self._free_space.shortage = None
-            log.warning("there is room for the log again: this node takes part")
-        first = self.node is not None and self.node.awaits_callers
-        self._transport.poll(self._wait_s, callers_first=first)
+            log.warning(
+                "disk space is available for the log again: this node is rejoining the cluster"
+            )
+        callers_first = self.node is not None and self.node.awaits_callers
+        self._transport.poll(self._wait_s, callers_first=callers_first)
         self._calls.run()
         self._files.check_if_due(self.node.log if self.node else None, self._clock.monotonic_s())
         if self.node is not None:
@@ -350,28 +381,30 @@ class Runtime:
         else:
             self._wait_s = _CHECK_EVERY_S
         machine = self.machine
-        shown = machine.history, machine.revision
-        if self._told != shown:
-            self._told = shown
+        version = machine.history, machine.revision
+        if self._notified_version != version:
+            self._notified_version = version
             self._listener()
         now, node = self._clock.monotonic_s(), self.node
-        voted, leading = (node.may_vote, node.leading) if node is not None else (False, False)
+        could_vote, leading = (node.may_vote, node.leading) if node is not None else (False, False)
         if now >= self._next_check_s or leading != (self._observed.value.role == "leader"):
             self._next_check_s = now + max(_CHECK_EVERY_S, self.generations.settled_s)
-            self._follow_situation(now)
+            self._apply_generation_rules(now)
         if self.node is not None:
             self.node.tell()
         if self.node is None or not self.node.may_vote:
             self._wait_s = min(self._wait_s, _CHECK_EVERY_S)
-        elif not voted:
-            self._wait_s = 0.0  # who is alone is elected at once
+        elif not could_vote:
+            self._wait_s = 0.0  # A sole voter is elected immediately.
 
-    def _follow_situation(self, now: float) -> None:
-        """Does what follows from who is there, and publishes the status."""
+    def _apply_generation_rules(self, now: float) -> None:
+        """Apply the generation rules to the known peers and publish the status."""
         node = self.node
         if node is None or node.core.applied_index == node.core.commit_index:
-            self._check()  # not a former state, on the way through the log: its key may be gone
-        # While a restore writes into the folder, or files are gone, the generation must stay.
+            # Skip intermediate states during log replay, because their key may no longer exist.
+            self._check()
+        # The generation must not change while a restore writes to the directory or files are
+        # missing.
         if self._frozen or self._lost is not None:
             self.generations.note_changes(now)
         else:
@@ -380,7 +413,7 @@ class Runtime:
         self.publish()
 
     def publish(self) -> None:
-        """Lets status() show what was just changed; on the engine's thread."""
+        """Update the value that `status` returns. Call only from the engine thread."""
         before = self._observed
         self._observed = observe(
             before,
@@ -390,10 +423,10 @@ class Runtime:
             has_ended=self._has_ended,
             peers_cut_off=self._transport.cut_off,
         )
-        if news := news_of(before.value, self._observed.value):
-            log.info("%s", news)
+        if message := news_of(before.value, self._observed.value):
+            log.info("%s", message)
 
-    def _stop_for(self, error: HeroctlError) -> None:
+    def _stop_with_error(self, error: HeroctlError) -> None:
         self._fault = error
         is_defect = isinstance(error, StateDefect)
         log.critical(
@@ -403,29 +436,33 @@ class Runtime:
             extra={"hint": error.hint} if error.hint else None,
         )
         if self.node is not None:
-            self.node.stop(self._not_serving)
+            self.node.stop(self._make_unavailable_error)
         if self.node is not None and is_defect:
             try:
-                self.node.log.sync_commit()  # an offline save then has every acknowledged write
-            except HeroctlError as second:
-                log.critical("the commit index could not be saved: %s", second)
+                self.node.log.sync_commit()  # An offline save then has every acknowledged write.
+            except HeroctlError as secondary_error:
+                log.critical("the commit index could not be saved: %s", secondary_error)
         if isinstance(error, LogFault):
             try:
-                self._folder.mark_suspect(str(error))
-            except HeroctlError as second:  # the same disk: what stopped the node matters more
-                log.critical("the folder could not be marked as suspect: %s", second)
+                self._directory.mark_suspect(str(error))
+            # It is the same disk, and the original error matters more.
+            except HeroctlError as secondary_error:
+                log.critical(
+                    "the data directory could not be marked as suspect: %s", secondary_error
+                )
 
-    def _not_serving(self) -> HeroctlError:
+    def _make_unavailable_error(self) -> HeroctlError:
         if self._fault is not None:
             return NodeFault(str(self._fault), hint=self._fault.hint)
         if self._closing:
-            what = "closed: open it again" if self._has_ended else "stopping"
-            return NodeFault(f"this node is {what}", hint="ask another node")
+            state = "closed: open it again" if self._has_ended else "stopping"
+            return NodeFault(f"this node is {state}", hint="send the request to another node")
         if self._lost is not None:
             return ReadOnly(str(self._lost), hint=self._lost.hint)
         if self._free_space.shortage is not None:
             return ReadOnly(str(self._free_space.shortage), hint=self._free_space.shortage.hint)
         return ReadOnly(
             f"node {self._settings.node_name} has not joined a cluster yet",
-            hint="check raft.peers and cluster.bootstrap_expect; heroctl status shows who answers",
+            hint="check raft.peers and cluster.bootstrap_expect; heroctl status shows which peers "
+            "are reachable",
         )

@@ -1,4 +1,4 @@
-"""The published status of the engine: made on its thread, read by any other."""
+"""Build the engine's status on the engine thread and publish it to other threads."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ from .pysyncobj_adapter import CANDIDATE, LEADER
 
 @dataclass(frozen=True, slots=True)
 class Observed:
-    """A status and when it was true (monotonic seconds)."""
+    """A Raft status and the monotonic time at which it was sampled."""
 
     at_s: float
     value: RaftStatus
 
     @classmethod
     def at(cls, clock: Clock) -> Observed:
-        """An engine that has no node to run yet, or none any more."""
+        """Return the status of an engine that has no open Raft node."""
         value = RaftStatus("", "starting", None, 0, 0, 0, 0, 0, Mode.STARTING, clock.time_ms(),
                            0.0, math.inf, "starting")  # fmt: skip
         return cls(clock.monotonic_s(), value)
 
     def status(self, clock: Clock) -> RaftStatus:
-        """The status with its ages as of now."""
+        """Return the status with its ages updated to the current time."""
         age_s = clock.monotonic_s() - self.at_s
         value = self.value
         contact = 0.0 if value.role == "leader" and value.mode is not Mode.READ_ONLY else age_s
@@ -46,19 +46,22 @@ def observe(
     has_ended: bool,
     peers_cut_off: int,
 ) -> Observed:
-    """What to publish now; the time of the mode is kept while the mode stays and is past.
-    `problems` are those of the engine itself."""
+    """Sample the status to publish.
+
+    The start time of the mode is kept while the mode is unchanged and that time is in the past.
+    `problems` are errors of the engine itself.
+    """
     node, header, old = generations.host.node, generations.folder.header, before.value
     empty = Observed.at(clock)
     now_s, time_ms = empty.at_s, empty.value.mode_since_ms
-    mode = Mode.READ_ONLY if has_ended or problems else _mode(node, now_s)
+    mode = Mode.READ_ONLY if has_ended or problems else _determine_mode(node, now_s)
     value = replace(
-        _of(node, empty) if node else replace(empty.value, commits=old.commits),
+        _collect_node_status(node, empty) if node else replace(empty.value, commits=old.commits),
         member_id=generations.folder.member_id,
-        role="stopped" if has_ended else _role(node),
+        role="stopped" if has_ended else _determine_role(node),
         mode=mode,
         mode_since_ms=min(old.mode_since_ms, time_ms) if old.mode is mode else time_ms,
-        fencing=_fencing(generations, node),
+        fencing=_determine_fencing_state(generations, node),
         lineage=header.lineage if header else (),
         cluster_id=header.cluster_id if header else "",
         warnings=(*map(str, problems), *(node.warnings if node else ()), *generations.warnings),
@@ -69,17 +72,19 @@ def observe(
 
 
 def news_of(before: RaftStatus, now: RaftStatus) -> str | None:
-    """A line for the log when the mode or the leader is another one."""
+    """Return a log message if the mode or the leader has changed, or None."""
     if now.role == "stopped" or (before.mode, before.leader_id) == (now.mode, now.leader_id):
         return None
-    leader = next((each.name for each in now.members if each.member_id == now.leader_id), None)
+    leader = next(
+        (member.name for member in now.members if member.member_id == now.leader_id), None
+    )
     return f"mode {now.mode.name}, " + (
         f"leader {leader}, term {now.term}" if leader else "no leader"
     )
 
 
-def _of(node: RaftNode, empty: Observed) -> RaftStatus:
-    """What the node itself knows."""
+def _collect_node_status(node: RaftNode, empty: Observed) -> RaftStatus:
+    """Return the status fields that come from the Raft node itself."""
     return replace(
         empty.value,
         leader_id=node.leader_id,
@@ -98,7 +103,7 @@ def _of(node: RaftNode, empty: Observed) -> RaftStatus:
     )
 
 
-def _mode(node: RaftNode | None, now_s: float) -> Mode:
+def _determine_mode(node: RaftNode | None, now_s: float) -> Mode:
     if node is None:
         return Mode.STARTING
     if node.suspended is not None:
@@ -107,12 +112,13 @@ def _mode(node: RaftNode | None, now_s: float) -> Mode:
         return Mode.STARTING
     if not node.has_quorum():
         return Mode.READ_ONLY
-    if math.isinf(stale_for_s(node, now_s)):  # it has yet to apply its log, or to hear what is new
+    # The node is still replaying its log or has not caught up with a leader.
+    if math.isinf(stale_for_s(node, now_s)):
         return Mode.STARTING
     return Mode.NORMAL if node.configuration.voters <= alive(node) else Mode.DEGRADED
 
 
-def _role(node: RaftNode | None) -> str:
+def _determine_role(node: RaftNode | None) -> str:
     if node is None or not node.may_vote:
         return "starting"
     if node.core.state == LEADER:
@@ -122,7 +128,7 @@ def _role(node: RaftNode | None) -> str:
     return "candidate" if node.core.state == CANDIDATE else "follower"
 
 
-def _fencing(generations: GenerationActions, node: RaftNode | None) -> str:
+def _determine_fencing_state(generations: GenerationActions, node: RaftNode | None) -> str:
     if generations.contested is not None:
         return "contested"
     if node is not None and node.suspended is not None:
@@ -133,8 +139,10 @@ def _fencing(generations: GenerationActions, node: RaftNode | None) -> str:
 
 
 def stale_for_s(node: RaftNode | None, now_s: float) -> float:
-    """How many seconds a stale read here may be behind; an election timeout more on a leader that
-    does not know yet that another one is elected."""
+    """Return how many seconds a stale read on this node may lag behind the cluster.
+
+    A deposed leader that has not noticed yet may lag by one more election timeout.
+    """
     if node is None:
         return math.inf
     if node.leading and node.leadership.shows_commits() and node.has_quorum():

@@ -235,7 +235,7 @@ def test_row_5_a_longer_dump_than_announced_cuts_the_peer_off() -> None:
     bench = RaftBench()
     follower(bench)
     bench.receive("b", "a", append_entries(1))
-    with pytest.raises(ConnectionError, match="longer than it said"):
+    with pytest.raises(ConnectionError, match="longer than its declared size"):
         bench.receive("b", "a", ["inst", 1, [9, 1, "00", "9-1.dump", 10], 0, bytes(11)])
 
 

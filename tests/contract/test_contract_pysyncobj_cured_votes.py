@@ -120,7 +120,7 @@ def test_row_9_two_processes_with_one_member_id_are_refused() -> None:
     """A copied data folder would vote twice."""
     verdict = judge(hello("m1", "boot-1"), hello("m1", "boot-2"))
     assert verdict.relation is Relation.REFUSED
-    assert "data folder was copied" in verdict.reason
+    assert "data directory was copied" in verdict.reason
 
 
 def test_row_9_a_node_that_lost_what_it_acknowledged_does_not_vote_until_it_has_it_again() -> None:

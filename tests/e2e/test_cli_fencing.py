@@ -74,13 +74,13 @@ def test_a_majority_that_was_hidden_in_a_partition(
     write(cluster, "node-2", "after")
     refused = at("node-3", "cluster", "resume", "-o", "json")
     assert refused.returncode == 9, refused.stderr
-    assert "still runs" in json.loads(refused.stderr)["message"]
+    assert "is still running" in json.loads(refused.stderr)["message"]
     asked = at("node-3", "cluster", "yield", "node-1")
     assert asked.returncode == 2 and f"--yes --confirm-cluster {CLUSTER}" in asked.stderr
     wrong = at("node-3", "cluster", "yield", "node-1", "--yes", "--confirm-cluster", "x")
     assert wrong.returncode == 9, wrong.stderr
     healthy = at("node-1", "cluster", "yield", "node-3", *confirmed)
-    assert healthy.returncode == 9 and "gives up nothing" in healthy.stderr
+    assert healthy.returncode == 9 and "so it cannot yield" in healthy.stderr
     given_up = at("node-3", "cluster", "yield", "node-1", *confirmed)
     assert given_up.returncode == 0 and "quarantine" in given_up.stdout, given_up.stderr
     cluster.wait_ready()

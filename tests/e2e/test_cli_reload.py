@@ -85,7 +85,7 @@ def test_a_reload_takes_what_it_can_and_says_what_it_cannot(node: LocalNode) -> 
     mixed = {**running, "tls": {**running["tls"], "ca_file": str(folder / "new" / "node-1.crt")}}
     assert CA_CERTIFICATE not in mixed["tls"]["ca_file"]
     said = reload(node, json.dumps({**mixed, "log": {"format": "json"}}), nothing)
-    assert "does not pass with tls.ca_file" in said[0]
+    assert "cannot be verified with tls.ca_file" in said[0]
 
     running["backup"] |= {"enabled": True, "schedule": "0 0 29 2 *"}
     in_the_way = node.data_dir / "backups"

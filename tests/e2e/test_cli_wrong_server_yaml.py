@@ -96,7 +96,7 @@ def test_a_wrong_address_is_told_on_both_sides(cluster: LocalCluster) -> None:
     cluster.stop("node-3")
     node.write_config(config)
     cluster.start("node-3")
-    words = f"node-3 is not reached at {node.raft}: connection refused"
+    words = f"node-3 is unreachable at {node.raft}: connection refused"
     for name in cluster.nodes:
         warned(cluster, name, words)
     for name in ("node-1", "node-3"):
@@ -114,7 +114,7 @@ def test_a_wrong_address_is_not_taken_over(cluster: LocalCluster) -> None:
     node.write_config(config)
     cluster.start("node-3")
     cluster.wait_whole()
-    warned(cluster, cluster.wait_leader(), f"node-3 is not reached at {wrong}: connection refused")
+    warned(cluster, cluster.wait_leader(), f"node-3 is unreachable at {wrong}: connection refused")
     config_file = str(cluster.nodes["node-1"].config_file)
     cluster.wait(
         lambda: (
@@ -124,7 +124,7 @@ def test_a_wrong_address_is_not_taken_over(cluster: LocalCluster) -> None:
         ),
         "node-3 leads",
     )
-    warned(cluster, "node-1", f"node-3 is not reached at {wrong}: connection refused")
+    warned(cluster, "node-1", f"node-3 is unreachable at {wrong}: connection refused")
     for name in cluster.nodes:
         told = {m["name"]: m["address"] for m in cluster.status(name)["members"]}
         assert told["node-3"] == node.raft
@@ -138,7 +138,7 @@ def test_a_new_node_with_a_wrong_own_address_hears_of_it(cluster: LocalCluster) 
     config["raft"]["peers"] |= {"node-3": cluster.nodes["node-3"].raft, "node-4": wrong}
     new.write_config(config)
     cluster.start("node-4")
-    words = f"node-4 is not reached at {wrong}: connection refused"
+    words = f"node-4 is unreachable at {wrong}: connection refused"
     warned(cluster, "node-4", words)
     warned(cluster, cluster.status("node-1")["leader"], words)
 
@@ -151,5 +151,5 @@ def test_a_first_start_says_who_is_missing(tmp_path: Path) -> None:
         three.nodes["node-2"].write_config(config)
         three.start("node-1", "node-2")
         missing = three.nodes["node-3"].raft
-        warned(three, "node-1", f"node-3 is not reached at {missing}: connection refused")
-        warned(three, "node-2", "node-3 is not reached at node-3.invalid:7101: ")
+        warned(three, "node-1", f"node-3 is unreachable at {missing}: connection refused")
+        warned(three, "node-2", "node-3 is unreachable at node-3.invalid:7101: ")

@@ -99,7 +99,7 @@ def test_a_loop_over_changes_ends_with_the_node(tmp_path: Path) -> None:
 def test_a_loop_over_changes_says_why_the_node_stopped_itself(tmp_path: Path) -> None:
     """Without waiting for somebody to close it."""
     with ControlPlane.open(data_dir=tmp_path) as plane, plane.watch() as watch:
-        plane._runtime._stop_for(LogFault("the disk is gone"))
+        plane._runtime._stop_with_error(LogFault("the disk is gone"))
         with pytest.raises(NodeFault, match="the disk is gone"):
             list(watch)
 

@@ -118,7 +118,10 @@ def test_a_callback_cannot_stop_the_engine(tmp_path: Path) -> None:
     plane.submit(put("api")).add_done_callback(call_back)
     asked.set()
     name, *refused, later = said.result(DEADLINE_S)
-    assert (name, refused) == ("web", ["a callback of a future cannot wait for the node"] * 4)
+    assert (name, refused) == (
+        "web",
+        ["a future's callback cannot wait for the node, because it runs on the engine thread"] * 4,
+    )
     assert isinstance(later, Future)
     assert isinstance(later.result(DEADLINE_S), Applied)
     plane.close()
@@ -217,7 +220,7 @@ def test_a_fork_is_told_so(tmp_path: Path) -> None:
     for line in said:
         assert line.startswith("UsageError: this control plane belongs to process")
         assert f"not to its fork {child}" in line
-        assert "open it after the fork" in line
+        assert "open it after forking" in line
     plane.jobs.put("web", {"after": "the fork"})
     plane.close()
     with ControlPlane.open(data_dir=tmp_path) as again:  # while the child still lives

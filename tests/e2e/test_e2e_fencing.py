@@ -167,7 +167,7 @@ def test_a_live_majority_contests_until_an_operator_gives_the_restore_up(
     three.start("n0")
     three.wait_fencing("n0", "contested")
     plane = three.nodes["n0"]
-    with pytest.raises(RecoveryError, match="still runs"):
+    with pytest.raises(RecoveryError, match="is still running"):
         plane.lifecycle.resume(others_destroyed=True)
     with pytest.raises(RecoveryError, match="'wrong' was confirmed"):
         plane.lifecycle.yield_to("n1", confirm_cluster="wrong")
@@ -176,7 +176,7 @@ def test_a_live_majority_contests_until_an_operator_gives_the_restore_up(
     assert "quarantine" in plane.lifecycle.yield_to("n1", confirm_cluster="test")
     three.wait_for_generation(1)
     assert three.jobs() == {name: ["goes on", "kept", "later"] for name in three.addresses}
-    assert not any("stands aside" in record.message for record in caplog.records)
+    assert not any("this node is suspended" in record.message for record in caplog.records)
     assert three.quarantined("n0") == ["2"]
 
 
@@ -229,7 +229,7 @@ def test_a_scratch_restore_does_not_disturb_a_healthy_cluster(
     finally:
         scratch.close()
     assert not any(three.quarantined(name) for name in three.addresses)
-    assert not any("stands aside" in record.message for record in caplog.records)
+    assert not any("this node is suspended" in record.message for record in caplog.records)
 
 
 def test_a_restored_node_that_appears_while_there_is_no_leader(three: Fenced) -> None:
@@ -319,7 +319,7 @@ def test_a_copied_folder_costs_only_its_own_node(three: Fenced) -> None:
     others = [name for name in three.nodes if name != origin]
     try:
         for name in others:
-            wait(lambda n=name: any("folder was copied" in w for w in three.raft(n).warnings))
+            wait(lambda n=name: any("directory was copied" in w for w in three.raft(n).warnings))
         put(three.nodes[others[0]], "goes on")
     finally:
         copy.close()

@@ -205,7 +205,7 @@ def test_a_dead_voter_can_be_removed_by_nodes_that_never_met_it(three: ThreeNode
     dead = three.followers()[0]
     three.stop(dead)
     plane = restarted(three, forgetting=True)
-    with pytest.raises(NotApplied, match=f"node {dead} was not met yet"):
+    with pytest.raises(NotApplied, match=f"node {dead} has not been contacted yet"):
         plane.acl.put_token("alice")
     plane.members.remove(dead)
     assert len(plane.members.list()) == 2
@@ -261,7 +261,7 @@ def test_an_orderly_stop_hands_over_first(
     through them see no error. A machine that is busy may take longer than a stop would wait."""
     monkeypatch.setattr(opening, "_WAIT_TIMEOUTS", DEADLINE_S)
     monkeypatch.setattr(opening, "_WAIT_MAX_S", DEADLINE_S)
-    monkeypatch.setattr(Changes, "_patience_s", lambda _: math.inf)
+    monkeypatch.setattr(Changes, "_compute_transfer_deadline_s", lambda _: math.inf)
     old = three.leader()
     others = three.followers()
     with under_load(three, *others) as writing:
@@ -279,7 +279,9 @@ def test_a_removal_that_would_end_the_cluster_is_refused(three: ThreeNodes) -> N
     leader = three.leader()
     three.stop(down)
     wait(lambda: not all(m.connected for m in three.nodes[leader].status().raft.members))
-    with pytest.raises(RecoveryError, match=f"without {other} there would be no quorum: {down}"):
+    with pytest.raises(
+        RecoveryError, match=f"removing {other} would leave no quorum: no response from {down}"
+    ):
         three.nodes[leader]._runtime.ask_leader(Order.REMOVE, other).result()
     three.nodes[other]._runtime.ask_leader(Order.REMOVE, down).result()
     wait(lambda: three.voters(three.nodes[leader]) == 2)

@@ -184,7 +184,7 @@ def test_a_revoked_machine_needs_a_new_certificate(cluster: LocalCluster, tmp_pa
 WRONG: dict[str, tuple[str, str]] = {
     "missing": ("cert_file", "no such file"),
     "another key": ("key_file", "is not the key of"),
-    "another node": ("both", "is that of node node-2"),
+    "another node": ("both", "is for node node-2"),
     "readable by others": ("mode", "can be read"),
 }
 

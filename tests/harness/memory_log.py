@@ -34,7 +34,7 @@ class MemoryLog(LogState):
         at open, which is the same as losing it."""
         if keep_unsynced and self._dirty:
             commit = max(self._durable.commit_index, min(self.commit_index, self.last_index))
-            return type(self)(self._base(commit), list(self.entries))
+            return type(self)(self._build_checkpoint(commit), list(self.entries))
         return type(self)(self._durable, list(self._durable_entries))
 
     @property
@@ -50,7 +50,7 @@ class MemoryLog(LogState):
     def truncate_from(self, index: int) -> None:
         if index > self.last_index:
             return
-        self._cut(index)
+        self._truncate_entries(index)
         self._changed_from = min(self._changed_from, index)
         self._dirty = True
 
@@ -67,20 +67,20 @@ class MemoryLog(LogState):
         self.commit_index = index
 
     def install(self, dump: DumpRef) -> None:
-        self._start_over(dump)
+        self._reset_to_dump(dump)
         self._durable_entries = list(self.entries)
         self._changed_from = dump.index + 1
-        self._durable = self._base(dump.index)
+        self._durable = self._build_checkpoint(dump.index)
         self._dirty = False
 
     def compact(self, dump: DumpRef, keep_from: int) -> None:
         self._check_compact(dump, keep_from)
         self._dirty = True
         self.sync()
-        self._forget_below(keep_from, dump)
+        self._drop_entries_before(keep_from, dump)
         del self._durable_entries[: keep_from - self._durable_entries[0][1]]
         self._durable_entries[0] = self.entries[0]
-        self._durable = self._base(max(self._durable.commit_index, dump.index))
+        self._durable = self._build_checkpoint(max(self._durable.commit_index, dump.index))
 
     def sync(self) -> None:
         if not self._dirty:
@@ -98,7 +98,7 @@ class MemoryLog(LogState):
             self.sync()
             return
         commit = max(self._durable.commit_index, min(self.commit_index, self.last_index))
-        self._durable = self._base(commit)
+        self._durable = self._build_checkpoint(commit)
 
     def close(self) -> None:
         """Nothing to do."""

@@ -59,7 +59,7 @@ class SteppedFolder(DataFolder):
         super().make_current(header)
         self.step()
 
-    def _begin(self, header: Header) -> None:
+    def _create_generation(self, header: Header) -> None:
         folder = self.generations / header.folder_name
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)
@@ -67,9 +67,9 @@ class SteppedFolder(DataFolder):
         self.write_header(folder, header)
         self.make_current(header)
 
-    def _finish_leaving(self) -> None:
+    def _reset_to_empty(self) -> None:
         self.step()
-        super()._finish_leaving()
+        super()._reset_to_empty()
         self.step()
 
 

@@ -34,12 +34,12 @@ class _AnyRound(LockDuties):
         self,
         leases: Collection[bytes],
         waiting: Collection[Waiter],
-        answer: Callable[[Renewal], object],
+        respond: Callable[[Renewal], object],
     ) -> None:
         node = self._node
         self._leases.hear(leases, node.machine.leases, node.clock.monotonic_s())
 
-        node.reads.submit(Round(lambda: answer(self._answer(leases, waiting))))
+        node.reads.submit(Round(lambda: respond(self._build_renewal_response(leases, waiting))))
 
 
 class _NoRound(LockDuties):
@@ -49,11 +49,11 @@ class _NoRound(LockDuties):
         self,
         leases: Collection[bytes],
         waiting: Collection[Waiter],
-        answer: Callable[[Renewal], object],
+        respond: Callable[[Renewal], object],
     ) -> None:
         node = self._node
         self._leases.hear(leases, node.machine.leases, node.clock.monotonic_s())
-        answer(self._answer(leases, waiting))
+        respond(self._build_renewal_response(leases, waiting))
 
 
 class _QueuedDrop(LockDuties):
@@ -85,8 +85,8 @@ class _RenewsDropped(LockDuties):
 class _Impatient(Leases):
     """Takes everybody for silent whom it has not heard itself."""
 
-    def silent(self, held: Held, now_s: float, listens_since_s: float) -> list[list[str | bytes]]:
-        self._heard = {lease: self._heard.get(lease, now_s - TTL_S) for lease in held}
+    def silent(self, held: Held, now_s: float, listening_since_s: float) -> list[list[str | bytes]]:
+        self._renewed_at_s = {lease: self._renewed_at_s.get(lease, now_s - TTL_S) for lease in held}
         return super().silent(held, now_s, 0.0)
 
 

@@ -60,7 +60,7 @@ def renew_what_is_being_dropped(rules: Rules) -> bool:
     while bench.indexes("a")[-1] == last:
         bench.clock.advance(0.01)
         bench.turn("a")
-    return LEASE in bench.nodes["a"].locks._answer([LEASE], ()).alive
+    return LEASE in bench.nodes["a"].locks._build_renewal_response([LEASE], ()).alive
 
 
 def drop_at_a_deposed_leader(rules: Rules) -> bool:

@@ -1,1 +1,1 @@
-"""The data folder of a node: what is in it, whose it is, and whether it may be used."""
+"""A node's data directory: its layout, its identity and the checks before it is used."""

@@ -1,4 +1,4 @@
-"""What is checked before a data folder is used, and what is refused."""
+"""Validate a data directory before it is used."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ from .identity import FILE, read_json
 
 RECEIPT: Final = "receipt.json"
 FOLDERS: Final = ("generations", "quarantine", "backups", "spool")
-_MARKS: Final = (
+_MARKERS: Final = (
     *("left", "frozen", "suspect", "contested", "confirmed", "parent_left"),
     *("join", "removed", "capabilities", "locks"),
 )
-_KNOWN: Final = {
+_KNOWN_NAMES: Final = {
     *("lock", FILE, "CURRENT", RECEIPT, "cluster.key", "token"),
     *("alerts", "reports", "heroctl.sock", "lost+found"),
     *FOLDERS,
-    *(f"{name}.json" for name in _MARKS),
+    *(f"{name}.json" for name in _MARKERS),
 }
 
 
 def make_folder(path: Path) -> None:
-    """Makes the data folder where there is none, durable with its parents."""
+    """Durably create the data directory and its parents if it does not exist."""
     if path.exists():
         return
     missing = path
@@ -43,52 +43,58 @@ def make_folder(path: Path) -> None:
 
 
 def refuse_foreign(path: Path) -> None:
-    """A folder with other people's files is no place for ours, nor is what is no folder."""
+    """Raise UsageError if `path` is not a directory or contains unrelated files."""
     with files.faults(path):
         if not os.path.lexists(path) or (path / FILE).exists():
             return
         if not path.is_dir():
-            raise UsageError(f"{path} is not a folder", hint="check node.data_dir")
+            raise UsageError(f"{path} is not a directory", hint="check node.data_dir")
         names = sorted(p.name for p in path.iterdir())
-    foreign = [name for name in names if name.removesuffix(".partial") not in _KNOWN]
+    foreign = [name for name in names if name.removesuffix(".partial") not in _KNOWN_NAMES]
     if foreign:
         raise UsageError(
-            f"{path} is not empty and no data folder of HeroCtl: it holds {foreign[0]}",
-            hint="give node.data_dir an empty folder",
+            f"{path} is not empty and is not a HeroCtl data directory: it contains {foreign[0]}",
+            hint="set node.data_dir to an empty directory",
         )
 
 
 def refuse_orphans(path: Path) -> None:
-    """Without node.json nobody knows whose data this is: never a new member beside it."""
+    """Raise Damaged if a directory without node.json contains Raft data.
+
+    The owner of that data is unknown, so no new member may be created next to it.
+    """
     if any(p.exists() for p in (path / "CURRENT", *(path / "generations").glob("*"))):
         raise Damaged(
-            f"{path / FILE} is missing, but the folder holds a generation",
-            hint="put the file back from a backup, or move the data folder away and let this "
+            f"{path / FILE} is missing, but the data directory contains Raft data",
+            hint="restore the file from a backup, or move the data directory aside and let this "
             "node join as a new member",
         )
 
 
 def read_current(file: Path) -> str:
-    """The folder name in CURRENT; it names a folder beside it and nothing else."""
+    """Return the generation directory name in CURRENT, rejecting any other path."""
     with files.faults(file):
         name = file.read_bytes()[:200].decode(errors="replace").strip()
     number, _, restore_id = name.partition("-")
     if not (number.isascii() and number.isdigit() and is_restore_id(restore_id)):
         raise Damaged(
-            f"{file} does not hold the name of a generation: {name!r}",
-            hint=f"write the name of the newest folder in {file.parent / 'generations'} into it",
+            f"{file} does not contain the name of a generation: {name!r}",
+            hint=f"write the name of the newest directory in {file.parent / 'generations'} into it",
         )
     return name
 
 
 def read_receipt(path: Path) -> dict[str, Any]:
-    """What the last restore into a data folder noted; empty without one."""
+    """Return the receipt of the last restore into this directory, or an empty dict."""
     file = path / RECEIPT
-    way_out = f"move {file} away: the restored generation has a copy, and the next start writes it"
-    return read_json(file, way_out=way_out) if file.exists() else {}
+    hint = (
+        f"move {file} aside: the next start recreates it from the copy in the restored generation"
+    )
+    return read_json(file, hint=hint) if file.exists() else {}
 
 
 def read_header(file: Path) -> Header:
+    """Read and validate a generation's header.json."""
     value = read_json(file) if file.exists() else None
     if value is None:
         raise Damaged(f"{file} is missing", hint="restore a snapshot, or rejoin as a new member")
@@ -105,25 +111,30 @@ def read_header(file: Path) -> Header:
 
 
 def refuse_join(path: Path, header: Header | None, address: str) -> None:
-    """UsageError for an address that is none, RecoveryError for a folder that has a cluster."""
+    """Check that the data directory can join the cluster at `address`.
+
+    Raises:
+        UsageError: The address is invalid.
+        RecoveryError: The directory already belongs to a cluster.
+    """
     try:
         split_address(address)
     except ValueError as error:
         raise UsageError(str(error)) from error
     if header is not None:
         raise RecoveryError(
-            f"{path} belongs to cluster {header.cluster_name} already",
-            hint="remove this node there (heroctl cluster remove), move the folder away, and join "
-            "with an empty one",
+            f"{path} already belongs to cluster {header.cluster_name}",
+            hint="remove this node from that cluster (heroctl cluster remove), move the data "
+            "directory aside, and join with an empty one",
         )
 
 
 def refuse_removed(path: Path, cluster_name: str, removed: Mapping[str, Any] | None) -> None:
-    """RecoveryError for the folder of a member that was removed from its cluster."""
+    """Raise RecoveryError if this member was removed from its cluster."""
     if removed is not None:
         index = removed.get("index")
         when = f"at log index {index}" if index else "before its last restore"
         raise RecoveryError(
             f"this node was removed from cluster {cluster_name} {when}",
-            hint=f"to let it join as a new member, move {path} away and start it again",
+            hint=f"to let it join as a new member, move {path} aside and restart it",
         )

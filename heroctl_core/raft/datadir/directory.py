@@ -1,10 +1,10 @@
-"""The data folder of one node: who it is, which generation counts, and what is put away.
+"""A node's data directory: its identity, current generation and quarantined generations.
 
     lock  node.json  CURRENT  generations/<n>-<restore id>/{header.json, log/, dumps/}
-    quarantine/  backups/  spool/  reports/  receipt.json  and marks: left.json, frozen.json, ...
+    quarantine/  backups/  spool/  reports/  receipt.json  marker files: left.json, frozen.json, ...
 
-The change of a generation is one rename of CURRENT, so it works too where the folder is a mount
-point. Marks are durable when they are set. docs/guarantees.md, "Identity and folder".
+Switching generations is a single rename of CURRENT, so it also works if the directory is a mount
+point. Marker files are durable as soon as they are written. See docs/guarantees.md.
 """
 
 from __future__ import annotations
@@ -39,29 +39,33 @@ from .checks import (
 from .header import Header, header_from
 from .identity import FILE, Identity, read_identity, read_json, write_identity, write_json
 
-RESTORE: Final = "restore.json"  # the receipt inside the generation that it belongs to
-# Marks that say something of one generation only.
-_BOUND: Final = ("frozen", "contested", "confirmed", "removed", "locks")
+RESTORE: Final = "restore.json"  # The copy of the restore receipt inside its generation.
+# Markers that apply only to the generation in which they were written.
+_PER_GENERATION_MARKERS: Final = ("frozen", "contested", "confirmed", "removed", "locks")
 
 
 class DataFolder:
-    """An open, locked data folder, for one thread at a time."""
+    """An open, locked data directory. Use it from one thread at a time."""
 
-    new_id = staticmethod(lambda: secrets.token_hex(16))  # the simulator has its own
+    new_id = staticmethod(lambda: secrets.token_hex(16))  # The simulator replaces this.
 
     def __init__(self, path: Path, lock: files.DirLock, identity: Identity) -> None:
         self.path = path
         self._lock = lock
         self.identity = identity
-        self._marks: dict[str, dict[str, Any] | None] = {}  # as on disk, once read
+        self._markers: dict[str, dict[str, Any] | None] = {}  # Cache of the marker files.
         self.header: Header | None = None
         self.reload()
 
     @classmethod
     def open(cls, path: str | Path, *, node_name: str, cluster_name: str) -> Self:
-        """The folder, made when it does not exist; Busy when another process holds it."""
+        """Open and lock the data directory, creating it if necessary.
+
+        Raises:
+            Busy: Another process has locked it.
+        """
         path = Path(path).absolute()
-        refuse_foreign(path)  # first: no lock is left in a folder that is not ours
+        refuse_foreign(path)  # Check first, so that no lock file is left in an unrelated directory.
         make_folder(path)
         lock = files.lock_dir(path)
         try:
@@ -77,30 +81,34 @@ class DataFolder:
             if identity.cluster_name != cluster_name:
                 raise UsageError(
                     f"{path} belongs to cluster {identity.cluster_name!r}, not {cluster_name!r}",
-                    hint="set cluster.name to the folder's, or use another data folder",
+                    hint="set cluster.name to that cluster's name, or use another data directory",
                 )
             if identity.node_name != node_name:
                 identity = replace(identity, node_name=node_name)
                 write_identity(path, identity)
-            folder = cls(path, lock, identity)
-            folder.tidy()
+            directory = cls(path, lock, identity)
+            directory.tidy()
         except BaseException:
             lock.release()
             raise
-        return folder
+        return directory
 
     @classmethod
     def open_existing(cls, path: str | Path) -> Self:
-        """The folder as it is, for offline commands; UsageError when there is none."""
+        """Open and lock an existing data directory without repairing it, for offline use.
+
+        Raises:
+            UsageError: `path` is not a data directory.
+        """
         path = Path(path).absolute()
         with files.faults(path):
             if not (path / FILE).is_file():
-                raise UsageError(f"{path} is no data folder of HeroCtl", hint="check --data-dir")
+                raise UsageError(f"{path} is not a HeroCtl data directory", hint="check --data-dir")
         lock = files.lock_dir(path)
         try:
             identity = read_identity(path)
             if identity is None:
-                raise UsageError(f"{path} is no data folder any more")
+                raise UsageError(f"{path} is no longer a data directory")
             return cls(path, lock, identity)
         except BaseException:
             lock.release()
@@ -119,9 +127,9 @@ class DataFolder:
 
     @property
     def generation_folder(self) -> Path:
-        """The folder of the current generation."""
+        """The directory of the current generation."""
         if self.header is None:
-            raise NodeFault(f"{self.path} holds no generation")
+            raise NodeFault(f"{self.path} does not contain a generation")
         return self.generations / self.header.folder_name
 
     @property
@@ -134,37 +142,47 @@ class DataFolder:
 
     @property
     def reports(self) -> Path:
-        """What restores on this node did, for an auditor."""
+        """The directory with audit reports of the restores on this node."""
         return self.path / "reports"
 
     def reload(self) -> None:
-        """Reads CURRENT and the header again; Damaged when they do not fit each other. Other
-        threads see the old header or the new one."""
-        self.header = self._current_header()
+        """Read CURRENT and the generation header again.
 
-    def _current_header(self) -> Header | None:
+        Other threads see either the old header or the new one.
+
+        Raises:
+            Damaged: CURRENT and the header do not match.
+        """
+        self.header = self._read_current_header()
+
+    def _read_current_header(self) -> Header | None:
         current = self.path / "CURRENT"
         if not current.exists():
             if self.identity.cluster_id is not None and not self.is_leaving:
                 raise Damaged(
                     f"{current} is missing, but this node belongs to a cluster",
-                    hint=f"write the name of the newest folder in {self.generations} into it, or "
-                    "move the data folder away and let this node join as a new member",
+                    hint=f"write the name of the newest directory in {self.generations} into it, "
+                    "or move the data directory aside and let this node join as a new member",
                 )
             return None
         name = read_current(current)
         file = self.generations / name / "header.json"
-        if not file.parent.exists() and self._promised_to_leave():
-            return None  # killed between the rename and the rest; `tidy` goes on
+        if not file.parent.exists() and self._has_committed_to_leave():
+            # The process was killed right after the rename; `recover_and_clean_up` finishes the
+            # job.
+            return None
         header = read_header(file)
         if header.folder_name != name:
-            raise Damaged(f"{file} is the header of {header.folder_name}, CURRENT says {name}")
+            raise Damaged(f"{file} is the header of {header.folder_name}, but CURRENT names {name}")
         return header
 
-    # -- generations
+    # -- Generations
 
     def found(self, cluster_name: str, members: Mapping[str, tuple[str, str]]) -> Header:
-        """Makes generation 1 of a new cluster with `members` (id: name, address) as voters."""
+        """Create generation 1 of a new cluster.
+
+        `members` maps the id of each initial voter to its name and address.
+        """
         specs = {m: MemberSpec(name, address, voter=True) for m, (name, address) in members.items()}
         header = Header(
             cluster_id=self.new_id(),
@@ -174,63 +192,69 @@ class DataFolder:
             origin="bootstrap",
             created_at=rfc3339(time.time_ns() // 1_000_000),
         )
-        self._begin(header)
+        self._create_generation(header)
         return header
 
     def adopt(self, value: Mapping[str, Any]) -> Header:
-        """Takes over the generation of the cluster that this node joins, with an empty log."""
+        """Create the generation of the cluster that this node joins, with an empty log."""
         header = header_from({**value, "origin": "join"})
-        self._begin(header)
+        self._create_generation(header)
         return header
 
-    def _begin(self, header: Header) -> None:
-        folder = self.generations / header.folder_name
-        with files.faults(folder):
-            shutil.rmtree(folder, ignore_errors=True)  # an attempt that never got to CURRENT
-            folder.mkdir(mode=0o700)
-            (folder / "dumps").mkdir(mode=0o700)
-        Log.create(folder / "log").close()
-        self.write_header(folder, header)
+    def _create_generation(self, header: Header) -> None:
+        directory = self.generations / header.folder_name
+        with files.faults(directory):
+            # Remove an attempt that never updated CURRENT.
+            shutil.rmtree(directory, ignore_errors=True)
+            directory.mkdir(mode=0o700)
+            (directory / "dumps").mkdir(mode=0o700)
+        Log.create(directory / "log").close()
+        self.write_header(directory, header)
         self.make_current(header)
 
-    def write_header(self, folder: Path, header: Header) -> None:
-        """The last step that makes a generation's folder complete; durable with its parents."""
-        write_json(folder / "header.json", header.to_value())
-        files.fsync_dir(folder)
-        files.fsync_dir(folder.parent)
+    def write_header(self, directory: Path, header: Header) -> None:
+        """Durably write header.json, the last step in creating a generation's directory."""
+        write_json(directory / "header.json", header.to_value())
+        files.fsync_dir(directory)
+        files.fsync_dir(directory.parent)
 
     def make_current(self, header: Header) -> None:
-        """The one rename that changes the generation."""
+        """Atomically point CURRENT at the generation described by `header`."""
         if self.header is not None:
-            _note_time(self.generation_folder)
+            _start_retention_period(self.generation_folder)
         files.write_atomic(self.path / "CURRENT", f"{header.folder_name}\n".encode())
-        self._marks.clear()
+        self._markers.clear()
         self.reload()
-        self._note_cluster()
+        self._sync_identity_with_header()
 
-    def _note_cluster(self) -> None:
-        """Keeps node.json in step with the header, so that a lost CURRENT does not look like an
-        empty folder."""
+    def _sync_identity_with_header(self) -> None:
+        """Copy the header's cluster id into node.json.
+
+        This keeps a directory whose CURRENT was lost from being mistaken for an empty one.
+        """
         cluster_id = None if self.header is None else self.header.cluster_id
         if self.identity.cluster_id != cluster_id:
             self.identity = replace(self.identity, cluster_id=cluster_id)
             write_identity(self.path, self.identity)
 
     def quarantine_generation(self) -> Path:
-        """Puts the current generation away, so that the folder is empty for the next one: one
-        rename, then a new member id. Killed in between, `open` goes on from there."""
+        """Move the current generation into quarantine/ and return its new path.
+
+        After a single rename, the node gets a new member id and is ready to join another
+        generation. If the process is killed in between, `open` finishes the job.
+        """
         source = self.generation_folder
         quarantine = self.path / "quarantine"
-        target = self._free_name(quarantine, source.name)
-        _note_time(source)
+        target = self._find_unused_path(quarantine, source.name)
+        _start_retention_period(source)
         with files.faults(target):
             source.rename(target)
         files.fsync_dir(quarantine)
         files.fsync_dir(self.generations)
-        self._finish_leaving()
+        self._reset_to_empty()
         return target
 
-    def _finish_leaving(self) -> None:
+    def _reset_to_empty(self) -> None:
         with files.faults(self.path):
             (self.path / "CURRENT").unlink(missing_ok=True)
         files.fsync_dir(self.path)
@@ -240,33 +264,40 @@ class DataFolder:
         self.clear_mark("frozen")
         self.reload()
 
-    def _free_name(self, folder: Path, stem: str) -> Path:
+    def _find_unused_path(self, directory: Path, stem: str) -> Path:
         counter = 1
-        while (folder / f"{stem}-{counter}").exists():
+        while (directory / f"{stem}-{counter}").exists():
             counter += 1
-        return folder / f"{stem}-{counter}"
+        return directory / f"{stem}-{counter}"
 
     def join(self, address: str) -> None:
-        """Notes the address of a member of the cluster that this empty folder shall join. Durable;
-        RecoveryError for a folder that belongs to a cluster."""
+        """Durably record the address of a member of the cluster that this node should join.
+
+        Raises:
+            RecoveryError: The directory already belongs to a cluster.
+        """
         refuse_join(self.path, self.header, address)
         self.set_mark("join", {"address": address})
 
-    # -- marks
+    # -- Marker files
 
     def set_mark(self, name: str, value: Mapping[str, Any]) -> None:
-        """Durable when it returns. `of` tells which generation was current."""
+        """Durably write a marker file. Its key `of` identifies the current generation."""
         value = {**value, "of": None if self.header is None else self.header.restore_id}
         write_json(self.path / f"{name}.json", value)
-        self._marks[name] = value
+        self._markers[name] = value
 
     def mark(self, name: str) -> dict[str, Any] | None:
-        """A mark that is set, or None; one that is bound to another generation does not count."""
-        if name not in self._marks:
+        """Return a marker's content, or None if it is missing or for another generation."""
+        if name not in self._markers:
             file = self.path / f"{name}.json"
-            self._marks[name] = read_json(file) if file.exists() else None
-        value = self._marks[name]
-        if value is not None and name in _BOUND and not self._is_of_this_generation(value):
+            self._markers[name] = read_json(file) if file.exists() else None
+        value = self._markers[name]
+        if (
+            value is not None
+            and name in _PER_GENERATION_MARKERS
+            and not self._is_for_current_generation(value)
+        ):
             return None
         return value
 
@@ -274,118 +305,131 @@ class DataFolder:
         with files.faults(self.path):
             (self.path / f"{name}.json").unlink(missing_ok=True)
         files.fsync_dir(self.path)
-        self._marks[name] = None
+        self._markers[name] = None
 
-    def _is_of_this_generation(self, mark: Mapping[str, Any]) -> bool:
-        return self.header is None or mark.get("of") == self.header.restore_id
+    def _is_for_current_generation(self, marker: Mapping[str, Any]) -> bool:
+        return self.header is None or marker.get("of") == self.header.restore_id
 
     def mark_suspect(self, reason: str) -> None:
-        """After a failed fsync: no start in this boot, for the page cache may show what is lost."""
-        self.set_mark("suspect", {"boot_id": _boot_id(), "reason": reason})
+        """Block restarts until the next reboot, after a failed fsync.
+
+        Until then, the page cache may show data that never reached the disk.
+        """
+        self.set_mark("suspect", {"boot_id": _read_boot_id(), "reason": reason})
 
     def left_marks(self) -> tuple[tuple[str, str], ...]:
-        """(old member id, restore id that it left for), for the hello."""
-        mark = self.mark("left")
-        return ((str(mark["member_id"]), str(mark["restore_id"])),) if mark else ()
+        """Return this node's (old member id, target restore id) pairs for the handshake."""
+        marker = self.mark("left")
+        return ((str(marker["member_id"]), str(marker["restore_id"])),) if marker else ()
 
     def note_left(self, left: tuple[tuple[str, str], ...]) -> None:
-        """Remembers who left the parent of our generation for us."""
+        """Record the members that left the parent generation to join this one."""
         if self.header is None or not self.header.parent_voters:
             return
-        ours = {m for m, restore_id in left if restore_id == self.header.restore_id}
-        known = self._noted_left()
-        if ours & self.header.parent_voters - known:
-            value = {"restore_id": self.header.restore_id, "members": sorted(known | ours)}
+        departed = {m for m, restore_id in left if restore_id == self.header.restore_id}
+        known = self._read_departed_members()
+        if departed & self.header.parent_voters - known:
+            value = {"restore_id": self.header.restore_id, "members": sorted(known | departed)}
             self.set_mark("parent_left", value)
 
     def parent_voters_left(self) -> frozenset[str]:
-        """Who of the parent's voters can never vote there again: those who said so, and the
-        restored node itself, whose folder serves the new generation."""
+        """Return the members that can never vote in the parent generation again.
+
+        These are the members that reported leaving it, and the restored node itself, whose
+        directory now serves the new generation.
+        """
         if self.header is None:
             return frozenset()
-        mine = {m for m, r in self.left_marks() if r == self.header.restore_id}
-        return frozenset(self._noted_left() | mine | set(self.header.members.members))
+        own_ids = {m for m, r in self.left_marks() if r == self.header.restore_id}
+        return frozenset(self._read_departed_members() | own_ids | set(self.header.members.members))
 
-    def _noted_left(self) -> set[str]:
-        mark = self.mark("parent_left")
-        if mark is None or self.header is None or mark["restore_id"] != self.header.restore_id:
+    def _read_departed_members(self) -> set[str]:
+        marker = self.mark("parent_left")
+        if marker is None or self.header is None or marker["restore_id"] != self.header.restore_id:
             return set()
-        return set(mark["members"])
+        return set(marker["members"])
 
     @property
     def is_leaving(self) -> bool:
-        """Whether this member promised to leave its generation and is still the old member."""
-        mark = self.mark("left")
-        return mark is not None and self._promised_to_leave() and self._is_of_this_generation(mark)
+        """Whether this member has committed to leaving its generation but has not finished."""
+        marker = self.mark("left")
+        return (
+            marker is not None
+            and self._has_committed_to_leave()
+            and self._is_for_current_generation(marker)
+        )
 
-    def _promised_to_leave(self) -> bool:
-        mark = self.mark("left")
-        return mark is not None and mark["member_id"] == self.member_id
+    def _has_committed_to_leave(self) -> bool:
+        marker = self.mark("left")
+        return marker is not None and marker["member_id"] == self.member_id
 
-    # -- at open
+    # -- Startup
 
     def tidy(self) -> None:
-        """Goes on where a kill interrupted, removes what is half done, forgets what is old."""
+        """Finish interrupted operations, and delete partial files and old generations."""
         self.refuse_suspect()
         self.refuse_removed()
-        self._complete_receipt()
+        self._recover_restore_receipt()
         self.finish_leaving()
-        self._note_cluster()
+        self._sync_identity_with_header()
         with files.faults(self.spool):
-            shutil.rmtree(self.spool, ignore_errors=True)  # a kill may come right behind it
+            # The process may be killed right after this.
+            shutil.rmtree(self.spool, ignore_errors=True)
             self.spool.mkdir(mode=0o700, exist_ok=True)
         with files.faults(self.backups):
-            for left in self.backups.glob(f"*.tar.gz{files.PARTIAL}"):
-                left.unlink()
-        for kept in (self.generations, self.path / "quarantine"):
-            with files.faults(kept):
-                self._forget_old(kept)
+            for partial in self.backups.glob(f"*.tar.gz{files.PARTIAL}"):
+                partial.unlink()
+        for parent in (self.generations, self.path / "quarantine"):
+            with files.faults(parent):
+                self._delete_old_generations(parent)
 
-    def _complete_receipt(self) -> None:
-        """A restore that was killed before its receipt has one from now on: once the node runs, the
-        same archive again is a new restore."""
-        inner = self.generation_folder / RESTORE if self.header is not None else None
-        if inner is None or not inner.exists():
+    def _recover_restore_receipt(self) -> None:
+        """Write receipt.json if a restore was killed before writing it.
+
+        Once the node has run, restoring the same archive again must count as a new restore.
+        """
+        generation_receipt = self.generation_folder / RESTORE if self.header is not None else None
+        if generation_receipt is None or not generation_receipt.exists():
             return
-        receipt = read_json(inner)
+        receipt = read_json(generation_receipt)
         if read_receipt(self.path).get("restore_id") != receipt.get("restore_id"):
             write_json(self.path / RECEIPT, receipt)
 
     def refuse_suspect(self) -> None:
-        """NodeFault for a folder that is suspect since a failed write in this boot."""
+        """Raise NodeFault if a write to this directory has failed since the last reboot."""
         suspect = self.mark("suspect")
         if suspect is None:
             return
-        if suspect.get("boot_id") == _boot_id():
+        if suspect.get("boot_id") == _read_boot_id():
             raise NodeFault(
-                f"{self.path} is suspect since a failed write: {suspect.get('reason')}",
+                f"{self.path} may be inconsistent after a failed write: {suspect.get('reason')}",
                 hint="check the disk, reboot the machine, then start the node again",
             )
         self.clear_mark("suspect")
 
     def refuse_removed(self) -> None:
-        """RecoveryError for the folder of a member that was removed from its cluster."""
+        """Raise RecoveryError if this member was removed from its cluster."""
         refuse_removed(self.path, self.identity.cluster_name, self.mark("removed"))
 
     def finish_leaving(self) -> None:
-        """What a node that was killed while it left its generation still has to do."""
+        """Finish leaving the generation if the process was killed while doing so."""
         if self.is_leaving:
             if self.header is not None:
                 self.quarantine_generation()
             else:
-                self._finish_leaving()
+                self._reset_to_empty()
 
-    def _forget_old(self, folder: Path) -> None:
+    def _delete_old_generations(self, directory: Path) -> None:
         current = self.header.folder_name if self.header else ""
-        for path in files.old_copies(p for p in folder.iterdir() if p.name != current):
+        for path in files.old_copies(p for p in directory.iterdir() if p.name != current):
             shutil.rmtree(path)
 
 
-def _note_time(folder: Path) -> None:
-    """Marks a generation as put away now; the time it is kept counts from here."""
-    with files.faults(folder):
-        os.utime(folder)
+def _start_retention_period(directory: Path) -> None:
+    """Set a retired generation's modification time, which starts its retention period."""
+    with files.faults(directory):
+        os.utime(directory)
 
 
-def _boot_id() -> str:
+def _read_boot_id() -> str:
     return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()

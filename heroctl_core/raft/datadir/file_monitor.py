@@ -1,4 +1,4 @@
-"""Detects that a running node's data directory, or a file that it needs, was removed.
+"""Detect that a running node's data directory, or a file that it needs, was removed.
 
 Linux lets a process keep writing to a deleted file, so nothing else would fail before the next
 start. The log checks its open segment on every sync; everything else is checked here.
@@ -21,11 +21,11 @@ _CHECK_EVERY_S: Final = 1.0
 class FileMonitor:
     """Checks the files of one open data directory once a second, on the engine's thread."""
 
-    def __init__(self, folder: DataFolder) -> None:
-        self._folder = folder
-        self._lock_path = folder.path / files.LOCK_NAME
-        self._directory_id = _identify(folder.path)
-        self._lock_id = _identify(self._lock_path)
+    def __init__(self, directory: DataFolder) -> None:
+        self._directory = directory
+        self._lock_path = directory.path / files.LOCK_NAME
+        self._directory_id = _get_file_id(directory.path)
+        self._lock_id = _get_file_id(self._lock_path)
         self._next_check_s = 0.0
 
     def check_if_due(self, log: Log | None, now_s: float) -> None:
@@ -42,28 +42,29 @@ class FileMonitor:
         if log is None:
             return
         log.check_open_segment()
-        if _identify(self._lock_path) != self._lock_id:
+        if _get_file_id(self._lock_path) != self._lock_id:
             raise describe_lost_file(self._lock_path)
-        root, generation = self._folder.path, self._folder.generation_folder
+        root, generation = self._directory.path, self._directory.generation_folder
         needed = [root / FILE, root / "CURRENT", generation / "header.json", *log.segment_paths]
         if log.dump is not None:
             needed.append(generation / "dumps" / log.dump.name)
         for path in needed:
-            if _identify(path) is None:
+            if _get_file_id(path) is None:
                 raise describe_lost_file(path)
 
     def check_directory(self) -> None:
         """Raise NodeFault if the path no longer leads to the directory that this node locked."""
-        if _identify(self._folder.path) != self._directory_id:
+        if _get_file_id(self._directory.path) != self._directory_id:
             raise NodeFault(
-                f"the data directory {self._folder.path} was deleted, moved or replaced while the "
+                f"the data directory {self._directory.path} was deleted, moved or replaced while "
+                "the "
                 "node was running",
                 hint="move it back and start the node; if it is lost, start a cluster member with "
                 "an empty directory, or restore a backup: heroctl snapshot restore FILE",
             )
 
 
-def _identify(path: Path) -> tuple[int, int] | None:
+def _get_file_id(path: Path) -> tuple[int, int] | None:
     """Return the device and inode of `path`, or None if it cannot be reached."""
     try:
         status = path.stat()

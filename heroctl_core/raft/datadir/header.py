@@ -1,7 +1,7 @@
-"""header.json: what a generation of the data folder is, and where it came from. Pure.
+"""The content of header.json, which describes a generation and its origin.
 
-Written once, before CURRENT names the generation, and never changed. A node that joins takes over
-the header of the cluster that it joins.
+The file is written once, before CURRENT names the generation, and never changes. A joining node
+adopts the header of the cluster that it joins. This module is pure.
 """
 
 from __future__ import annotations
@@ -22,9 +22,13 @@ ORIGINS: Final = ("bootstrap", "restore", "join")
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """One generation. `members` is the configuration that its log begins with; `parent` the voters
-    of the generation before a restore, `known_index` the last log index of that generation which
-    the restored node knew."""
+    """The description of one generation.
+
+    Attributes:
+        members: The configuration with which the log starts.
+        parent: The voters of the generation before the restore.
+        known_index: The last log index of the parent generation that the restored node had.
+    """
 
     cluster_id: str
     cluster_name: str
@@ -46,12 +50,12 @@ class Header:
 
     @property
     def created_ms(self) -> int:
-        """When the generation began; the same on every node."""
+        """The creation time of the generation, which is the same on every node."""
         return int(datetime.fromisoformat(self.created_at).timestamp() * 1000)
 
     @property
     def folder_name(self) -> str:
-        """The name of the generation's folder."""
+        """The name of the generation's directory."""
         return f"{self.generation}-{self.restore_id}"
 
     @property
@@ -60,11 +64,11 @@ class Header:
 
     @property
     def parent_addresses(self) -> set[str]:
-        """Where the voters of the parent were reached."""
+        """The addresses of the other voters of the parent generation."""
         return {s.address for m, s in self.parent.members.items() if m not in self.members.members}
 
     def to_value(self) -> dict[str, Any]:
-        """The JSON object of header.json."""
+        """Return the JSON object that is stored in header.json."""
         return {
             "format": FORMAT,
             "cluster_id": self.cluster_id,
@@ -82,10 +86,16 @@ class Header:
 
 
 def header_from(value: Mapping[str, Any]) -> Header:
-    """The header in a JSON object; ValueError when it is none or of a newer format."""
+    """Parse a generation header from a JSON object.
+
+    Raises:
+        ValueError: The header is invalid or has an unsupported format.
+    """
     try:
         if value["format"] != FORMAT:
-            raise ValueError(f"header of format {value['format']}, this release reads {FORMAT}")
+            raise ValueError(
+                f"the header has format {value['format']}, but this release reads format {FORMAT}"
+            )
         parent = value["parent"]
         header = Header(
             cluster_id=str(value["cluster_id"]),
@@ -99,20 +109,22 @@ def header_from(value: Mapping[str, Any]) -> Header:
             known_index=int(parent["last_index"]),
         )
     except (KeyError, TypeError, AttributeError) as error:
-        raise ValueError(f"no header: {error!r}") from error
+        raise ValueError(f"invalid header: {error!r}") from error
     if not header.lineage or header.origin not in ORIGINS:
-        raise ValueError("no header: lineage or origin")
+        raise ValueError("invalid header: the lineage is empty or the origin is unknown")
     if not all(is_restore_id(generation.restore_id) for generation in header.lineage):
-        raise ValueError("no header: a restore id")
+        raise ValueError("invalid header: malformed restore id")
     return header
 
 
 def check_hello(hello: Hello) -> None:
-    """ValueError unless the header in a hello is that of the cluster and lineage that it names: a
-    node that joins relies on it."""
+    """Raise ValueError unless a hello's header matches its cluster id and lineage.
+
+    A joining node relies on this header.
+    """
     if not hello.cluster_id:
         return
     header = header_from(hello.header)
     lineage = tuple((g.number, g.restore_id) for g in header.lineage)
     if (header.cluster_id, lineage) != (hello.cluster_id, hello.lineage):
-        raise ValueError("malformed hello: its header is that of another cluster or lineage")
+        raise ValueError("malformed hello: its header belongs to another cluster or lineage")

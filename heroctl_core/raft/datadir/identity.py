@@ -1,10 +1,11 @@
-"""The small JSON files of a data folder, and node.json among them: which member the folder is.
+"""Read and write the data directory's small JSON files, including node.json.
 
-They are written whole and durable, with a checksum, and read with it. A flipped bit in a mark or a
-header could let a node vote twice or pass for another one, so it must be noticed. Two keys say that
-a file has a checksum, and it then is exactly the text that is written here: no flip of one bit
-takes both keys away, and none leaves the text as it was. A file with neither key was written by a
-release before there were checksums."""
+The files are written atomically and durably, with a checksum that is verified on reading. A flipped
+bit in a marker or header could let a node vote twice or impersonate another, so it must be
+detected. Two keys indicate a checksum, and a file with either must be byte for byte what this
+module writes: no single bit flip removes both keys or leaves the text unchanged. A file with
+neither key was written by a release without checksums.
+"""
 
 from __future__ import annotations
 
@@ -21,49 +22,58 @@ from ...errors import Damaged, UnsupportedVersion
 FORMAT: Final = 1
 FILE: Final = "node.json"
 _BYTES_MAX: Final = 1 << 20
-_SUM, _NOTE = "sha256", "sha256_of"
+_CHECKSUM_KEY, _NOTE_KEY = "sha256", "sha256_of"
 _NOTE_TEXT: Final = "this object without these two keys, as JSON with sorted keys and indent 1"
-_WAY_OUT: Final = (
-    "the disk may be failing: put the file back from a backup, or move the data folder away; then "
-    "let this node join as a new member, or restore a snapshot"
+_RECOVERY_HINT: Final = (
+    "the disk may be failing: restore the file from a backup, or move the "
+    "data directory aside and then let this node join as a new member or restore a snapshot"
 )
 
 
 def write_json(path: Path, value: Mapping[str, Any]) -> None:
-    """Durable when it returns; the file is the old one or the new one, never half of it."""
-    files.write_atomic(path, _sealed(value))
+    """Write `value` with a checksum, atomically and durably."""
+    files.write_atomic(path, _encode_with_checksum(value))
 
 
-def read_json(path: Path, *, way_out: str = _WAY_OUT) -> dict[str, Any]:
-    """The object in the file; Damaged when it is none, or not as it was written. Nothing secret is
-    in these files, so a copy with other rights is no reason to refuse them."""
+def read_json(path: Path, *, hint: str = _RECOVERY_HINT) -> dict[str, Any]:
+    """Read a JSON object and verify its checksum.
+
+    File permissions are not checked, because these files contain no secrets.
+
+    Raises:
+        Damaged: The file is not a JSON object or its checksum does not match.
+    """
     text = files.read_private(path, max_bytes=_BYTES_MAX, any_mode=True)
     try:
         value = json.loads(text)
     except (ValueError, RecursionError) as error:
-        raise Damaged(f"{path} is no JSON", hint=way_out) from error
+        raise Damaged(f"{path} is not valid JSON", hint=hint) from error
     if not isinstance(value, dict):
-        raise Damaged(f"{path} is no JSON object", hint=way_out)
-    if _SUM in value or _NOTE in value:
-        value = {key: value[key] for key in value if key not in (_SUM, _NOTE)}
-        if _sealed(value) != text:
-            raise Damaged(f"{path} is not what was written: its sha256 differs", hint=way_out)
+        raise Damaged(f"{path} is not a JSON object", hint=hint)
+    if _CHECKSUM_KEY in value or _NOTE_KEY in value:
+        value = {key: value[key] for key in value if key not in (_CHECKSUM_KEY, _NOTE_KEY)}
+        if _encode_with_checksum(value) != text:
+            raise Damaged(f"{path} is corrupt: its sha256 does not match", hint=hint)
     return value
 
 
-def _sealed(value: Mapping[str, Any]) -> bytes:
-    digest = hashlib.sha256(_text(value)).hexdigest()
-    return _text({**value, _SUM: digest, _NOTE: _NOTE_TEXT})
+def _encode_with_checksum(value: Mapping[str, Any]) -> bytes:
+    digest = hashlib.sha256(_encode_json(value)).hexdigest()
+    return _encode_json({**value, _CHECKSUM_KEY: digest, _NOTE_KEY: _NOTE_TEXT})
 
 
-def _text(value: Mapping[str, Any]) -> bytes:
+def _encode_json(value: Mapping[str, Any]) -> bytes:
     return json.dumps(value, indent=1, sort_keys=True).encode() + b"\n"
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """`member_id` is random, 128 bits in hex, and changes when a generation was left. `cluster_id`
-    is None until the folder has its first generation and after it was left."""
+    """The identity of a data directory, stored in node.json.
+
+    Attributes:
+        member_id: A random 128-bit hex id, which changes when the node leaves a generation.
+        cluster_id: The cluster's id, or None while the directory has no generation.
+    """
 
     node_name: str
     member_id: str
@@ -72,7 +82,12 @@ class Identity:
 
 
 def read_identity(path: Path) -> Identity | None:
-    """The identity in a data folder, None where there is none yet; Damaged, UnsupportedVersion."""
+    """Read node.json from a data directory, or return None if it does not exist.
+
+    Raises:
+        Damaged: The file is invalid.
+        UnsupportedVersion: A newer release wrote the file.
+    """
     file = path / FILE
     if not file.exists():
         return None
@@ -97,7 +112,7 @@ def read_identity(path: Path) -> Identity | None:
 
 
 def write_identity(path: Path, identity: Identity) -> None:
-    """Durable when it returns."""
+    """Durably write node.json in the data directory `path`."""
     value = {
         "format": FORMAT,
         "node_name": identity.node_name,

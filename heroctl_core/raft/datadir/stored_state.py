@@ -1,6 +1,6 @@
-"""The state in the folder of a stopped generation: its newest dump and the log behind it.
+"""Rebuild a stopped node's state from its latest Raft snapshot and the log after it.
 
-Reads only: the folder may be the evidence of what went wrong.
+This module only reads, because the directory may be needed to investigate a failure.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from .header import Header
 
 @dataclass(frozen=True, slots=True)
 class Unapplied:
-    """The end of a log, from the first entry that cannot be applied."""
+    """The tail of a log, starting at the first entry that cannot be applied."""
 
     first_index: int
     last_index: int
     error: StateDefect
 
     def describe(self) -> str:
-        """Say which entries are left out, and why."""
+        """Describe which entries are left out, and why."""
         later = self.last_index - self.first_index
         rest = f" and {counted(later, 'later entry', 'later entries')}" if later else ""
         return f"log entry {self.first_index}{rest} ({self.error})"
@@ -41,9 +41,16 @@ class Unapplied:
 
 @dataclass(frozen=True, slots=True)
 class StoredState:
-    """A machine with everything up to `index`; `uncommitted` entries of the log are either in it
-    or left out, as was asked; `doubtful` counts their writes that are. `last_index` and `last_term`
-    are the log's. `unapplied` is set if the state ends early because an entry failed."""
+    """The state that was read from a stopped node's data directory.
+
+    Attributes:
+        machine: The state machine with all entries up to `index` applied.
+        last_index: The last index in the log.
+        last_term: The term of the last entry in the log.
+        uncommitted: The number of uncommitted entries, whether they were applied or left out.
+        doubtful: The number of uncommitted writes that were applied.
+        unapplied: Set if the state ends early because an entry failed.
+    """
 
     machine: StateMachine
     configuration: Configuration
@@ -56,35 +63,35 @@ class StoredState:
     unapplied: Unapplied | None = None
 
 
-def read_stored(folder: Path, header: Header, *, include_uncommitted: bool) -> StoredState:
-    """Read the complete state of the generation in `folder`.
+def read_stored(directory: Path, header: Header, *, include_uncommitted: bool) -> StoredState:
+    """Read the complete state of the generation in `directory`.
 
     Raises:
         StateDefect: A log entry cannot be applied.
-        LogFault, Damaged: The log or the dump cannot be read.
+        LogFault, Damaged: The log or the Raft snapshot cannot be read.
     """
-    state = read_applicable(folder, header, include_uncommitted=include_uncommitted)
+    state = read_applicable(directory, header, include_uncommitted=include_uncommitted)
     if state.unapplied is not None:
         raise state.unapplied.error
     return state
 
 
-def read_applicable(folder: Path, header: Header, *, include_uncommitted: bool) -> StoredState:
-    """Read the state of the generation in `folder`, up to the last entry that can be applied.
+def read_applicable(directory: Path, header: Header, *, include_uncommitted: bool) -> StoredState:
+    """Read the state of a generation, up to the last entry that can be applied.
 
-    The caller must report `unapplied`. The commit index on disk may lag, except after a clean
-    stop; if this node was the only voter, every entry on its disk was committed.
+    The caller must report `unapplied`. The commit index on disk may lag, except after a clean stop;
+    if this node was the only voter, every entry on its disk was committed.
 
     Raises:
-        LogFault, Damaged: The log or the dump cannot be read.
+        LogFault, Damaged: The log or the Raft snapshot cannot be read.
     """
-    replay = scan_log(folder / "log").replay
+    replay = scan_log(directory / "log").replay
     entries = replay.entries()
     first_index, (last_index, last_term) = entries[0][1], entries[-1][1:]
     applied = first_index if replay.dump is None else replay.dump.index
     pending = entries[applied + 1 - first_index :]
-    machine, configuration = _load_base(folder, header, replay.dump)
-    configuration = _newest(configuration, pending)
+    machine, configuration = _load_initial_state(directory, header, replay.dump)
+    configuration = _find_latest_configuration(configuration, pending)
     committed = min(max(replay.commit_index, applied), last_index)
     if len(configuration.voters) == 1:
         committed = last_index
@@ -92,7 +99,7 @@ def read_applicable(folder: Path, header: Header, *, include_uncommitted: bool) 
     uncommitted, doubtful, unapplied = last_index - committed, 0, None
     for data, index, _ in pending[: until - applied]:
         try:
-            writes = _apply(machine, data, index)
+            writes = _apply_entry(machine, data, index)
         except Exception as error:  # noqa: BLE001 - the caller reports it, whatever the cause
             unapplied = Unapplied(index, last_index, explain_apply_failure(index, error))
             break
@@ -101,26 +108,26 @@ def read_applicable(folder: Path, header: Header, *, include_uncommitted: bool) 
         # The failed entry may have changed some rows already, so the state is built again.
         until = unapplied.first_index - 1
         uncommitted = max(0, until - committed)
-        machine, _ = _load_base(folder, header, replay.dump)
+        machine, _ = _load_initial_state(directory, header, replay.dump)
         for data, index, _ in pending[: until - applied]:
-            _apply(machine, data, index)
+            _apply_entry(machine, data, index)
     term = entries[until - first_index][2]
     return StoredState(
         machine, configuration, until, term, last_index, last_term, uncommitted, doubtful, unapplied
     )
 
 
-def _load_base(
-    folder: Path, header: Header, ref: DumpRef | None
+def _load_initial_state(
+    directory: Path, header: Header, ref: DumpRef | None
 ) -> tuple[StateMachine, Configuration]:
     """Load the state and the membership to which the log is applied."""
     if ref is None:
         return StateMachine(), header.members
-    dump = load_dump(folder / "dumps", ref, header.lineage, pause=lambda: None)
+    dump = load_dump(directory / "dumps", ref, header.lineage, pause=lambda: None)
     return dump.machine, membership.decode(dump.header.configuration)
 
 
-def _newest(configuration: Configuration, entries: list[Entry]) -> Configuration:
+def _find_latest_configuration(configuration: Configuration, entries: list[Entry]) -> Configuration:
     """Return the newest valid membership in `entries`, committed or not."""
     for data, _, _ in entries:
         if data[:1] == bytes([guard.MEMBERSHIP]) and membership.is_configuration(data[1:]):
@@ -128,10 +135,11 @@ def _newest(configuration: Configuration, entries: list[Entry]) -> Configuration
     return configuration
 
 
-def _apply(machine: StateMachine, data: bytes, index: int) -> int:
+def _apply_entry(machine: StateMachine, data: bytes, index: int) -> int:
     """Apply the commands of one entry and return their number."""
     if data[0] == guard.MEMBERSHIP:
-        membership.decode(data[1:])  # `_newest` skips an invalid one; it is reported from here
+        # `_find_latest_configuration` skips an invalid one, so it is reported from here.
+        membership.decode(data[1:])
     if data[0] != guard.REGULAR:
         return 0
     time_ms, commands = codec.unpack(memoryview(data)[1:])

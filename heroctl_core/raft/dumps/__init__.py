@@ -1,1 +1,1 @@
-"""Dumps of the state: written, kept, sent to a follower and installed."""
+"""Raft snapshots ("dumps"): their format, storage, transfer and installation."""

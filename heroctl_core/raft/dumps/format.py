@@ -1,13 +1,13 @@
-"""The bytes of a dump: a header, the request table, the audit log, the rows, each with its CRC.
+r"""The file format of a Raft snapshot (dump): header, request table, audit log and rows.
 
-    dump  = b"heroctl dump\\n" 13 | frame | frame | ... | empty frame
+    dump  = b"heroctl dump\n" 13 | frame | frame | ... | empty frame
     frame = length u32 | CRC-32 of the payload u32 | payload: msgpack
-            first [header map], then [0, piece of the request table], [2, piece of the audit log]
+            first [header map], then [0, chunk of the request table], [2, chunk of the audit log]
             and [1, kind, [key, row, ...]]
 
 Format 1 had no audit log.
 
-Streams in both directions. Knows no folder, no log, and no way to write a file.
+Encoding and decoding are both streaming. This module does no file I/O.
 """
 
 from __future__ import annotations
@@ -25,23 +25,25 @@ from ..interface import Generation, Lineage
 
 FORMAT: Final = 2
 MAGIC: Final = b"heroctl dump\n"
-FRAME_BYTES: Final = 256 * limits.KIB  # packed or read at once: a millisecond
+FRAME_BYTES: Final = 256 * limits.KIB  # Packing or reading one frame takes a millisecond.
 _FRAME_BYTES_MAX: Final = limits.FRAME_BYTES
-_BATCH_ROWS: Final = 200  # between two chances for other threads: hashing them is machine code
+_BATCH_ROWS: Final = 200  # Rows between yields to other threads; they are hashed in native code.
 _FRAME: Final = struct.Struct(">II")
 _REQUESTS: Final = 0
 _ROWS: Final = 1
 _AUDIT: Final = 2
 
-Read = Callable[[int], bytes]  # exactly so many bytes, fewer at the end of the file
+Read = Callable[[int], bytes]  # Returns exactly that many bytes, or fewer at the end of the file.
 Pause = Callable[[], None]
 
 
 @dataclass(frozen=True, slots=True)
 class DumpHeader:
-    """What a dump says of itself. `configuration` is the encoded one at `index`; counts,
-    fingerprints (as numbers) and versions of extensions are by kind; older releases write and read
-    no versions."""
+    """The metadata at the start of a Raft snapshot.
+
+    `configuration` is the encoded membership at `index`. `counts`, `fingerprints` and the extension
+    `versions` are keyed by row kind. Older releases neither write nor read `versions`.
+    """
 
     lineage: Lineage
     index: int
@@ -56,33 +58,38 @@ class DumpHeader:
 
 
 def encode_dump(header: DumpHeader, state: DumpState, pause: Pause) -> Iterator[bytes]:
-    """The pieces of the file, about FRAME_BYTES each; `pause` is called between short steps."""
+    """Yield the snapshot file in chunks of about FRAME_BYTES, calling `pause` regularly."""
     yield MAGIC
-    yield _frame([_pack_header(header)])
-    for mark, table in ((_REQUESTS, state.request_bytes(pause)), (_AUDIT, state.audit.to_bytes())):
+    yield _encode_frame([_pack_header(header)])
+    for section, table in (
+        (_REQUESTS, state.request_bytes(pause)),
+        (_AUDIT, state.audit.to_bytes()),
+    ):
         for start in range(0, len(table), FRAME_BYTES):
-            yield _frame([mark, table[start : start + FRAME_BYTES]])
+            yield _encode_frame([section, table[start : start + FRAME_BYTES]])
     for kind in state.view.kinds:
-        yield from _row_frames(kind, state.view.items(kind), pause)
+        yield from _encode_row_frames(kind, state.view.items(kind), pause)
     yield _FRAME.pack(0, 0)
 
 
-def _row_frames(kind: str, items: Iterator[tuple[str, bytes]], pause: Pause) -> Iterator[bytes]:
+def _encode_row_frames(
+    kind: str, items: Iterator[tuple[str, bytes]], pause: Pause
+) -> Iterator[bytes]:
     flat: list[str | bytes] = []
     size = 0
     for count, (key, row) in enumerate(items, 1):
         flat += (key, row)
         size += len(key) + len(row) + 8
         if size >= FRAME_BYTES:
-            yield _frame([_ROWS, kind, flat])
+            yield _encode_frame([_ROWS, kind, flat])
             flat, size = [], 0
         if count % _BATCH_ROWS == 0:
             pause()
     if flat:
-        yield _frame([_ROWS, kind, flat])
+        yield _encode_frame([_ROWS, kind, flat])
 
 
-def _frame(value: list[Any]) -> bytes:
+def _encode_frame(value: list[Any]) -> bytes:
     payload = codec.pack(value)
     return _FRAME.pack(len(payload), codec.crc32(payload)) + payload
 
@@ -104,10 +111,10 @@ def _pack_header(header: DumpHeader) -> dict[str, Any]:
 
 
 class DumpReader:
-    """One pass over a dump: the header, then the request table, the audit log, the rows.
+    """Reads a Raft snapshot in one pass: header, request table, audit log, then rows.
 
-    Raises Damaged with the name and the offset. Only when `rows` is exhausted the file's structure
-    is known to be whole; whether the rows are the right ones, fingerprints tell.
+    Methods raise Damaged with the file name and offset. The file's structure is known to be intact
+    only once `iter_rows` is exhausted. The caller verifies the rows against the fingerprints.
     """
 
     def __init__(self, read: Read, name: str, pause: Pause) -> None:
@@ -115,57 +122,58 @@ class DumpReader:
         self._name = name
         self._pause = pause
         self._offset = 0
-        if self._take(len(MAGIC)) != MAGIC:
-            raise Damaged(f"{name} is no dump")
-        self.header = self._header()
-        self._ahead = self._next()
+        if self._read_exactly(len(MAGIC)) != MAGIC:
+            raise Damaged(f"{name} is not a Raft snapshot")
+        self.header = self._read_header()
+        self._lookahead = self._read_frame()
 
     def requests(self) -> bytes:
-        """The request table, as DumpState.request_bytes() gave it."""
-        return self._joined(_REQUESTS)
+        """Read the request table, in the format of `DumpState.request_bytes`."""
+        return self._read_section(_REQUESTS)
 
     def audit(self) -> bytes:
-        """The audit log, as Audit.to_bytes() gave it; empty in format 1. After `requests`."""
-        return self._joined(_AUDIT)
+        """Read the audit log, which follows the request table and is empty in format 1."""
+        return self._read_section(_AUDIT)
 
-    def _joined(self, mark: int) -> bytes:
-        pieces: list[bytes] = []
-        while self._ahead is not None and self._ahead[0] == mark:
-            pieces.append(self._ahead[1])
-            self._ahead = self._next()
-        return b"".join(pieces)
+    def _read_section(self, section: int) -> bytes:
+        chunks: list[bytes] = []
+        while self._lookahead is not None and self._lookahead[0] == section:
+            chunks.append(self._lookahead[1])
+            self._lookahead = self._read_frame()
+        return b"".join(chunks)
 
     def rows(self) -> Iterator[Row]:
-        """Every row; after `audit`."""
+        """Yield every row. Call `read_audit_log` first."""
         for kind, batch in self.batches():
             for key, row in batch:
                 yield kind, key, row
 
     def batches(self) -> Iterator[tuple[str, list[tuple[str, bytes]]]]:
-        """Every row, some of one kind at a time; after `audit`."""
-        value = self._ahead
+        """Yield the rows in batches of one kind. Call `read_audit_log` first."""
+        value = self._lookahead
         while value is not None:
             if value[0] != _ROWS or len(value) != 3 or not isinstance(value[2], list):
-                raise self._damaged("a frame that must hold rows does not")
+                raise self._make_damaged_error("expected a frame of rows")
             _, kind, flat = value
-            for at in range(0, len(flat), 2 * _BATCH_ROWS):
-                part = flat[at : at + 2 * _BATCH_ROWS]
+            for start in range(0, len(flat), 2 * _BATCH_ROWS):
+                part = flat[start : start + 2 * _BATCH_ROWS]
                 yield kind, list(zip(part[::2], part[1::2], strict=False))
                 self._pause()
-            value = self._next()
+            value = self._read_frame()
         if self._read(1):
-            raise self._damaged("something follows the end")
+            raise self._make_damaged_error("unexpected data after the end marker")
 
-    def _header(self) -> DumpHeader:
-        value = self._next()
+    def _read_header(self) -> DumpHeader:
+        value = self._read_frame()
         if value is None:
-            raise self._damaged("there is no header")
+            raise self._make_damaged_error("the header is missing")
         head = value[0]
         if not isinstance(head, dict) or not isinstance(head.get("format"), int):
-            raise self._damaged("the first frame is no header")
+            raise self._make_damaged_error("the first frame is not a header")
         if head["format"] > FORMAT:
             raise UnsupportedVersion(
-                f"{self._name} has dump format {head['format']}, this release reads up to {FORMAT}",
+                f"{self._name} has Raft snapshot format {head['format']}, this release reads up to "
+                f"{FORMAT}",
                 hint="start this node with the newer HeroCtl that wrote it",
             )
         try:
@@ -182,32 +190,32 @@ class DumpReader:
                 versions={str(k): int(v) for k, v in head.get("versions", {}).items()},
             )
         except (KeyError, TypeError, ValueError, AttributeError) as error:
-            raise self._damaged(f"the header is incomplete: {error!r}") from error
+            raise self._make_damaged_error(f"the header is incomplete: {error!r}") from error
 
-    def _next(self) -> list[Any] | None:
-        """The next frame's value, None for the last."""
-        length, crc = _FRAME.unpack(self._take(_FRAME.size))
+    def _read_frame(self) -> list[Any] | None:
+        """Return the decoded next frame, or None at the end marker."""
+        length, crc = _FRAME.unpack(self._read_exactly(_FRAME.size))
         if length == 0 and crc == 0:
             return None
         if length > _FRAME_BYTES_MAX:
-            raise self._damaged(f"a frame of {length} bytes")
-        payload = self._take(length)
+            raise self._make_damaged_error(f"a frame of {length} bytes exceeds the limit")
+        payload = self._read_exactly(length)
         if codec.crc32(payload) != crc:
-            raise self._damaged("checksum mismatch")
+            raise self._make_damaged_error("checksum mismatch")
         try:
             value = codec.unpack(payload)
         except ValueError as error:
-            raise self._damaged(str(error)) from error
+            raise self._make_damaged_error(str(error)) from error
         if not isinstance(value, list) or not value:
-            raise self._damaged("a frame that is no list")
+            raise self._make_damaged_error("a frame is not a list")
         return value
 
-    def _take(self, length: int) -> bytes:
+    def _read_exactly(self, length: int) -> bytes:
         data = self._read(length)
         if len(data) != length:
-            raise self._damaged(f"the file ends {length - len(data)} bytes too early")
+            raise self._make_damaged_error(f"the file ends {length - len(data)} bytes too early")
         self._offset += length
         return data
 
-    def _damaged(self, what: str) -> Damaged:
-        return Damaged(f"{self._name} before byte {self._offset}: {what}")
+    def _make_damaged_error(self, problem: str) -> Damaged:
+        return Damaged(f"{self._name} before byte {self._offset}: {problem}")

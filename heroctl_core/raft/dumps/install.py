@@ -1,9 +1,10 @@
-"""Snapshot transfer to a follower that is behind the log's start.
+"""Transfer a Raft snapshot to a follower that needs entries from before the log's start.
 
-pysyncobj's own transfer has no id, no offset and no check (row 5 of docs/pysyncobj.md), so dumps
-travel in frames of ours: `inst` carries a chunk with the dump's whole identity, `insta` says how
-many bytes have arrived. The receiver verifies and decodes the dump beside the loop; only then is
-the log replaced, and only when that is durable the leader is answered. A failure is never answered.
+pysyncobj's own transfer has no id, offset or checksum (row 5 of docs/pysyncobj.md), so HeroCtl uses
+its own frames: `inst` carries a chunk and the snapshot's full identity, and `insta` acknowledges
+the bytes received. The receiver verifies and decodes the snapshot in the background before it
+replaces the log, and responds to the leader only once that is durable. It never responds after a
+failure.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ _BROKEN_TRANSFER_KEPT_S: Final = 60.0
 
 
 class DumpSource(Protocol):
-    """A dump that is being sent."""
+    """A Raft snapshot that is being sent."""
 
     size: int
 
@@ -33,7 +34,7 @@ class DumpSource(Protocol):
 
 
 class DumpSink(Protocol):
-    """A dump that is being received."""
+    """A Raft snapshot that is being received."""
 
     def write(self, data: bytes) -> None: ...
     def abort(self) -> None: ...
@@ -41,7 +42,7 @@ class DumpSink(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """A verified dump, decoded: the configuration at its index and a machine with its content."""
+    """A verified and decoded Raft snapshot: its configuration and its state machine."""
 
     ref: DumpRef
     configuration: Configuration
@@ -50,47 +51,47 @@ class Loaded:
 
 @dataclass(frozen=True, slots=True)
 class LoadFailed:
-    """A received dump that cannot be used; nothing was changed."""
+    """The result for a received Raft snapshot that is unusable. Nothing was changed."""
 
     reason: str
 
 
 class Dumps(Protocol):
-    """Where dumps are kept. Long work happens beside the loop; `poll_*` never blocks."""
+    """Storage for Raft snapshots. Slow work runs in the background; `poll_*` never blocks."""
 
     def begin(self, index: int, term: int, configuration: Configuration, machine: Any) -> None:
-        """Starts writing a dump of the machine as it is now."""
+        """Start writing a Raft snapshot of the current state of `machine`."""
 
     def poll_written(self) -> DumpRef | None:
-        """The dump that `begin` asked for, once it is durable and verified."""
+        """Return the snapshot from `start_write` once it is durable and verified."""
 
     @property
     def busy(self) -> bool: ...
 
     @property
     def write_error(self) -> str | None:
-        """Why the newest dump could not be written; the log grows meanwhile."""
+        """The reason why the last snapshot could not be written, which lets the log grow."""
 
     def source(self, ref: DumpRef) -> DumpSource: ...
     def sink(self, ref: DumpRef, size: int) -> DumpSink: ...
 
     def load(self, ref: DumpRef, sink: DumpSink) -> None:
-        """Starts verifying and decoding what was received."""
+        """Start verifying and decoding a received snapshot."""
 
     def poll_loaded(self) -> Loaded | LoadFailed | None: ...
 
     def forget_but(self, ref: DumpRef) -> None:
-        """Removes older dumps."""
+        """Delete all snapshots except `ref`."""
 
     def release(self, entries: list[Entry]) -> None:
-        """Gives back the memory of log entries that a dump stands for; the list is theirs."""
+        """Free compacted log entries. The store takes ownership of the list."""
 
     def close(self) -> None:
-        """Ends the work under way; it counts for nothing."""
+        """Stop background work and discard its results."""
 
 
 @dataclass(slots=True)
-class _Sending:
+class _OutgoingTransfer:
     ref: DumpRef
     source: DumpSource
     sent: int = 0
@@ -100,7 +101,7 @@ class _Sending:
 
 
 class Sender:
-    """Sends the current dump to the followers that need it."""
+    """Sends the current Raft snapshot to the followers that need it."""
 
     def __init__(
         self, dumps: Dumps, clock: Clock, send: Callable[[str, list[object]], None]
@@ -108,64 +109,72 @@ class Sender:
         self._dumps = dumps
         self._clock = clock
         self._send = send
-        self._sending: dict[str, _Sending] = {}
+        self._transfers: dict[str, _OutgoingTransfer] = {}
 
     def work(self, members: set[str], ref: DumpRef | None, term: int) -> None:
-        """Sends what the windows allow. A transfer to somebody who is not among `members` any more
-        is kept for a while: when the connection is back, it goes on where it was."""
-        if not members and not self._sending:
+        """Send snapshot chunks to `members`, as far as their windows allow.
+
+        A transfer to a follower that is no longer in `members` is kept for a while, so that it can
+        resume after a reconnect.
+        """
+        if not members and not self._transfers:
             return
         now = self._clock.monotonic_s()
-        for gone in sorted(set(self._sending) - members):
-            half = self._sending[gone]
-            half.sent, half.is_away = half.acknowledged, True
-            if half.acknowledged == half.source.size or now - half.last_s > _BROKEN_TRANSFER_KEPT_S:
-                self._sending.pop(gone).source.close()
+        for absent_id in sorted(set(self._transfers) - members):
+            interrupted = self._transfers[absent_id]
+            interrupted.sent, interrupted.is_away = interrupted.acknowledged, True
+            if (
+                interrupted.acknowledged == interrupted.source.size
+                or now - interrupted.last_s > _BROKEN_TRANSFER_KEPT_S
+            ):
+                self._transfers.pop(absent_id).source.close()
         if ref is None:
             return
         for member_id in sorted(members):
-            state = self._sending.get(member_id)
-            if state is None:
-                state = _Sending(ref, self._dumps.source(ref), last_s=now)
-                self._sending[member_id] = state
-            elif state.is_away:
-                state.last_s, state.is_away = now, False
-            elif now - state.last_s > _RESEND_S:
-                # It arrived, but was of no use; or the follower has as much already and does not
-                # take it, while the log now begins behind it.
-                if state.acknowledged == state.source.size or state.ref != ref:
-                    state.source.close()
-                    state = self._sending[member_id] = _Sending(ref, self._dumps.source(ref))
-                state.sent, state.last_s = state.acknowledged, now
-            self._fill_window(member_id, state, term)
+            transfer = self._transfers.get(member_id)
+            if transfer is None:
+                transfer = _OutgoingTransfer(ref, self._dumps.source(ref), last_s=now)
+                self._transfers[member_id] = transfer
+            elif transfer.is_away:
+                transfer.last_s, transfer.is_away = now, False
+            elif now - transfer.last_s > _RESEND_S:
+                # Start over if the snapshot arrived but was unusable, or if it is outdated: a
+                # follower that already has its entries ignores it, and the log now starts after it.
+                if transfer.acknowledged == transfer.source.size or transfer.ref != ref:
+                    transfer.source.close()
+                    transfer = self._transfers[member_id] = _OutgoingTransfer(
+                        ref, self._dumps.source(ref)
+                    )
+                transfer.sent, transfer.last_s = transfer.acknowledged, now
+            self._fill_window(member_id, transfer, term)
 
-    def _fill_window(self, member_id: str, state: _Sending, term: int) -> None:
-        window_end = state.acknowledged + _WINDOW_CHUNKS * limits.DUMP_CHUNK_BYTES
-        while state.sent < min(state.source.size, window_end):
-            chunk = state.source.read(state.sent, limits.DUMP_CHUNK_BYTES)
-            ref = state.ref
-            identity = [ref.index, ref.term, ref.sha256, ref.name, state.source.size]
-            self._send(member_id, ["inst", term, identity, state.sent, chunk])
-            state.sent += len(chunk)
+    def _fill_window(self, member_id: str, transfer: _OutgoingTransfer, term: int) -> None:
+        window_end = transfer.acknowledged + _WINDOW_CHUNKS * limits.DUMP_CHUNK_BYTES
+        while transfer.sent < min(transfer.source.size, window_end):
+            chunk = transfer.source.read(transfer.sent, limits.DUMP_CHUNK_BYTES)
+            ref = transfer.ref
+            identity = [ref.index, ref.term, ref.sha256, ref.name, transfer.source.size]
+            self._send(member_id, ["inst", term, identity, transfer.sent, chunk])
+            transfer.sent += len(chunk)
 
     def acknowledged(self, member_id: str, sha256: str, offset: int) -> None:
-        """The follower holds everything up to `offset`."""
-        state = self._sending.get(member_id)
-        if state and state.ref.sha256 == sha256 and 0 <= offset <= state.source.size:
-            if offset > state.sent or offset < state.acknowledged:
-                state.sent = offset  # it has more, or lost some: go on from there
-            state.acknowledged = offset
-            state.last_s = self._clock.monotonic_s()
+        """Record that a follower has received the snapshot up to `offset`."""
+        transfer = self._transfers.get(member_id)
+        if transfer and transfer.ref.sha256 == sha256 and 0 <= offset <= transfer.source.size:
+            if offset > transfer.sent or offset < transfer.acknowledged:
+                transfer.sent = offset  # The follower has more or less than expected; resume there.
+            transfer.acknowledged = offset
+            transfer.last_s = self._clock.monotonic_s()
 
     def stop(self) -> None:
-        """Ends all transfers."""
-        for state in self._sending.values():
-            state.source.close()
-        self._sending.clear()
+        """Abort all snapshot transfers."""
+        for transfer in self._transfers.values():
+            transfer.source.close()
+        self._transfers.clear()
 
 
 class Receiver:
-    """Collects one dump at a time from a leader."""
+    """Receives one Raft snapshot at a time from the leader."""
 
     def __init__(self, dumps: Dumps) -> None:
         self._dumps = dumps
@@ -173,10 +182,10 @@ class Receiver:
         self._sink: DumpSink | None = None
         self._size = 0
         self._offset = 0
-        self.loading_for: str | None = None  # the leader that waits for the answer
+        self.loading_for: str | None = None  # The leader that is waiting for the response.
 
     def receive(self, sender: str, identity: list[Any], offset: int, data: bytes) -> int:
-        """Takes one chunk; the offset up to which the dump is here now."""
+        """Store one snapshot chunk and return the number of bytes received so far."""
         index, term, sha256, name, size = identity
         ref = DumpRef(index, term, sha256, name)
         if self.loading_for is not None:
@@ -190,7 +199,7 @@ class Receiver:
         if offset == self._offset and self._sink is not None:
             if offset + len(data) > size:
                 self.abandon()
-                raise ValueError("a dump longer than it said")
+                raise ValueError("the Raft snapshot is longer than its declared size")
             self._sink.write(data)
             self._offset += len(data)
             if self._offset == size:
@@ -199,7 +208,7 @@ class Receiver:
         return self._offset
 
     def finished(self) -> None:
-        """The loaded dump was taken or refused."""
+        """Reset the receiver after the snapshot was installed or rejected."""
         self._ref, self._sink, self.loading_for, self._offset = None, None, None, 0
 
     def abandon(self) -> None:

@@ -1,7 +1,7 @@
-"""The dumps/ folder of one generation: writes, sends, receives and loads dumps beside the loop.
+"""Store the Raft snapshots of one generation in its dumps/ directory.
 
-The adapter behind install.Dumps. Its methods are called by the engine's thread and do not wait:
-each piece of long work has a thread of its own.
+This module implements `install.DumpStore`. The engine thread calls its methods, which do not block:
+each slow operation runs on its own thread.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ log = logging.getLogger("heroctl.raft")
 
 
 class FileSource:
-    """The bytes of one file."""
+    """A snapshot file that is open for sending."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -62,26 +62,27 @@ class FileSource:
 
 
 class FileSink:
-    """Bytes on their way into NAME.incoming.
+    """Writes a received snapshot to NAME.incoming.
 
-    An error is kept until `finish`: a disk that is too full for a dump must not stop the node.
+    Errors are deferred until `finish`, because a disk that is too full for a snapshot must not stop
+    the node.
     """
 
     def __init__(self, path: Path, size: int) -> None:
         self._path = path
         self._error: FileFault | None = None
         self._fd = -1
-        self._guarded(lambda: self._open(size))
+        self._run_deferring_errors(lambda: self._create_file(size))
 
-    def _open(self, size: int) -> None:
+    def _create_file(self, size: int) -> None:
         flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
         self._fd = os.open(self._path, flags, 0o600)
         os.posix_fallocate(self._fd, 0, size)
 
     def write(self, data: bytes) -> None:
-        self._guarded(lambda: write_all(self._fd, data))
+        self._run_deferring_errors(lambda: write_all(self._fd, data))
 
-    def _guarded(self, write: Callable[[], None]) -> None:
+    def _run_deferring_errors(self, write: Callable[[], None]) -> None:
         if self._error is not None:
             return
         try:
@@ -99,7 +100,7 @@ class FileSink:
             self._path.unlink(missing_ok=True)
 
     def finish(self, target: Path) -> None:
-        """Durable under its own name; raises what went wrong before."""
+        """Sync the file and rename it to `target`, or raise the deferred write error."""
         if self._error is not None:
             raise self._error
         with faults(self._path):
@@ -111,11 +112,14 @@ class FileSink:
 
 
 class DiskDumps:
-    """Dumps of one generation. `write_error` says why the newest one could not be written."""
+    """The Raft snapshots of one generation on disk.
 
-    def __init__(self, folder: Path, lineage: Lineage, wake: Callable[[], None]) -> None:
-        """`wake` is called by other threads when there is something to poll."""
-        self._folder = folder
+    `write_error` holds the reason why the last snapshot could not be written.
+    """
+
+    def __init__(self, directory: Path, lineage: Lineage, wake: Callable[[], None]) -> None:
+        """Open the store. Background threads call `wake` when a result is ready to poll."""
+        self._directory = directory
         self._lineage = lineage
         self._wake = wake
         self._threads: list[Thread] = []
@@ -123,73 +127,83 @@ class DiskDumps:
         self._loading: tuple[str, Future[Loaded]] | None = None
         self._closing = False
         self.write_error: str | None = None
-        remove_files([path for path in folder.iterdir() if _is_leftover(path)])
+        remove_files([path for path in directory.iterdir() if _is_partial_dump(path)])
 
     def read(self, ref: DumpRef) -> Loaded:
-        """The dump that the log names, decoded; Damaged when it is missing or does not fit.
-        Waits, so only before the loop runs."""
-        return _loaded(ref, load_dump(self._folder, ref, self._lineage, pause=lambda: None))
+        """Load the snapshot `ref`. This blocks, so call it only before the loop starts.
+
+        Raises:
+            Damaged: The snapshot is missing or does not match `ref`.
+        """
+        return _make_installable_dump(
+            ref, load_dump(self._directory, ref, self._lineage, pause=lambda: None)
+        )
 
     def close(self) -> None:
-        """Ends the threads; what they had begun counts for nothing."""
+        """Stop the background threads and discard their results."""
         self._closing = True
         for thread in self._threads:
             thread.join()
 
-    def _begin(self, work: Callable[[], T]) -> Future[T]:
-        """Has another thread do it. No executor: those refuse work once the program's main thread
-        has ended, while others may go on with this node."""
+    def _run_in_background(self, work: Callable[[], T]) -> Future[T]:
+        """Run `work` on a new thread and return a future for its result.
+
+        An executor would reject work after the main thread exits, while other threads may still be
+        using this node.
+        """
         future: Future[T] = Future()
 
-        def run() -> None:
+        def run_and_set_future() -> None:
             try:
                 result = work()
-            except Exception as error:  # noqa: BLE001 – it belongs to who polls
+            except Exception as error:  # noqa: BLE001 - passed on to the polling thread
                 future.set_exception(error)
             else:
                 future.set_result(result)
 
         self._threads = [thread for thread in self._threads if thread.is_alive()]
-        self._threads.append(Thread(target=run, name="heroctl-dump", daemon=True))
+        self._threads.append(Thread(target=run_and_set_future, name="heroctl-dump", daemon=True))
         self._threads[-1].start()
         return future
 
-    def _pause(self) -> None:
+    def _yield_or_abort(self) -> None:
         if self._closing:
             raise NodeFault("this node is stopping")
         let_others_run()
 
-    # -- own dumps
+    # -- Local snapshots
 
     @property
     def busy(self) -> bool:
-        """Whether a dump is being written."""
+        """Whether a snapshot is being written."""
         return self._writing is not None
 
     def begin(
         self, index: int, term: int, configuration: Configuration, machine: StateMachine
     ) -> None:
-        """Starts writing a dump of the machine as it is now."""
-        future = self._begin(
+        """Start writing a Raft snapshot of the current state of `machine`."""
+        future = self._run_in_background(
             partial(
                 write_dump,
-                self._folder,
+                self._directory,
                 lineage=self._lineage,
                 index=index,
                 term=term,
                 configuration=configuration.encode(),
                 state=machine.dump(),
-                pause=self._pause,
+                pause=self._yield_or_abort,
             )
         )
         future.add_done_callback(lambda _: self._wake())
         self._writing = (dump_name(self._lineage, index, term), future)
 
     def poll_written(self) -> DumpRef | None:
-        """The dump that `begin` asked for, once it is durable and verified.
+        """Return the snapshot from `start_write` once it is durable and verified.
 
-        A full disk is no reason to stop: the log is kept, and the next dump may fit. A dump that
-        reads back differently is one, and raises Damaged.
+        A full disk does not stop the node: the log is kept, and the next snapshot may fit.
+
+        Raises:
+            Damaged: The snapshot read back differently from how it was written.
         """
         if self._writing is None or not self._writing[1].done():
             return None
@@ -203,52 +217,56 @@ class DiskDumps:
         return ref
 
     def forget_but(self, ref: DumpRef) -> None:
-        """Removes older dumps; not those that a thread still works on."""
+        """Delete all snapshots except `ref` and those being written or loaded."""
         keep = {ref.name}
         keep |= {work[0] for work in (self._writing, self._loading) if work is not None}
-        dumps = [path for path in self._folder.iterdir() if is_dump_name(path.name)]
+        dumps = [path for path in self._directory.iterdir() if is_dump_name(path.name)]
         old = [path for path in dumps if path.name not in keep]
         if old and not self._closing:
-            self._begin(partial(_remove, old))  # takes a while for big ones
+            self._run_in_background(
+                partial(_delete_old_dumps, old)
+            )  # Deleting large files is slow.
 
     def release(self, entries: list[Entry]) -> None:
-        """See Dumps.release: all at once they would hold the engine for 20 ms."""
+        """Free compacted entries gradually; all at once would stall the engine for 20 ms."""
 
-        def give_back() -> None:
+        def free_in_batches() -> None:
             while entries:
                 del entries[-_ENTRIES_RELEASED_AT_ONCE:]
-                self._pause()
+                self._yield_or_abort()
 
         if not self._closing:
-            self._begin(give_back)
+            self._run_in_background(free_in_batches)
 
-    # -- transfer
+    # -- Snapshot transfer
 
     def source(self, ref: DumpRef) -> FileSource:
-        """The bytes of a dump; they stay readable when the file is removed meanwhile."""
-        return FileSource(self._folder / ref.name)
+        """Open a snapshot for sending. It stays readable even if the file is deleted."""
+        return FileSource(self._directory / ref.name)
 
     def sink(self, ref: DumpRef, size: int) -> FileSink:
-        """Takes the bytes of a dump of another node; ValueError for a name that is none of ours."""
+        """Create the file for an incoming snapshot. Raise ValueError if its name is invalid."""
         if not is_dump_name(ref.name):
-            raise ValueError(f"{ref.name!r} is no name of a dump")
-        return FileSink(self._folder / (ref.name + INCOMING), size)
+            raise ValueError(f"{ref.name!r} is not a valid Raft snapshot name")
+        return FileSink(self._directory / (ref.name + INCOMING), size)
 
     def load(self, ref: DumpRef, sink: DumpSink) -> None:
-        """Starts verifying and decoding what was received."""
+        """Start verifying and decoding a received snapshot."""
         if not isinstance(sink, FileSink):
-            raise TypeError("a sink of another kind")
-        future = self._begin(partial(self._load, ref, sink))
+            raise TypeError("the sink was not created by this store")
+        future = self._run_in_background(partial(self._finish_and_load_dump, ref, sink))
         future.add_done_callback(lambda _: self._wake())
         self._loading = (ref.name, future)
 
-    def _load(self, ref: DumpRef, sink: FileSink) -> Loaded:
-        sink.finish(self._folder / ref.name)
-        dump = load_dump(self._folder, ref, self._lineage, pause=self._pause, is_known=False)
-        return _loaded(ref, dump)
+    def _finish_and_load_dump(self, ref: DumpRef, sink: FileSink) -> Loaded:
+        sink.finish(self._directory / ref.name)
+        dump = load_dump(
+            self._directory, ref, self._lineage, pause=self._yield_or_abort, is_known=False
+        )
+        return _make_installable_dump(ref, dump)
 
     def poll_loaded(self) -> Loaded | LoadFailed | None:
-        """What came of `load`, once."""
+        """Return the result of `start_load` once, or None if there is none yet."""
         if self._loading is None or not self._loading[1].done():
             return None
         future, self._loading = self._loading[1], None
@@ -258,17 +276,20 @@ class DiskDumps:
             return LoadFailed(str(error))
 
 
-def _is_leftover(path: Path) -> bool:
-    """Of a killed write or transfer. What is not ours stays: the folder may be a link."""
+def _is_partial_dump(path: Path) -> bool:
+    """Check whether `path` is left over from an interrupted snapshot write or transfer.
+
+    Unrelated files are kept, because the directory may be a symbolic link.
+    """
     return path.suffix in (PARTIAL, INCOMING) and is_dump_name(path.stem)
 
 
-def _remove(old: list[Path]) -> None:
+def _delete_old_dumps(old: list[Path]) -> None:
     try:
         remove_files(old)
     except FileFault as error:
-        log.warning("an old dump stays until there is a newer one: %s", error)
+        log.warning("cannot delete an old Raft snapshot; will retry after the next one: %s", error)
 
 
-def _loaded(ref: DumpRef, dump: LoadedDump) -> Loaded:
+def _make_installable_dump(ref: DumpRef, dump: LoadedDump) -> Loaded:
     return Loaded(ref, membership.decode(dump.header.configuration), dump.machine)

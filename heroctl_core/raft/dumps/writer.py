@@ -1,7 +1,7 @@
-"""Dumps of the whole state: written beside the loop, verified before anything counts on them.
+"""Write, verify and load Raft snapshot (dump) files.
 
-A dump stands for every log entry up to its index, so it replaces them: it is read back and checked
-in full before it gets its name, and again before a machine with its content is used.
+A snapshot replaces every log entry up to its index. It is therefore read back and fully verified
+before it gets its final name, and again before its state is used.
 """
 
 from __future__ import annotations
@@ -32,25 +32,25 @@ _NAME: Final = re.compile(r"[0-9]+-[0-9a-z]{1,8}-[0-9]+-[0-9]+\.dump")
 
 @dataclass(frozen=True, slots=True)
 class LoadedDump:
-    """A verified dump: its header and a machine with its content."""
+    """A verified Raft snapshot: its header and its state machine."""
 
     header: DumpHeader
     machine: StateMachine
 
 
 def dump_name(lineage: Lineage, index: int, term: int) -> str:
-    """The file name of the dump at (index, term) of a lineage's newest generation."""
+    """Return the file name of the snapshot at `index` and `term` in the latest generation."""
     head = lineage[-1]
     return f"{head.number}-{head.restore_id[:8]}-{index}-{term}{SUFFIX}"
 
 
 def is_dump_name(name: str) -> bool:
-    """Whether `name`, which may come from another node, is one that `dump_name` makes."""
+    """Check whether `name`, which may come from a peer, is a valid snapshot file name."""
     return _NAME.fullmatch(name) is not None
 
 
 def write_dump(
-    folder: Path,
+    directory: Path,
     *,
     lineage: Lineage,
     index: int,
@@ -60,11 +60,14 @@ def write_dump(
     pause: Pause = let_others_run,
     is_fresh: bool = False,
 ) -> DumpRef:
-    """A durable, verified dump of `state`, whose rows are given back; for any thread. FileFault:
-    the disk is full or broken; Damaged: what was read back is not what was written.
+    """Write a durable, verified Raft snapshot of `state` and release its rows.
 
-    Rows that were long in memory may have changed there, so they are hashed once more. `is_fresh`:
-    these have just been hashed, and it is enough that the file has the bytes that were written.
+    This may run on any thread. Rows may have been corrupted in memory over time, so they are hashed
+    again. Set `is_fresh` if they were just hashed; only the file's bytes are verified then.
+
+    Raises:
+        FileFault: The disk is full or broken.
+        Damaged: The data read back differs from what was written.
     """
     view = state.view
     header = DumpHeader(
@@ -80,35 +83,38 @@ def write_dump(
         view.versions,
     )
     digest = hashlib.sha256()
-    with AtomicFile(folder / dump_name(lineage, index, term)) as file:
-        for piece in encode_dump(header, state, pause):
-            digest.update(piece)
-            file.write(piece)
+    with AtomicFile(directory / dump_name(lineage, index, term)) as file:
+        for chunk in encode_dump(header, state, pause):
+            digest.update(chunk)
+            file.write(chunk)
             pause()
         view.release(pause)
         file.sync()
         ref = DumpRef(index, term, digest.hexdigest(), file.path.name)
-        _verify(file.fd, file.path, ref, lineage, pause, hashes=not is_fresh)
+        _verify_written_dump(file.fd, file.path, ref, lineage, pause, rehash=not is_fresh)
     return ref
 
 
 def load_dump(
-    folder: Path,
+    directory: Path,
     ref: DumpRef,
     lineage: Lineage,
     *,
     pause: Pause = let_others_run,
     is_known: bool = True,
 ) -> LoadedDump:
-    """The dump in a new machine; Damaged for anything that does not fit `ref`, `lineage` or the
-    dump's own counts. For any thread.
+    """Load a Raft snapshot into a new state machine. This may run on any thread.
 
-    Whether the rows have the fingerprints that it says was found out here before its digest got
-    into the log; unless it is not `is_known`, as one that another node has just sent.
+    If `is_known` is true, the fingerprints in the header are trusted, because this node verified
+    them before it recorded the snapshot's digest in the log. Pass False for a snapshot that was
+    just received from another node.
+
+    Raises:
+        Damaged: The snapshot does not match `ref`, `lineage` or its own header.
     """
-    path = folder / ref.name
-    with _opened(path) as fd:
-        reader = _checked(fd, path, ref, lineage, pause)
+    path = directory / ref.name
+    with _open_dump_file(path) as fd:
+        reader = _open_verified_reader(fd, path, ref, lineage, pause)
         header, machine = reader.header, StateMachine()
         try:
             machine.load_dump(
@@ -123,22 +129,22 @@ def load_dump(
             )
         except (ValueError, StateDefect) as error:
             raise Damaged(f"{path}: {error}", hint=WAYS_OUT) from error
-    found = {kind: (machine.count(kind), machine.fingerprint(kind)) for kind in header.counts}
-    _compare(path, header, found)
+    actual = {kind: (machine.count(kind), machine.fingerprint(kind)) for kind in header.counts}
+    _check_counts_and_fingerprints(path, header, actual)
     return LoadedDump(header, machine)
 
 
 def remove_files(paths: list[Path]) -> None:
-    """Removes files, durably."""
+    """Delete the files and sync their directories."""
     for path in paths:
         with faults(path):
             path.unlink(missing_ok=True)
-    for folder in {path.parent for path in paths}:
-        fsync_dir(folder)
+    for directory in {path.parent for path in paths}:
+        fsync_dir(directory)
 
 
 @contextmanager
-def _opened(path: Path) -> Iterator[int]:
+def _open_dump_file(path: Path) -> Iterator[int]:
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError as error:
@@ -151,60 +157,66 @@ def _opened(path: Path) -> Iterator[int]:
         os.close(fd)
 
 
-def _checked(fd: int, path: Path, ref: DumpRef, lineage: Lineage, pause: Pause) -> DumpReader:
-    """A reader behind the header of the very file that `ref` names."""
-    sha256 = _digest(fd, path, pause)
+def _open_verified_reader(
+    fd: int, path: Path, ref: DumpRef, lineage: Lineage, pause: Pause
+) -> DumpReader:
+    """Verify that the file matches `ref` and return a reader positioned after the header."""
+    sha256 = _compute_file_sha256(fd, path, pause)
     if sha256 != ref.sha256:
-        found = f"its sha256 is {sha256[:16]}..., the log says {ref.sha256[:16]}..."
-        raise Damaged(f"{path}: {found}", hint=WAYS_OUT)
-    reader = DumpReader(_Reading(fd, path), str(path), pause)
+        detail = f"its sha256 is {sha256[:16]}..., the log says {ref.sha256[:16]}..."
+        raise Damaged(f"{path}: {detail}", hint=WAYS_OUT)
+    reader = DumpReader(_DescriptorReader(fd, path), str(path), pause)
     header = reader.header
     if (header.index, header.term) != (ref.index, ref.term):
-        found = f"it is of index {header.index} term {header.term}"
-        raise Damaged(f"{path}: {found}, not {ref.index} and {ref.term}", hint=WAYS_OUT)
+        detail = f"it has index {header.index} term {header.term}"
+        raise Damaged(
+            f"{path}: {detail}, expected index {ref.index} term {ref.term}", hint=WAYS_OUT
+        )
     if header.lineage != lineage:
-        found = f"{header.lineage[-1:]} and not {lineage[-1:]}"
-        raise Damaged(f"{path} is of another generation: {found}", hint=WAYS_OUT)
+        detail = f"found {header.lineage[-1:]}, expected {lineage[-1:]}"
+        raise Damaged(f"{path} belongs to another generation: {detail}", hint=WAYS_OUT)
     return reader
 
 
-def _verify(
-    fd: int, path: Path, ref: DumpRef, lineage: Lineage, pause: Pause, *, hashes: bool
+def _verify_written_dump(
+    fd: int, path: Path, ref: DumpRef, lineage: Lineage, pause: Pause, *, rehash: bool
 ) -> None:
-    """Reads everything back; raises Damaged when it is not what was written."""
-    reader = _checked(fd, path, ref, lineage, pause)
+    """Read the whole snapshot back and raise Damaged if it differs from what was written."""
+    reader = _open_verified_reader(fd, path, ref, lineage, pause)
     reader.requests()
     reader.audit()
-    told = reader.header.fingerprints
-    found = {kind: (0, 0 if hashes else told[kind]) for kind in reader.header.counts}
+    expected = reader.header.fingerprints
+    actual = {kind: (0, 0 if rehash else expected[kind]) for kind in reader.header.counts}
     for kind, rows in reader.batches():
-        count, total = found.get(kind, (0, 0))
-        if hashes:
+        count, total = actual.get(kind, (0, 0))
+        if rehash:
             total = (total + digest_sum(kind, rows)) & FINGERPRINT_MASK
-        found[kind] = count + len(rows), total
-    _compare(path, reader.header, found)
+        actual[kind] = count + len(rows), total
+    _check_counts_and_fingerprints(path, reader.header, actual)
 
 
-def _compare(path: Path, header: DumpHeader, found: dict[str, tuple[int, int]]) -> None:
-    for kind, (count, fingerprint) in found.items():
+def _check_counts_and_fingerprints(
+    path: Path, header: DumpHeader, actual: dict[str, tuple[int, int]]
+) -> None:
+    for kind, (count, fingerprint) in actual.items():
         if count != header.counts.get(kind):
-            what = f"{count} rows in {kind}, the header says {header.counts.get(kind)}"
-            raise Damaged(f"{path}: {what}", hint=WAYS_OUT)
+            detail = f"{count} rows in {kind}, the header says {header.counts.get(kind)}"
+            raise Damaged(f"{path}: {detail}", hint=WAYS_OUT)
         if fingerprint != header.fingerprints.get(kind):
             raise Damaged(f"{path}: the fingerprint of {kind} does not match", hint=WAYS_OUT)
 
 
-def _digest(fd: int, path: Path, pause: Pause) -> str:
+def _compute_file_sha256(fd: int, path: Path, pause: Pause) -> str:
     digest = hashlib.sha256()
-    read = _Reading(fd, path)
+    read = _DescriptorReader(fd, path)
     while data := read(limits.MIB):
         digest.update(data)
         pause()
     return digest.hexdigest()
 
 
-class _Reading:
-    """Reads a descriptor from its beginning, whatever others do with its position."""
+class _DescriptorReader:
+    """Reads a descriptor from the start, independently of its file position."""
 
     def __init__(self, fd: int, path: Path) -> None:
         self._fd = fd
@@ -212,7 +224,7 @@ class _Reading:
         self._offset = 0
 
     def __call__(self, length: int) -> bytes:
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         while length:
             try:
                 data = os.pread(self._fd, length, self._offset)
@@ -220,7 +232,7 @@ class _Reading:
                 raise Damaged(f"{self._path}: {error.strerror}", hint=WAYS_OUT) from error
             if not data:
                 break
-            pieces.append(data)
+            chunks.append(data)
             self._offset += len(data)
             length -= len(data)
-        return b"".join(pieces)
+        return b"".join(chunks)

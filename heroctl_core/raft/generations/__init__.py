@@ -1,1 +1,1 @@
-"""What nodes do when generations of a cluster meet, as after a restore."""
+"""Handle encounters between different generations of a cluster, such as after a restore."""

@@ -1,5 +1,4 @@
-"""What an operator reads where generations meet: who stands against whom, what to type, and what a
-node has left behind. Pure."""
+"""Operator messages about conflicts between generations. This module is pure."""
 
 from __future__ import annotations
 
@@ -15,106 +14,121 @@ from ..guard import Entry
 from ..network.handshake import Hello, contains
 from .rules import Left
 
-_DESTROYED: Final = "destroyed for good: heroctl cluster resume --others-destroyed"
+_DESTROYED: Final = "permanently destroyed, run: heroctl cluster resume --others-destroyed"
 
-# The usual hint of a lost quorum, a forced bootstrap, would make things worse.
+# The usual hint for a lost quorum suggests a forced bootstrap, which would make things worse here.
 SUSPENDED: Final = (
-    "nothing has to be forced: heroctl status says what to do. A contested node serves again when "
-    "the nodes that it names are stopped and it is started first"
+    "do not force a bootstrap: run heroctl status for instructions. To resume a "
+    "contested node, stop the nodes that it names and start it first"
 )
 HAS_QUORUM: Final = (
-    "to go back to a snapshot say --online in place of --force-bootstrap: nobody has to stop; or "
-    "stop all nodes and restore on one of them"
+    "to roll back to a snapshot without stopping any node, use --online instead "
+    "of --force-bootstrap; or stop all nodes and restore on one of them"
 )
-_SHOWN_MAX: Final = 20
+_LISTED_COMMANDS_MAX: Final = 20
 
 
 def why_contested(header: Header, name: str, rival: Hello) -> str:
-    """Who stands against the generation of node `name`."""
-    theirs, ours = in_command(rival.lineage[-1][1]), in_command(header.restore_id)
-    mine = tuple((g.number, g.restore_id) for g in header.lineage)
-    if contains(mine, rival.lineage):
+    """Explain the conflict between node `name` and `rival`, and how to resolve it."""
+    rival_restore_id, own_restore_id = (
+        in_command(rival.lineage[-1][1]),
+        in_command(header.restore_id),
+    )
+    own_lineage = tuple((g.number, g.restore_id) for g in header.lineage)
+    if contains(own_lineage, rival.lineage):
         return (
-            f"node {rival.name} still serves the generation before the restore, with a quorum. "
-            f"To keep the restore: stop {rival.name} and the nodes with it, then on {name}: heroctl"
-            f" cluster resume; then start them. To give it up, on {name}: heroctl cluster yield "
-            f"{theirs}"
+            f"node {rival.name} still serves the generation from before the restore, with a "
+            f"quorum. To keep the restore, stop {rival.name} and its peers, run heroctl cluster "
+            f"resume on {name}, then start them again. To discard the restore, run on {name}: "
+            f"heroctl cluster yield {rival_restore_id}"
         )
     return (
-        f"node {rival.name} has restore {theirs}, {name} has {ours}, and neither "
-        f"continues the other. To keep that of {rival.name}, on {name}: heroctl cluster yield "
-        f"{theirs}; to keep this one, on {rival.name}: heroctl cluster yield {ours}. "
-        "Then on the one that is kept: heroctl cluster resume"
+        f"node {rival.name} has restore {rival_restore_id}, {name} has {own_restore_id}, and "
+        f"neither descends from the other. To keep the data of {rival.name}, run on {name}: "
+        f"heroctl cluster yield {rival_restore_id}; to keep this node's data, run on {rival.name}: "
+        f"heroctl cluster yield {own_restore_id}. Then run on the node that you keep: heroctl "
+        "cluster resume"
     )
 
 
 def was_contested(silent: Iterable[str]) -> str:
-    """Why a node that was contested before its start does not serve yet."""
+    """Explain why a node that was contested before a restart is not serving yet."""
     return (
-        "CONTESTED before this start: this node serves when each of these has answered or refused "
-        f"the connection: {', '.join(silent)}. When they are {_DESTROYED}"
+        "CONTESTED before this start: this node will serve once each of these addresses has "
+        f"responded or refused the connection: {', '.join(silent)}. If those nodes are {_DESTROYED}"
     )
 
 
-def unconfirmed(header: Header, gone: frozenset[str]) -> str:
-    """Who of the voters that have to be fenced is missing; `gone` have left."""
+def unconfirmed(header: Header, departed: frozenset[str]) -> str:
+    """List the parent's voters that must still be fenced; those in `departed` have left."""
     if not header.parent_voters:
         return (
-            "UNCONFIRMED: no backup run begins. It is not known who voted in the generation before "
-            f"the restore. When the other nodes of before are {_DESTROYED}"
+            "UNCONFIRMED: backups are on hold. The voters of the generation before the restore "
+            f"are unknown. If the other nodes of the previous cluster are {_DESTROYED}"
         )
     before = header.lineage[:-1]
-    # A restore over an unconfirmed generation still fences that one's parent.
-    whose = (
+    # A restore over an unconfirmed generation must still fence that generation's parent.
+    generation = (
         f"generation {before[0].number}"
         if len(before) == 1
         else f"the last confirmed generation before {header.generation}"
     )
-    missing = sorted(s.name for m, s in header.parent.members.items() if m not in gone)
+    missing = sorted(s.name for m, s in header.parent.members.items() if m not in departed)
     return (
-        f"UNCONFIRMED: no backup run begins. Of the {len(header.parent_voters)} voters of {whose} "
-        f"these did not leave it yet: {', '.join(missing)}. Start them with the disks that they "
-        f"had then; when those are {_DESTROYED}"
+        f"UNCONFIRMED: backups are on hold. Waiting for {len(missing)} of "
+        f"{len(header.parent_voters)} voters of {generation} to rejoin: {', '.join(missing)}. "
+        f"Start them with their original disks. If those are {_DESTROYED}"
     )
 
 
 def split(other: Hello) -> str:
-    """Two generations that both serve, and neither of which may yield."""
+    """Describe a split brain in which two generations serve and neither yields."""
     return (
-        f"SPLIT: node {other.name} serves generation {other.lineage[-1][0]} with a quorum beside "
-        "this one; their writes never come together. Stop the nodes of one of them"
+        f"SPLIT: node {other.name} also serves generation {other.lineage[-1][0]} with a quorum, "
+        "and the writes of the two clusters will never be merged. Stop the nodes of one of them"
     )
 
 
 def waits(left: Left) -> str:
-    """Why an empty folder does not join whom it meets."""
+    """Explain that an empty node joins only the generation that it left for."""
     return (
-        f"this node has left its generation for restore {left.followed} and waits for a node that "
-        "serves it; to join another one: heroctl cluster yield NODE"
+        f"this node has left its generation for restore {left.followed} and is waiting for a "
+        "node that serves it; to join a different generation, run: heroctl cluster yield NODE"
     )
 
 
 def left_behind(entries: Sequence[Entry], known_index: int) -> str:
-    """The commands behind `known_index`, the newest twenty by name, as one text; "" for none. Some
-    may never have been committed. The entries go into quarantine with the generation that a node
-    leaves; these words tell an operator whether they matter."""
-    words = [word for data, index, _ in entries if index > known_index for word in _words(data)]
-    if not words:
+    """Summarize the commands after `known_index`, naming the last twenty.
+
+    Returns "" if there are none. Some may never have been committed. The entries are quarantined
+    with their generation, and the summary helps an operator judge whether they matter.
+    """
+    descriptions = [
+        description
+        for data, index, _ in entries
+        if index > known_index
+        for description in _describe_entry_commands(data)
+    ]
+    if not descriptions:
         return ""
-    older = f"{len(words) - _SHOWN_MAX} older ones, " if len(words) > _SHOWN_MAX else ""
-    return f"{len(words)} commands: {older}{', '.join(words[-_SHOWN_MAX:])}"
+    older = (
+        f"{len(descriptions) - _LISTED_COMMANDS_MAX} older ones, "
+        if len(descriptions) > _LISTED_COMMANDS_MAX
+        else ""
+    )
+    return f"{len(descriptions)} commands: {older}{', '.join(descriptions[-_LISTED_COMMANDS_MAX:])}"
 
 
-def _words(data: bytes) -> list[str]:
+def _describe_entry_commands(data: bytes) -> list[str]:
     if data[0] != guard.REGULAR:
         return []
-    return [_word(envelope) for envelope in codec.unpack(memoryview(data)[1:])[1]]
+    return [_describe_command(envelope) for envelope in codec.unpack(memoryview(data)[1:])[1]]
 
 
-def _word(envelope: bytes) -> str:
+def _describe_command(envelope: bytes) -> str:
     try:
         command = decode(envelope).command
     except ValueError:
-        return "a command of another release"
+        return "a command from another release"
     name = getattr(command, "name", "")
     return f"{type(command).__name__} {name}".strip()

@@ -1,6 +1,6 @@
-"""What one node knows of the others: who said what when, who has not answered yet, who was refused.
+"""Track other nodes: their last hello, unanswered queries and refused connections.
 
-Used by the engine's thread only. What follows from it is decided in raft/generations/rules.py.
+Use this module only from the engine thread. raft/generations/rules.py acts on the information.
 """
 
 from __future__ import annotations
@@ -24,44 +24,47 @@ _REMEMBERED_MAX: Final = 256
 _REFUSAL_SHOWN_S: Final = 600.0
 _REFUSAL_REPEATED_WITHIN_S: Final = 5.0
 _REFUSAL_LOGGED_EVERY_S: Final = 10.0
-# A copied folder that was restored elsewhere has the same member id and another restore id.
-_Who = tuple[str, str]
+# (member id, restore id). A copied data directory that was restored elsewhere has the same member
+# id but a different restore id.
+_PeerKey = tuple[str, str]
 
 _REFUSED_S: Final = 10.0
 _MEMBERS_MAX: Final = 256
 _NONCES_PER_MEMBER: Final = 8
 COPIED: Final = Judgement(
     Relation.REFUSED,
-    "two live processes have one member id: a data folder was copied; stop one of them for good",
+    "two live processes have the same member id: a data directory was copied; stop one of them "
+    "permanently",
 )
 
 log = logging.getLogger("heroctl.raft")
 
 
 @dataclass(slots=True)
-class _Member:
+class _ProcessHistory:
     nonces: deque[str] = field(
         default_factory=lambda: deque(maxlen=_NONCES_PER_MEMBER)
-    )  # newest last
+    )  # Newest last.
     refused_until_s: float = 0.0
 
 
 class LiveProcesses:
-    """The processes that were heard under each member id: tells a node that was started again from
-    a data folder that was copied.
+    """Distinguishes a restarted node from a second process with a copied data directory.
 
-    Both show one member id with two boot nonces. A process that ended never says hello again; when
-    an older nonce speaks after a newer one, two of them live, and then neither is trusted: each
-    would hold other entries and vote for itself.
+    Both appear as one member id with two boot nonces. A process that has exited never sends another
+    hello, so an older nonce after a newer one means that two processes are alive. Neither is
+    trusted then, because each would hold different entries and vote for itself.
     """
 
     def __init__(self) -> None:
-        self._members: dict[Hashable, _Member] = {}
+        self._members: dict[Hashable, _ProcessHistory] = {}
 
-    def judge(self, who: Hashable, nonce: str, judgement: Judgement, now_s: float) -> Judgement:
-        """`judgement`, or COPIED while two processes are `who`."""
-        member = self._members.pop(who, None) or _Member()
-        self._members[who] = member
+    def judge(
+        self, peer_key: Hashable, nonce: str, judgement: Judgement, now_s: float
+    ) -> Judgement:
+        """Return `judgement`, or a refusal while two live processes share `peer_key`."""
+        member = self._members.pop(peer_key, None) or _ProcessHistory()
+        self._members[peer_key] = member
         if len(self._members) > _MEMBERS_MAX:
             self._members.pop(next(iter(self._members)))
         if nonce in member.nonces:
@@ -74,23 +77,26 @@ class LiveProcesses:
 
 @dataclass(frozen=True, slots=True)
 class RaftSettings:
-    """What a node is told about itself and its peers. Addresses are host:port."""
+    """The Raft configuration of a node and its peers. Addresses are `host:port`."""
 
     node_name: str
     cluster_name: str
     key_id: str
     listen: str | None = None
-    advertise: str | None = None  # default: where it listens
-    peers: Mapping[str, str] = field(default_factory=dict)  # name: address
-    expect: int = 0  # bootstrap_expect; 0 = never founds
-    old_backups: str = ""  # a warning for who makes a cluster beside those of another
+    advertise: str | None = None  # Defaults to the listen address.
+    peers: Mapping[str, str] = field(default_factory=dict)  # Address by node name.
+    expect: int = 0  # The value of bootstrap_expect; 0 means never bootstrap.
+    old_backups: str = ""  # Warning to show on bootstrap if another cluster's backups exist.
     election_timeout_s: float = 1.0
     extensions: tuple[Extension, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class _Said:
-    """What a node said last, what it is to us and when that was. `reached`: where it says."""
+class _HelloRecord:
+    """A node's last hello, its relation to this node and the time of receipt.
+
+    `reached` is true if the node was reached at the address that it advertises.
+    """
 
     hello: Hello
     relation: Relation
@@ -99,8 +105,8 @@ class _Said:
 
 
 @dataclass(frozen=True, slots=True)
-class _Refusal:
-    """Why somebody was refused, when that was and when it was logged last (monotonic seconds)."""
+class _RefusalRecord:
+    """The reason for refusing a peer, and the monotonic times of refusal and last logging."""
 
     reason: str
     at_s: float
@@ -108,145 +114,161 @@ class _Refusal:
 
 
 class Neighbours:
-    """The other nodes, as seen since the present generation was opened."""
+    """The other nodes seen since the current generation was opened."""
 
     def __init__(self) -> None:
-        self._met: dict[_Who, _Said] = {}
+        self._hellos: dict[_PeerKey, _HelloRecord] = {}
         self._processes = LiveProcesses()
-        self._questions: set[str] = set()
-        self._refusals: dict[str, _Refusal] = {}
+        self._unanswered: set[str] = set()
+        self._refusals: dict[str, _RefusalRecord] = {}
 
     def ask(self, addresses: set[str]) -> None:
-        """Everything begins again: these have not answered yet."""
-        self._met.clear()
-        self._questions = set(addresses)
+        """Forget all hellos and wait for new ones from `addresses`."""
+        self._hellos.clear()
+        self._unanswered = set(addresses)
 
     def ask_ours(self, addresses: set[str]) -> None:
-        """What members of our generation said may have changed, because we have."""
-        self._met = {w: m for w, m in self._met.items() if m.relation is Relation.NEWER}
-        self._questions = set(addresses)
+        """Query `addresses` again, keeping only the hellos of newer generations.
+
+        Call this after suspending, because members of this generation may respond differently now.
+        """
+        self._hellos = {w: m for w, m in self._hellos.items() if m.relation is Relation.NEWER}
+        self._unanswered = set(addresses)
 
     def ask_rivals(self, addresses: set[str]) -> None:
-        """Who stood against us may have been stopped: these say it again, or nobody does."""
-        rivals = [w for w, m in self._met.items() if m.relation in (Relation.OLDER, Relation.FORK)]
-        self._questions = addresses | {self._met.pop(who).hello.address for who in rivals}
+        """Forget conflicting nodes and query them again, in case they have been stopped."""
+        rivals = [
+            w for w, m in self._hellos.items() if m.relation in (Relation.OLDER, Relation.FORK)
+        ]
+        self._unanswered = addresses | {
+            self._hellos.pop(peer_key).hello.address for peer_key in rivals
+        }
 
     @property
     def questions_open(self) -> bool:
-        """Whether an address has neither answered nor refused."""
-        return bool(self._questions)
+        """Whether any address has neither responded nor refused the connection."""
+        return bool(self._unanswered)
 
     @property
     def silent(self) -> list[str]:
-        """The addresses that have neither answered nor refused."""
-        return sorted(self._questions)
+        """The addresses that have neither responded nor refused the connection."""
+        return sorted(self._unanswered)
 
     @property
     def warnings(self) -> list[str]:
-        """Who was refused and why, for the operator."""
+        """Operator warnings that name each refused peer and the reason."""
         refusals = sorted(self._refusals.items())
-        return [f"{what} was refused: {refusal.reason}" for what, refusal in refusals]
+        return [f"{source} was refused: {refusal.reason}" for source, refusal in refusals]
 
     def met(
-        self, address: str | None, theirs: Hello, judgement: Judgement, now_s: float
+        self, address: str | None, remote: Hello, judgement: Judgement, now_s: float
     ) -> Judgement:
-        """Notes what another node said; the judgement, or a refusal where a folder was copied."""
+        """Record a node's hello. Return `judgement`, or a refusal for a duplicate member id."""
         if address is not None:
-            self._questions.discard(address)
-        who = _who(theirs)
-        before = self._met.pop(who, None)
+            self._unanswered.discard(address)
+        peer_key = _get_peer_key(remote)
+        before = self._hellos.pop(peer_key, None)
         if judgement.relation is not Relation.REFUSED:
-            judgement = self._processes.judge(who, theirs.boot_nonce, judgement, now_s)
+            judgement = self._processes.judge(peer_key, remote.boot_nonce, judgement, now_s)
         if judgement.reason:
             if judgement.reason != ITSELF:
-                self.refused(theirs.name, judgement.reason, now_s)
+                self.refused(remote.name, judgement.reason, now_s)
         else:
-            self._refusals.pop(theirs.name, None)
+            self._refusals.pop(remote.name, None)
         if judgement.relation is not Relation.REFUSED:
-            known = before is not None and before.reached and before.hello.address == theirs.address
-            reached = known or address == theirs.address
-            self._met[who] = _Said(theirs, judgement.relation, now_s, reached)
-            if len(self._met) > _REMEMBERED_MAX:
-                self._met.pop(next(iter(self._met)))
+            known = before is not None and before.reached and before.hello.address == remote.address
+            reached = known or address == remote.address
+            self._hellos[peer_key] = _HelloRecord(remote, judgement.relation, now_s, reached)
+            if len(self._hellos) > _REMEMBERED_MAX:
+                self._hellos.pop(next(iter(self._hellos)))
         return judgement
 
     def unreachable(self, address: str, *, refused: bool) -> None:
-        """Nobody answered at an address; `refused`: the machine is there, the node is not."""
+        """Record a failed dial. `refused` means that the host is up but the node is not."""
         if refused:
-            self._questions.discard(address)
+            self._unanswered.discard(address)
 
-    def refused(self, what: str, reason: str, now_s: float) -> None:
-        """Keeps a refusal, and logs it the first time; whoever knocks without end fills no log."""
-        old = self._refusals.pop(what, None)
+    def refused(self, source: str, reason: str, now_s: float) -> None:
+        """Record that a peer was refused, and log it with rate limiting."""
+        old = self._refusals.pop(source, None)
         logged_s = old.logged_s if old is not None else -math.inf
         if old is None or (old.reason != reason and now_s - logged_s >= _REFUSAL_LOGGED_EVERY_S):
-            log.error("refused %s: %s", what, reason)
+            log.error("refused %s: %s", source, reason)
             logged_s = now_s
-        self._refusals[what] = _Refusal(reason, now_s, logged_s)
+        self._refusals[source] = _RefusalRecord(reason, now_s, logged_s)
         if len(self._refusals) > _REMEMBERED_MAX:
             self._refusals.pop(next(iter(self._refusals)))
 
-    def accepted(self, what: str, now_s: float) -> None:
-        """Somebody came in from where somebody was refused. That is over unless it is repeated: by
-        another node of the same machine."""
-        if (refusal := self._refusals.get(what)) is not None:
+    def accepted(self, source: str, now_s: float) -> None:
+        """Expire an earlier refusal soon, now that `source` has connected successfully.
+
+        The warning stays if the refusal is repeated, for example by another node on the same host.
+        """
+        if (refusal := self._refusals.get(source)) is not None:
             soon_s = now_s - _REFUSAL_SHOWN_S + _REFUSAL_REPEATED_WITHIN_S
-            self._refusals[what] = replace(refusal, at_s=min(refusal.at_s, soon_s))
+            self._refusals[source] = replace(refusal, at_s=min(refusal.at_s, soon_s))
 
     def seen(self, now_s: float) -> tuple[Met, ...]:
-        """What each node last said, with its age."""
-        return tuple(Met(m.hello, m.relation, now_s - m.at_s) for m in self._met.values())
+        """Return each node's last hello with its age."""
+        return tuple(Met(m.hello, m.relation, now_s - m.at_s) for m in self._hellos.values())
 
-    def forget_old(self, now_s: float, connected: set[str], heard: Mapping[str, float]) -> None:
-        """Drops who was not heard of for a minute. `heard`: when each sent something last."""
-        for who, said in list(self._met.items()):
-            latest_s = max(said.at_s, heard.get(who[0], said.at_s))
-            if now_s - latest_s > _REMEMBERED_S and who[0] not in connected:
-                del self._met[who]
-        for what, refusal in list(self._refusals.items()):
+    def forget_old(
+        self, now_s: float, connected: set[str], last_contact_s: Mapping[str, float]
+    ) -> None:
+        """Drop old refusals and nodes that have been silent for a minute.
+
+        `last_contact_s` holds the time of each member's last frame.
+        """
+        for peer_key, record in list(self._hellos.items()):
+            latest_s = max(record.at_s, last_contact_s.get(peer_key[0], record.at_s))
+            if now_s - latest_s > _REMEMBERED_S and peer_key[0] not in connected:
+                del self._hellos[peer_key]
+        for source, refusal in list(self._refusals.items()):
             if now_s - refusal.at_s > _REFUSAL_SHOWN_S:
-                del self._refusals[what]
+                del self._refusals[source]
 
     def of(self, relation: Relation) -> list[Hello]:
-        """What nodes of one relation last said."""
-        return [said.hello for said in self._met.values() if said.relation is relation]
+        """Return the last hello of each node with the given relation to this one."""
+        return [record.hello for record in self._hellos.values() if record.relation is relation]
 
     def candidates(self, node: RaftNode) -> dict[str, Candidate]:
-        """Peers that are reached, members or not, as they say of themselves."""
+        """Return the connected peers, members or not, as they describe themselves."""
         return {
             m.hello.member_id: Candidate(
                 m.hello.name, m.hello.address if m.reached else "", m.hello.release
             )
-            for m in self._met.values()
+            for m in self._hellos.values()
             if m.relation is Relation.PEER and m.hello.member_id in node.connected
         }
 
     def schemas(self) -> dict[str, int]:
-        """The newest command schema of each peer."""
+        """Return the newest command schema that each peer supports."""
         return {h.member_id: h.schema for h in self.of(Relation.PEER)}
 
     def extensions(self) -> dict[str, dict[str, int]]:
-        """What each peer has registered: name and version."""
+        """Return the names and versions of the extensions that each peer has registered."""
         return {h.member_id: dict(h.extensions) for h in self.of(Relation.PEER)}
 
     def addresses(
         self, settings: RaftSettings, own_address: str, node: RaftNode | None, header: Header | None
     ) -> set[str]:
-        """Everybody to keep a connection to."""
+        """Return the addresses of all nodes that this node should stay connected to."""
         addresses = set(settings.peers.values())
         if node is not None:
             others = node.configuration.without(node.member_id, 0).members
             addresses |= {spec.address for spec in others.values()}
         if header is not None:
             addresses |= header.parent_addresses
-        if node is not None:  # the leader reaches who wants to join, everybody a member that moved
+        # The leader dials nodes that want to join, and every node dials members that have moved.
+        if node is not None:
             peers = self.of(Relation.PEER)
             members = node.configuration.members
             addresses |= {h.address for h in peers if node.leading or h.member_id in members}
-            if node.member_id not in members:  # only the leader can take it in, wherever that is
+            # Only the leader can add this node, and any member may be the leader.
+            if node.member_id not in members:
                 addresses |= {address for h in peers for address in h.members}
         return {a for a in addresses if a and a != own_address}
 
 
-def _who(hello: Hello) -> _Who:
+def _get_peer_key(hello: Hello) -> _PeerKey:
     return hello.member_id, hello.lineage[-1][1] if hello.lineage else ""

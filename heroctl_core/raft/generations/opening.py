@@ -1,5 +1,4 @@
-"""Opens the node of one generation from the data folder: log, dump, machine; and its orderly
-end."""
+"""Open the Raft node of a generation from disk, and shut it down gracefully."""
 
 from __future__ import annotations
 
@@ -23,7 +22,7 @@ from ..network.transport import Transport
 from ..node import RaftNode
 from .messages import HAS_QUORUM
 
-# A stop waits for what is under way, at most so many election timeouts.
+# A shutdown waits at most this many election timeouts for in-flight work.
 _WAIT_TIMEOUTS: Final = 2
 _WAIT_MAX_S: Final = 5.0
 _POLL_S: Final = 0.005
@@ -32,7 +31,7 @@ log = logging.getLogger("heroctl.raft")
 
 
 def open_node(
-    folder: DataFolder,
+    directory: DataFolder,
     *,
     clock: Clock,
     rng: random.Random,
@@ -40,11 +39,14 @@ def open_node(
     transport: Transport,
     extensions: Sequence[Extension] = (),
 ) -> RaftNode:
-    """The node, with everything that its disk holds taken in. A dump or a log that is missing or
-    damaged is refused: a node never starts with less than it once acknowledged."""
-    header = folder.header
+    """Create a Raft node from the log and snapshot of the current generation.
+
+    A missing or damaged log or snapshot is an error, because a node must never start with less than
+    it has acknowledged.
+    """
+    header = directory.header
     assert header is not None
-    path = folder.generation_folder
+    path = directory.generation_folder
     log = Log.open(path / "log")
     dumps = DiskDumps(path / "dumps", header.lineage, transport.wake)
     machine, configuration = StateMachine(), header.members
@@ -59,7 +61,7 @@ def open_node(
         dumps.close()
         raise
     return RaftNode(
-        folder.member_id,
+        directory.member_id,
         log=log,
         dumps=dumps,
         machine=machine,
@@ -74,11 +76,15 @@ def open_node(
 
 
 def without_quorum(node: RaftNode | None) -> RaftNode:
-    """The node, if a forced bootstrap may end its generation; else RecoveryError."""
+    """Return `node` if it has no quorum, which a forced bootstrap requires.
+
+    Raises:
+        RecoveryError: The node has a quorum or has not joined a cluster.
+    """
     if node is None:
         raise RecoveryError(
             "this node has not joined a cluster yet",
-            hint="stop it, restore into its data folder, then start it",
+            hint="stop it, restore into its data directory, then start it",
         )
     if node.may_vote and node.has_quorum():
         raise RecoveryError("this node has a quorum again", hint=HAS_QUORUM)
@@ -86,16 +92,17 @@ def without_quorum(node: RaftNode | None) -> RaftNode:
 
 
 def hand_over(node: RaftNode, call: Callable[[Callable[[], bool]], Future[bool]]) -> None:
-    """Lets another voter lead. Returns when this node neither leads nor has anything that waits, or
-    when it has been tried for long enough. `call` runs a function on the engine's thread; nothing
-    new may come in."""
+    """Transfer leadership and wait for pending writes before a shutdown, up to a timeout.
+
+    `call` runs a function on the engine thread. The caller must already be rejecting new requests.
+    """
     clock = node.clock
-    patience_s = min(_WAIT_MAX_S, _WAIT_TIMEOUTS * node.timing.election_timeout_s)
-    until_s = clock.monotonic_s() + patience_s
+    timeout_s = min(_WAIT_MAX_S, _WAIT_TIMEOUTS * node.timing.election_timeout_s)
+    until_s = clock.monotonic_s() + timeout_s
     try:
         if call(lambda: node.leading and len(node.configuration.voters) > 1).result():
-            node.orders.submit(Order.STEP_DOWN, "").result(patience_s)
+            node.orders.submit(Order.STEP_DOWN, "").result(timeout_s)
     except (HeroctlError, TimeoutError) as error:
-        log.info("no other node leads from here: %s", error)
+        log.info("could not transfer leadership before stopping: %s", error)
     while node.proposals.anything_waiting and clock.monotonic_s() < until_s:
         time.sleep(_POLL_S)

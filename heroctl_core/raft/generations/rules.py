@@ -1,9 +1,9 @@
-"""What a node does about the nodes that it meets, outside of Raft itself. Pure.
+"""Decide how a node reacts to the other nodes that it meets, outside of Raft itself.
 
-Founding a cluster, joining one, asking before voting, standing aside for a newer generation and
-coming back from there, leaving an old one, and the contest of a restored generation: the rules of
-docs/generations.md and "First start" of docs/guarantees.md, as one function from what is known to
-what is to be done.
+One pure function covers bootstrapping a cluster, joining one, querying peers before voting,
+suspending for a newer generation and resuming, leaving an old generation, and split-brain conflicts
+("contested") after a restore. The rules are in docs/generations.md and under "First start" in
+docs/guarantees.md.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ HELLO_VALID_S: Final = 3.0
 
 @dataclass(frozen=True, slots=True)
 class Met:
-    """What another node last said, what it is to us, and how long ago (seconds)."""
+    """Another node's last hello, its relation to this node and its age in seconds."""
 
     hello: Hello
     relation: Relation
@@ -33,215 +33,239 @@ class Met:
 
 
 class Do(Enum):
-    """The one thing to do now."""
+    """The action that a node should take next."""
 
     WAIT = "wait"
-    FOUND = "found"  # make the cluster id and the first configuration
-    ADOPT = "adopt"  # take over the header of `of`
-    VOTE = "vote"  # the start-up questions are answered
-    SUSPEND = "suspend"  # `of` continues our lineage, or is contested
-    TAKE_PART = "take_part"  # there is nothing to stand aside for any more
-    LEAVE = "leave"  # put the old generation away and join `of`
-    CONTEST = "contest"  # `of` is of a live parent, or of a fork
-    REMOVED = "removed"  # `of` says that this node is a member no more
+    FOUND = "found"  # Create the cluster id and the first configuration.
+    ADOPT = "adopt"  # Adopt the header of `peer`.
+    VOTE = "vote"  # The startup check of the peers is complete.
+    SUSPEND = "suspend"  # `peer` has a newer generation or is contested.
+    TAKE_PART = "take_part"  # The reason for the suspension is gone.
+    LEAVE = "leave"  # Quarantine the old generation and join `peer`.
+    CONTEST = "contest"  # `peer` belongs to a live parent generation or to a fork.
+    REMOVED = "removed"  # `peer` reports that this node is no longer a member.
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """What to do, and about whom."""
+    """An action and the peer that caused it."""
 
     do: Do
     of: Hello | None = None
-    others: tuple[Hello, ...] = ()  # with whom a cluster is made
+    others: tuple[Hello, ...] = ()  # The other founding members of a new cluster.
 
 
 @dataclass(frozen=True, slots=True)
 class Left:
-    """The promise of a folder that is empty again: which restore id it left, and for which one.
-    `yielded` when an operator said so: then nothing that continues the left one is followed."""
+    """An empty node's record of the generation that it left and the one that it must join.
+
+    `restore_id` identifies the former and `followed` the latter. `yielded` is true if an operator
+    made the node leave; it then never joins a descendant of the generation that it left.
+    """
 
     restore_id: str
     followed: str
     yielded: bool = False
 
     def allows(self, hello: Hello) -> bool:
-        """Whether the promise lets this node join the generation of `hello`."""
-        links = {restore_id for _, restore_id in hello.lineage}
-        return self.followed in links and not (self.yielded and self.restore_id in links)
+        """Check whether this node may join the generation described by `hello`."""
+        restore_ids = {restore_id for _, restore_id in hello.lineage}
+        return self.followed in restore_ids and not (
+            self.yielded and self.restore_id in restore_ids
+        )
 
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """Everything that the decision needs. Times in seconds."""
+    """The inputs of `decide_next_step`. Times are in seconds."""
 
     mine: Hello
     met: tuple[Met, ...]
-    open_questions: bool  # some known address has neither answered nor refused yet
+    open_questions: bool  # Some known address has neither responded nor refused yet.
     since_asked_s: float
     voting: bool
     suspended: bool
-    since_quorum_s: float  # since this process was last in a quorum of its generation; inf = never
+    since_quorum_s: float  # Time since this process was last in a quorum; infinite if never.
     configuration: Configuration
-    momentary_s: float = 5.0  # a quorum that is away for less is only changing its leader
-    parent_voters: frozenset[str] = frozenset()  # of a restored generation, where they are known
-    confirmed: bool = True  # nothing older can commit any more
-    was_contested: bool = False  # before this start
-    left: Left | None = None  # of an empty folder
+    momentary_s: float = 5.0  # A shorter loss of quorum counts as a leader change.
+    parent_voters: frozenset[str] = frozenset()  # Set for a restored generation, if known.
+    confirmed: bool = True  # No older generation can commit any more.
+    was_contested: bool = False  # The node was contested before this start.
+    left: Left | None = None  # Set only for an empty node.
 
 
 WAIT: Final = Step(Do.WAIT)
 
 
 def decide(situation: Situation) -> Step:
-    """The next step of a node."""
+    """Return the step that a node in `situation` should take next."""
     if not situation.mine.cluster_id:
-        return _decide_empty(situation)
-    if removed := _fresh(situation, Relation.REMOVED):
+        return _decide_for_empty_node(situation)
+    if removed := _get_recent_hellos(situation, Relation.REMOVED):
         return Step(Do.REMOVED, removed[0])
-    newer = _newer(situation)
-    if newer and situation.suspended and not _own_quorum(situation):
+    newer = _find_newer_generation(situation)
+    if newer and situation.suspended and not _has_quorum_without_this_node(situation):
         return _decide_leaving(situation, newer)
     if situation.mine.contested:
-        return WAIT  # until an operator says something
+        return WAIT  # Only an operator can end a conflict.
     if newer and not situation.suspended and situation.since_quorum_s >= situation.momentary_s:
-        # Who serves may be asked still, and a quorum that we belong to counts more (rule 5).
-        may = situation.voting or _questions_answered(situation)
-        return Step(Do.SUSPEND, newer) if may else WAIT
+        # Wait for the remaining peers, because a quorum of this generation takes precedence (rule
+        # 5).
+        is_allowed = situation.voting or _is_peer_check_complete(situation)
+        return Step(Do.SUSPEND, newer) if is_allowed else WAIT
     if rival := rival_of(situation):
         return Step(Do.CONTEST, rival)
-    contested = _contested_peer(situation)
+    contested = _find_contested_peer(situation)
     if situation.suspended:
-        stays = contested or (_newer_was_there(situation) and not _own_quorum(situation))
-        return WAIT if stays else Step(Do.TAKE_PART)
+        stays_suspended = contested or (
+            _saw_newer_generation_recently(situation)
+            and not _has_quorum_without_this_node(situation)
+        )
+        return WAIT if stays_suspended else Step(Do.TAKE_PART)
     if contested:
         return Step(Do.SUSPEND, contested)
-    if not situation.voting and _questions_answered(situation):
+    if not situation.voting and _is_peer_check_complete(situation):
         return Step(Do.VOTE)
     return WAIT
 
 
 def rival_of(situation: Situation) -> Hello | None:
-    """Whoever contests an unconfirmed generation: a live quorum of what has to be fenced, or a fork
-    (rules 3, 6 and 7)."""
+    """Return a node that conflicts with this unconfirmed generation, or None.
+
+    That is a node in a live quorum of a generation that must be fenced, or in a fork (rules 3, 6
+    and 7).
+    """
     if situation.confirmed:
         return None
-    for hello in _fresh(situation, Relation.OLDER):
-        if hello.has_quorum and not hello.suspended and _is_fenced(situation, hello):
+    for hello in _get_recent_hellos(situation, Relation.OLDER):
+        if hello.has_quorum and not hello.suspended and _must_be_fenced(situation, hello):
             return hello
-    forks = _fresh(situation, Relation.FORK)
+    forks = _get_recent_hellos(situation, Relation.FORK)
     return next((h for h in forks if h.contested or not h.suspended), None)
 
 
 def split_of(situation: Situation) -> Hello | None:
-    """A node of another generation that serves with a quorum beside our own quorum, where no rule
-    ends it: the declared destruction was none, or we do not yield and the newer one neither."""
+    """Return a node of another generation that also has a quorum, or None.
+
+    No rule resolves such a split brain: either nodes that were declared destroyed are still alive,
+    or neither generation yields.
+    """
     if not situation.mine.has_quorum:
         return None
-    others = _fresh(situation, Relation.NEWER, Relation.FORK)
+    others = _get_recent_hellos(situation, Relation.NEWER, Relation.FORK)
     if situation.confirmed:
-        others += _fresh(situation, Relation.OLDER)
+        others += _get_recent_hellos(situation, Relation.OLDER)
     return next((h for h in others if h.has_quorum and not h.suspended), None)
 
 
-def _is_fenced(situation: Situation, older: Hello) -> bool:
-    """Whether it is of the direct parent, or one of those that must not go on beside us. A restore
-    into an empty folder does not know them, so it yields to every ancestor."""
+def _must_be_fenced(situation: Situation, older: Hello) -> bool:
+    """Check whether `older` belongs to a generation that must not keep running.
+
+    That is the direct parent or any of the recorded parent voters. A restore into an empty
+    directory has no such record, so it conflicts with every ancestor.
+    """
     parents = situation.parent_voters
     direct = older.lineage == situation.mine.lineage[:-1]
     return direct or not parents or older.member_id in parents
 
 
-def _fresh(
+def _get_recent_hellos(
     situation: Situation, *relations: Relation, within_s: float = HELLO_VALID_S
 ) -> list[Hello]:
-    met = [m for m in situation.met if m.relation in relations and m.age_s <= within_s]
-    return [m.hello for m in sorted(met, key=lambda m: (m.hello.member_id, m.hello.lineage))]
+    observations = [m for m in situation.met if m.relation in relations and m.age_s <= within_s]
+    return [
+        m.hello for m in sorted(observations, key=lambda m: (m.hello.member_id, m.hello.lineage))
+    ]
 
 
-def _decide_empty(situation: Situation) -> Step:
+def _decide_for_empty_node(situation: Situation) -> Step:
     left = situation.left
-    hosts = [h for h in _fresh(situation, Relation.HOST) if not h.suspended]
+    hosts = [h for h in _get_recent_hellos(situation, Relation.HOST) if not h.suspended]
     if left is not None:
         hosts = [h for h in hosts if left.allows(h)]
     if hosts:
         newest = max(hosts, key=lambda h: len(h.lineage))
-        # Of two that do not continue each other neither is joined: an operator decides (rule 7).
+        # If the generations have forked, join neither and let an operator decide (rule 7).
         if all(contains(newest.lineage, h.lineage) for h in hosts):
             return Step(Do.ADOPT, newest)
         return WAIT
-    return _decide_founding(situation)
+    return _decide_bootstrap(situation)
 
 
-def _decide_founding(situation: Situation) -> Step:
-    """Only when all are there and none ever held data: who left a generation knows of some. Where
-    fewer than all are enough, one that has not answered yet may have the cluster."""
-    mine, empty = situation.mine, _fresh(situation, Relation.BOTH_EMPTY)
-    alone = mine.expect == 1
-    # Of several that would be alone one is, and all others join it.
+def _decide_bootstrap(situation: Situation) -> Step:
+    """Bootstrap only if all expected nodes are present and none has ever held data.
+
+    A node that left a generation proves that data exists. Open queries must finish first, because a
+    node that has not responded yet may already have the cluster.
+    """
+    local, empty = situation.mine, _get_recent_hellos(situation, Relation.BOTH_EMPTY)
+    alone = local.expect == 1
+    # If several nodes would each bootstrap alone, one does and the others join it.
     rivals = [h for h in empty if h.expect == 1] if alone else empty
-    may = (
-        mine.expect > 0
-        and _questions_answered(situation)
-        and (alone or len(empty) == mine.expect - 1)
-        and not any(h.left for h in [mine, *empty])
-        and all(h.expect == mine.expect and mine.member_id < h.member_id for h in rivals)
+    is_allowed = (
+        local.expect > 0
+        and _is_peer_check_complete(situation)
+        and (alone or len(empty) == local.expect - 1)
+        and not any(h.left for h in [local, *empty])
+        and all(h.expect == local.expect and local.member_id < h.member_id for h in rivals)
     )
-    return Step(Do.FOUND, others=() if alone else tuple(empty)) if may else WAIT
+    return Step(Do.FOUND, others=() if alone else tuple(empty)) if is_allowed else WAIT
 
 
-def _newer(situation: Situation) -> Hello | None:
-    """A node whose lineage continues ours and that takes part; the one that goes furthest."""
-    found = [h for h in _fresh(situation, Relation.NEWER) if not h.suspended]
-    return max(found, key=lambda h: len(h.lineage), default=None)
+def _find_newer_generation(situation: Situation) -> Hello | None:
+    """Return the active node with the longest lineage that extends this node's, or None."""
+    active = [h for h in _get_recent_hellos(situation, Relation.NEWER) if not h.suspended]
+    return max(active, key=lambda h: len(h.lineage), default=None)
 
 
-def _newer_was_there(situation: Situation) -> bool:
-    """Whether a newer generation may come back: silent for a while is not gone."""
-    recent = _fresh(situation, Relation.NEWER, within_s=NEWER_GONE_AFTER_S)
+def _saw_newer_generation_recently(situation: Situation) -> bool:
+    """Check whether a newer generation was seen recently enough that it may return."""
+    recent = _get_recent_hellos(situation, Relation.NEWER, within_s=NEWER_GONE_AFTER_S)
     return any(not h.suspended for h in recent)
 
 
-def _own_quorum(situation: Situation) -> bool:
-    """Whether our generation serves with a quorum without us."""
-    return any(h.has_quorum and not h.suspended for h in _fresh(situation, *_OURS))
+def _has_quorum_without_this_node(situation: Situation) -> bool:
+    """Check whether this node's generation has a quorum without it."""
+    return any(
+        h.has_quorum and not h.suspended for h in _get_recent_hellos(situation, *_SAME_GENERATION)
+    )
 
 
-def _contested_peer(situation: Situation) -> Hello | None:
-    """A node of our generation that was contested: what it met counts for all of us."""
+def _find_contested_peer(situation: Situation) -> Hello | None:
+    """Return a contested node of this generation, whose conflict applies to all members."""
     if situation.confirmed:
         return None
-    return next((h for h in _fresh(situation, *_OURS) if h.contested), None)
+    return next((h for h in _get_recent_hellos(situation, *_SAME_GENERATION) if h.contested), None)
 
 
-_OURS: Final = (Relation.PEER, Relation.ASIDE)
+_SAME_GENERATION: Final = (Relation.PEER, Relation.ASIDE)
 
 
 def _decide_leaving(situation: Situation, newer: Hello) -> Step:
-    """Rule 4, of a node that stands aside."""
+    """Decide whether a suspended node should leave its generation (rule 4)."""
     if situation.since_quorum_s < LEAVE_AFTER_NO_QUORUM_S:
         return WAIT
     if situation.open_questions and situation.since_asked_s < PEERS_WAIT_S:
-        return WAIT  # one that we have not heard yet may be the other of twins
-    if not _comparable(newer, _fresh(situation, Relation.NEWER)):
-        return WAIT  # of twins nobody is followed (rule 7)
+        return WAIT  # A node that has not responded yet may belong to a fork.
+    if not _extends_all_lineages(newer, _get_recent_hellos(situation, Relation.NEWER)):
+        return WAIT  # Follow neither side of a fork (rule 7).
     voters = situation.configuration.voters
-    ours = _fresh(situation, *_OURS)
-    if any(h.member_id in voters and not h.suspended for h in ours):
+    same_generation = _get_recent_hellos(situation, *_SAME_GENERATION)
+    if any(h.member_id in voters and not h.suspended for h in same_generation):
         return WAIT
     removed = situation.mine.member_id in dict(newer.removed)
     return Step(Do.REMOVED if removed else Do.LEAVE, newer)
 
 
-def _comparable(newest: Hello, others: Iterable[Hello]) -> bool:
+def _extends_all_lineages(newest: Hello, others: Iterable[Hello]) -> bool:
     return all(contains(newest.lineage, h.lineage) for h in others)
 
 
-def _questions_answered(situation: Situation) -> bool:
+def _is_peer_check_complete(situation: Situation) -> bool:
     if not situation.open_questions:
         return True
-    if (
-        situation.was_contested and not situation.confirmed
-    ):  # silence proves nothing when a live majority was there before
+    # Silence proves nothing if a live majority was seen before.
+    if situation.was_contested and not situation.confirmed:
         return False
     restored = situation.parent_voters or not situation.confirmed
     limit = PARENT_VOTERS_WAIT_S if restored else PEERS_WAIT_S

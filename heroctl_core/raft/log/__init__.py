@@ -1,1 +1,1 @@
-"""The log of entries: records in frames in segments on the disk."""
+"""The durable Raft log, stored as records in frames in segment files."""

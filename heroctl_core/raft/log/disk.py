@@ -1,6 +1,7 @@
-"""The file operations of the log, one method each, so that tests can stop, fail or tear any.
+"""The log's file operations, one method each, so that tests can inject faults into any.
 
-Knows nothing of segments or frames. `tests/harness/crash_disk.py` is the same with power cuts.
+This module knows nothing about segments or frames. `tests/harness/crash_disk.py` implements the
+same interface with simulated power failures.
 """
 
 from __future__ import annotations
@@ -11,13 +12,13 @@ from pathlib import Path
 
 
 class Disk:
-    """The real disk. Every method raises OSError as the system call does."""
+    """File operations on the real disk. Methods raise OSError as the system calls do."""
 
-    _discarding: threading.Thread | None = None
-    _discard_error: OSError | None = None
+    _delete_thread: threading.Thread | None = None
+    _delete_error: OSError | None = None
 
     def create(self, path: Path, size_bytes: int) -> int:
-        """A descriptor of a new file of `size_bytes` zeros whose blocks are reserved."""
+        """Create a zero-filled, preallocated file and return its descriptor."""
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
             os.posix_fallocate(fd, 0, size_bytes)
@@ -27,14 +28,14 @@ class Disk:
         return fd
 
     def open(self, path: Path) -> int:
-        """A descriptor of an existing file, for writing."""
+        """Open an existing file for writing and return its descriptor."""
         return os.open(path, os.O_RDWR | os.O_CLOEXEC)
 
     def write(self, fd: int, data: bytes, offset: int) -> None:
-        """Writes all of `data`; one system call unless the kernel takes less."""
-        done = os.pwrite(fd, data, offset)
-        while done < len(data):
-            done += os.pwrite(fd, memoryview(data)[done:], offset + done)
+        """Write all of `data` at `offset`, retrying after short writes."""
+        written = os.pwrite(fd, data, offset)
+        while written < len(data):
+            written += os.pwrite(fd, memoryview(data)[written:], offset + written)
 
     def sync_data(self, fd: int) -> None:
         os.fdatasync(fd)
@@ -49,26 +50,30 @@ class Disk:
         path.unlink(missing_ok=True)
 
     def discard(self, path: Path) -> bool:
-        """Begins to remove a file beside the caller: giving 16 MiB back takes milliseconds. False
-        while the one before is not gone; raises what that one met."""
-        if self._discarding is not None and self._discarding.is_alive():
+        """Start deleting a file in the background, since freeing 16 MiB takes milliseconds.
+
+        Returns False if the previous deletion is still running, and raises its error if it failed.
+        """
+        if self._delete_thread is not None and self._delete_thread.is_alive():
             return False
-        if self._discard_error is not None:
-            raise self._discard_error
-        self._discarding = threading.Thread(target=self._discard, args=(path,), daemon=True)
-        self._discarding.start()
+        if self._delete_error is not None:
+            raise self._delete_error
+        self._delete_thread = threading.Thread(
+            target=self._delete_and_record_error, args=(path,), daemon=True
+        )
+        self._delete_thread.start()
         return True
 
-    def _discard(self, path: Path) -> None:
+    def _delete_and_record_error(self, path: Path) -> None:
         try:
             self.unlink(path)
         except OSError as error:
-            self._discard_error = error
+            self._delete_error = error
 
     def wait_discarded(self) -> None:
-        """Returns when what `discard` began is done."""
-        if self._discarding is not None:
-            self._discarding.join()
+        """Wait for the background deletion to finish."""
+        if self._delete_thread is not None:
+            self._delete_thread.join()
 
     def sync_folder(self, path: Path) -> None:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

@@ -1,7 +1,8 @@
-"""The durable Raft log of one node: append-only segments, one frame and one fdatasync for a sync.
+"""A node's durable Raft log: append-only segments with one frame and one fdatasync per sync.
 
-Used by one thread only, the engine's. Knows nothing of pysyncobj, dumps or the data folder.
-docs/engine.md says why this is no database: silent loss behind a flipped bit.
+Only the engine thread uses it. It knows nothing about pysyncobj, snapshot files or the data
+directory. docs/engine.md explains why no database is used: a flipped bit could silently lose the
+entries after it.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ SEGMENT_BYTES: Final = 16 * limits.MIB
 ZEROS_AHEAD: Final = 128 * limits.KIB
 _NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
 _CHECK_EVERY_S: Final = 1.0
-_NEEDED_BYTES: Final = SEGMENT_BYTES + limits.MIB  # the log grows by whole segments
+_NEEDED_BYTES: Final = SEGMENT_BYTES + limits.MIB  # The log grows by whole segments.
 
 
 def describe_lost_file(path: Path) -> FileLost:
@@ -36,19 +37,21 @@ def describe_lost_file(path: Path) -> FileLost:
 
 
 class Log(LogState):
-    """Raft's log, term and vote on disk.
+    """The Raft log, current term and vote on disk.
 
-    Every method raises LogFault once a sync has failed: the page cache may then show what the disk
-    lacks, so the caller stops and starts again in another boot. LogFull: there was no space,
-    nothing of the call counts, and the same call may be made again when there is. FileLost: the
-    open segment is no longer in the data directory, and every later call fails too.
+    Methods raise these errors:
+
+    - LogFault: A sync has failed, and every later call fails too. The page cache may show data that
+      is not on disk, so the node must stop until the next reboot.
+    - LogFull: The disk is full. The call had no effect and can be repeated later.
+    - FileLost: The open segment is no longer in the data directory, and every later call fails too.
     """
 
     def __init__(
-        self, folder: Path, scan: Scan, fd: int, *, segment_bytes: int, disk: Disk
+        self, directory: Path, scan: Scan, fd: int, *, segment_bytes: int, disk: Disk
     ) -> None:
         super().__init__(scan.replay.base(), scan.replay.entries())
-        self._folder = folder
+        self._directory = directory
         self._disk = disk
         self._segment_bytes = segment_bytes
         self._log_id = scan.log_id
@@ -56,18 +59,20 @@ class Log(LogState):
         self._segments: list[Segment] = scan.segments
         self._frame_number, self._frame_crc = scan.frame_number, scan.frame_crc
         self._fd = fd
-        self._end = self._zeroed = scan.end  # zeros were tried up to `_zeroed`
+        self._end = self._zeroed = scan.end  # Zero-filling was attempted up to `_zeroed`.
         self._opened = os.fstat(fd)
         self._file_bytes = self._opened.st_size
-        self._junk_end = scan.end  # how far a write that found no space may have come
+        self._partial_write_end = (
+            scan.end
+        )  # How far a write that ran out of space may have reached.
         self._pending: list[bytes] = []
-        self._synced_base = scan.replay.base()
+        self._synced_checkpoint = scan.replay.base()
         self._failed: HeroctlError | None = None
 
     @classmethod
     def create(
         cls,
-        folder: str | Path,
+        directory: str | Path,
         *,
         anchor_index: int = 1,
         anchor_term: int = 0,
@@ -75,50 +80,54 @@ class Log(LogState):
         segment_bytes: int = SEGMENT_BYTES,
         disk: Disk | None = None,
     ) -> Self:
-        """A new log in an empty or new folder. With a dump the anchor is the dump's place.
+        """Create a log in a new or empty directory, anchored at `dump` if one is given.
 
-        Its parent is not synced: the caller makes the log visible, by CURRENT.
+        The parent directory is not synced; the caller makes the log visible by updating CURRENT.
         """
-        folder, disk = Path(folder), disk or Disk()
-        if folder.exists() and any(not path.name.endswith(".new") for path in folder.iterdir()):
-            raise UsageError(f"{folder} is not empty, so no log is made there")
+        directory, disk = Path(directory), disk or Disk()
+        if directory.exists() and any(
+            not path.name.endswith(".new") for path in directory.iterdir()
+        ):
+            raise UsageError(f"cannot create a log in {directory}: the directory is not empty")
         base = records.first_base(anchor_index, anchor_term, dump)
         try:
-            folder.mkdir(mode=0o700, exist_ok=True)
-            segments.make_segment(disk, folder, os.urandom(16), 1, segment_bytes, (1, 0), base)
+            directory.mkdir(mode=0o700, exist_ok=True)
+            segments.make_segment(disk, directory, os.urandom(16), 1, segment_bytes, (1, 0), base)
         except OSError as error:
             kind = LogFull if error.errno in _NO_SPACE else LogFault
             text = (error.strerror or str(error)).lower()
-            raise kind(f"cannot make a log in {folder}: {text}") from error
-        return cls.open(folder, segment_bytes=segment_bytes, disk=disk)
+            raise kind(f"cannot create a log in {directory}: {text}") from error
+        return cls.open(directory, segment_bytes=segment_bytes, disk=disk)
 
     @classmethod
     def open(
-        cls, folder: str | Path, *, segment_bytes: int = SEGMENT_BYTES, disk: Disk | None = None
+        cls, directory: str | Path, *, segment_bytes: int = SEGMENT_BYTES, disk: Disk | None = None
     ) -> Self:
-        """The log in `folder`, durable. A torn last write is cut off, files that an interrupted
-        step left are removed; anything else that does not fit raises Damaged, UnsupportedVersion
-        or NotAnArchive and changes nothing."""
-        folder, disk = Path(folder), disk or Disk()
-        scan = scan_log(folder)
+        """Open the log in `directory` and make its content durable.
+
+        A torn last write is discarded, and files left by interrupted operations are deleted. Any
+        other inconsistency raises Damaged, UnsupportedVersion or NotAnArchive and changes nothing.
+        """
+        directory, disk = Path(directory), disk or Disk()
+        scan = scan_log(directory)
         try:
             fd = disk.open(scan.segments[-1].path)
             try:
-                _repair(disk, folder, scan, fd)
+                _repair_after_crash(disk, directory, scan, fd)
             except OSError:
                 disk.close(fd)
                 raise
         except OSError as error:
             text = (error.strerror or str(error)).lower()
-            raise LogFault(f"cannot open the log in {folder}: {text}") from error
-        log = cls(folder, scan, fd, segment_bytes=segment_bytes, disk=disk)
-        while log._drop_oldest():
+            raise LogFault(f"cannot open the log in {directory}: {text}") from error
+        log = cls(directory, scan, fd, segment_bytes=segment_bytes, disk=disk)
+        while log._delete_oldest_segment():
             disk.wait_discarded()
         return log
 
     @property
     def dirty(self) -> bool:
-        """Whether something waits for `sync`."""
+        """Whether there are changes that have not been synced."""
         return bool(self._pending)
 
     @property
@@ -130,8 +139,10 @@ class Log(LogState):
         """Raise FileLost unless the path of the open segment still leads to it, at full size."""
         path = self._segments[-1].path
         try:
-            found = path.stat()
-            is_intact = os.path.samestat(found, self._opened) and found.st_size == self._file_bytes
+            status = path.stat()
+            is_intact = (
+                os.path.samestat(status, self._opened) and status.st_size == self._file_bytes
+            )
         except OSError:
             is_intact = False
         if not is_intact:
@@ -139,100 +150,113 @@ class Log(LogState):
             raise self._failed
 
     def append(self, data: bytes, index: int, term: int) -> None:
-        """Adds the next entry; durable after `sync`. Its term is at least the last entry's."""
+        """Append an entry, whose term must not be below the last one's. Durable after `sync`."""
         if self._failed is not None:
-            self._refuse()
+            self._raise_stored_error()
         self._check_append(index, term)
         self.entries.append((data, index, term))
         self._pending += (records.entry_head(index, term, len(data)), data)
 
     def truncate_from(self, index: int) -> None:
-        """Drops the entries from `index` on; durable after `sync`. Never the anchor."""
+        """Delete the entries from `index` onward, never the anchor. Durable after `sync`."""
         if self._failed is not None:
-            self._refuse()
+            self._raise_stored_error()
         if index > self.last_index:
             return
-        self._cut(index)
-        self._bound_segments(index - 1)
+        self._truncate_entries(index)
+        self._cap_segment_indexes(index - 1)
         self._pending.append(records.truncate_record(index, self.entries[-1][2]))
 
     def set_term(self, term: int, vote: str | None) -> None:
-        """Durable when it returns, together with all that waited."""
+        """Durably store the term and vote, along with all pending changes."""
         if term < self.term:
-            raise ValueError(f"term {term} after term {self.term}")
+            raise ValueError(f"the term cannot decrease from {self.term} to {term}")
         if (term, vote) == (self.term, self.vote):
             if self._failed is not None:
-                self._refuse()
+                self._raise_stored_error()
             return
-        self._sync_with(records.term_record(term, vote))
+        self._sync_with_record(records.term_record(term, vote))
         self.term, self.vote = term, vote
-        self._synced_base = self._base(self._synced_base.commit_index)
+        self._synced_checkpoint = self._build_checkpoint(self._synced_checkpoint.commit_index)
 
     def set_commit(self, index: int) -> None:
-        """Notes the commit index. It rides with the next frame, and only as far as there are
-        entries; it is a hint that saves work after a start, so losing it harms nothing."""
+        """Set the commit index, to be stored with the next frame.
+
+        The stored value never exceeds the last index. It is only a hint that saves work after a
+        restart, so losing it is harmless.
+        """
         self.commit_index = index
 
     def install(self, dump: DumpRef) -> None:
-        """Makes `dump` the whole log: it is the anchor, all entries are gone. Durable when it
-        returns; the dump's file must be durable before."""
-        self._sync_with(records.install_record(dump))
-        self._start_over(dump)
-        self._bound_segments(0)
-        self._synced_base = self._base(dump.index)
-        self._drop_oldest()
+        """Durably replace the whole log with the Raft snapshot `dump`.
+
+        The snapshot becomes the anchor. Its file must already be durable.
+        """
+        self._sync_with_record(records.install_record(dump))
+        self._reset_to_dump(dump)
+        self._cap_segment_indexes(0)
+        self._synced_checkpoint = self._build_checkpoint(dump.index)
+        self._delete_oldest_segment()
 
     def compact(self, dump: DumpRef, keep_from: int) -> None:
-        """Makes `dump` the current one and `keep_from`, at most the dump's index, the anchor.
-        Durable when it returns; the dump's file must be durable before."""
+        """Durably switch to the snapshot `dump` and drop the entries before `keep_from`.
+
+        `keep_from` becomes the anchor and must not exceed the snapshot's index. The snapshot's file
+        must already be durable.
+        """
         self._check_compact(dump, keep_from)
-        self._sync_with(records.compact_record(keep_from, self.term_at(keep_from), dump))
-        self._forget_below(keep_from, dump)
-        self._synced_base = self._base(max(self._synced_base.commit_index, dump.index))
-        self._drop_oldest()
+        self._sync_with_record(records.compact_record(keep_from, self.term_at(keep_from), dump))
+        self._drop_entries_before(keep_from, dump)
+        self._synced_checkpoint = self._build_checkpoint(
+            max(self._synced_checkpoint.commit_index, dump.index)
+        )
+        self._delete_oldest_segment()
 
     def sync(self) -> None:
-        """Makes everything that waits durable: one frame, one fdatasync."""
+        """Make all pending changes durable with one frame and one fdatasync."""
         if self._failed is not None:
-            self._refuse()
+            self._raise_stored_error()
         if not self._pending:
             return
         commit = min(self.commit_index, self.last_index)
-        if commit > self._synced_base.commit_index:
+        if commit > self._synced_checkpoint.commit_index:
             self._write_frame([*self._pending, records.commit_record(commit)])
         else:
-            commit = self._synced_base.commit_index
+            commit = self._synced_checkpoint.commit_index
             self._write_frame(self._pending)
         self._pending.clear()
         self.synced_index = self._segments[-1].last_index = self.last_index
-        self._synced_base = self._base(commit)
-        self._drop_oldest()
+        self._synced_checkpoint = self._build_checkpoint(commit)
+        self._delete_oldest_segment()
 
     def sync_commit(self) -> None:
-        """Makes the commit index durable too. For a quiet moment and a clean stop: an offline save
-        of the stopped folder then knows that the last entries were committed."""
+        """Make the pending changes and the commit index durable.
+
+        Call this when idle or before a clean stop, so that an offline save knows that the last
+        entries were committed.
+        """
         if not self._pending:
             commit = min(self.commit_index, self.last_index)
-            if commit > self._synced_base.commit_index:
-                self._pending.append(b"")  # the commit record is added by `sync`
+            if commit > self._synced_checkpoint.commit_index:
+                self._pending.append(b"")  # `sync` adds the commit record.
         self.sync()
 
     def close(self) -> None:
-        """Closes the file. What was not synced is lost, as in a crash. Idempotent."""
+        """Close the file, losing unsynced changes as a crash would. Safe to call twice."""
         if self._fd >= 0:
             self._disk.close(self._fd)
             self._fd = -1
             self._disk.wait_discarded()
             self._failed = self._failed or UsageError("the log is closed")
 
-    def _refuse(self) -> NoReturn:
+    def _raise_stored_error(self) -> NoReturn:
         failed = self._failed or UsageError("the log is closed")
         raise type(failed)(failed.message, hint=failed.hint)
 
-    def _sync_with(self, record: bytes) -> None:
-        """Syncs `record` with all that waits; when there is no space it is as if never asked."""
+    def _sync_with_record(self, record: bytes) -> None:
+        """Sync `record` with all pending changes, or discard it if the disk is full."""
         if self._failed is not None:
-            self._refuse()
+            self._raise_stored_error()
         before = len(self._pending)
         self._pending.append(record)
         try:
@@ -243,27 +267,31 @@ class Log(LogState):
 
     def _write_frame(self, parts: list[bytes]) -> None:
         try:
-            data, crc = self._encode(parts)
+            data, crc = self._encode_next_frame(parts)
             if self._end + len(data) > self._file_bytes:
-                self._next_segment(len(data))
-                data, crc = self._encode(parts)
-            self._junk_end = max(self._junk_end, self._end + len(data))
+                self._start_next_segment(len(data))
+                data, crc = self._encode_next_frame(parts)
+            self._partial_write_end = max(self._partial_write_end, self._end + len(data))
             self._disk.write(self._fd, data, self._end)
             self._write_zeros(self._end + len(data), len(data))
         except OSError as error:
-            self._write_failed(error)
+            self._raise_write_error(error)
         self._sync_data()
-        self.check_open_segment()  # after the sync: a deleted file accepts writes without an error
+        # Check after the sync, because a deleted file accepts writes without an error.
+        self.check_open_segment()
         self._end += len(data)
         self._frame_number, self._frame_crc = self._frame_number + 1, crc
 
     def _write_zeros(self, end: int, frame_bytes: int) -> None:
-        """Writes zeros behind a frame now and then. Blocks that are only reserved cost the file
-        system a journal commit when they are first written; the next frames need none.
+        """Occasionally write zeros after a frame to make the following syncs cheaper.
 
-        A write of its own, which may fail for want of space: as one with the frame it could fail
-        behind a whole frame, that would count although the caller was told otherwise. Among large
-        frames each would need zeros of its own, which costs more than it saves.
+        The first write to a preallocated block costs a file system journal commit, which the next
+        frames then avoid.
+
+        This is a separate write because it may run out of space. Combined with the frame, it could
+        fail after the whole frame was written, and the frame would count although the caller saw an
+        error. Large frames are skipped, because zero-filling for each would cost more than it
+        saves.
         """
         if end <= self._zeroed or frame_bytes > ZEROS_AHEAD // 4:
             return
@@ -278,58 +306,58 @@ class Log(LogState):
         try:
             self._disk.sync_data(self._fd)
         except OSError as error:
-            self._fault(error)
+            self._fail_permanently(error)
 
-    def _encode(self, parts: list[bytes]) -> tuple[bytes, int]:
+    def _encode_next_frame(self, parts: list[bytes]) -> tuple[bytes, int]:
         return records.encode_frame(self._frame_number + 1, self._frame_crc, parts, self._salt)
 
-    def _next_segment(self, frame_bytes: int) -> None:
-        """Goes on in a new segment with room for `frame_bytes`."""
-        self.check_open_segment()  # or the new segment could start in a replaced directory
-        if self._junk_end > self._end:  # or it would look like damage before a later frame
-            self._disk.write(self._fd, bytes(self._junk_end - self._end), self._end)
+    def _start_next_segment(self, frame_bytes: int) -> None:
+        """Switch to a new segment that is large enough for `frame_bytes`."""
+        self.check_open_segment()  # Otherwise the new segment could start in a replaced directory.
+        if self._partial_write_end > self._end:  # A later frame would make it look like damage.
+            self._disk.write(self._fd, bytes(self._partial_write_end - self._end), self._end)
             self._sync_data()
         number = self._segments[-1].number + 1
         size = max(self._segment_bytes, segments.BASE_BYTES_MAX + frame_bytes)
         frame = (self._frame_number + 1, self._frame_crc)
         path, end, crc = segments.make_segment(
-            self._disk, self._folder, self._log_id, number, size, frame, self._synced_base
+            self._disk, self._directory, self._log_id, number, size, frame, self._synced_checkpoint
         )
         fd = self._disk.open(path)
         self._disk.close(self._fd)
         self._fd, self._file_bytes, self._opened = fd, size, os.fstat(fd)
-        self._end = self._zeroed = self._junk_end = end
-        self._segments.append(Segment(number, path, self._synced_base.last_index))
+        self._end = self._zeroed = self._partial_write_end = end
+        self._segments.append(Segment(number, path, self._synced_checkpoint.last_index))
         self._frame_number, self._frame_crc = frame[0], crc
 
-    def _write_failed(self, error: OSError) -> NoReturn:
+    def _raise_write_error(self, error: OSError) -> NoReturn:
         if error.errno not in _NO_SPACE:
-            self._fault(error)
-        raise LogFull(f"no space for the log in {self._folder}: {error.strerror}") from error
+            self._fail_permanently(error)
+        raise LogFull(f"no space for the log in {self._directory}: {error.strerror}") from error
 
-    def _fault(self, error: OSError) -> NoReturn:
+    def _fail_permanently(self, error: OSError) -> NoReturn:
         path = self._segments[-1].path
-        if error.errno in (errno.EMFILE, errno.ENFILE):  # the disk is fine: no reboot is needed
+        if error.errno in (errno.EMFILE, errno.ENFILE):  # The disk is fine, so no reboot is needed.
             self._failed = NodeFault(
-                f"the log in {self._folder} cannot open a new segment: {error.strerror}",
+                f"the log in {self._directory} cannot open a new segment: {error.strerror}",
                 hint="raise the limit on open files (LimitNOFILE, ulimit -n) and start the node",
             )
             raise self._failed from error
         self._failed = LogFault(
             f"{path} could not be written: {error.strerror or error}",
-            hint="the disk or its file system failed; look at the kernel's log, then reboot",
+            hint="the disk or its file system failed; check the kernel log, then reboot",
         )
         raise self._failed from error
 
-    def _bound_segments(self, last_index: int) -> None:
+    def _cap_segment_indexes(self, last_index: int) -> None:
         for segment in self._segments:
             segment.last_index = min(segment.last_index, last_index)
 
-    def _drop_oldest(self) -> bool:
-        """Removes the oldest segment when all its entries lie below the anchor, beside this
-        thread; one at a time, so that the oldest goes first.
+    def _delete_oldest_segment(self) -> bool:
+        """Start deleting the oldest segment if none of its entries is after the anchor.
 
-        Not synced: `scan_log` knows what to do with a file that came back.
+        Segments are deleted one at a time in the background, oldest first. The deletion is not
+        synced, because `scan_log` handles a file that reappears.
         """
         oldest = self._segments[0]
         if len(self._segments) == 1 or oldest.last_index > self.first_index:
@@ -338,38 +366,42 @@ class Log(LogState):
             if not self._disk.discard(oldest.path):
                 return False
         except OSError as error:
-            self._fault(error)
+            self._fail_permanently(error)
         del self._segments[0]
         return True
 
 
-def _repair(disk: Disk, folder: Path, scan: Scan, fd: int) -> None:
-    """Cuts off a torn write and removes what an interrupted step left."""
+def _repair_after_crash(disk: Disk, directory: Path, scan: Scan, fd: int) -> None:
+    """Erase a torn write and delete files left by interrupted operations."""
     if scan.torn_bytes:
         disk.write(fd, bytes(scan.torn_bytes), scan.end)
         disk.sync_data(fd)
     else:
-        disk.sync_data(fd)  # who was killed before its sync left a frame that only the system has
+        # A process killed before its sync may have left a frame that is only in the page cache.
+        disk.sync_data(fd)
     for path in scan.leftovers:
         disk.unlink(path)
-    disk.sync_folder(folder)
+    disk.sync_folder(directory)
 
 
 class FreeSpace:
-    """The space on the disk of one data folder. Times are monotonic seconds; one thread."""
+    """Watches for free disk space after the log has filled the disk.
+
+    Times are monotonic seconds. This class is not thread-safe.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._next_check_s = 0.0
-        self.shortage: LogFull | None = None  # what the log said, until there is room
+        self.shortage: LogFull | None = None  # The log's error, until space is available again.
 
     def ran_out(self, error: LogFull, now_s: float) -> None:
-        """The log found no room."""
+        """Record that the log ran out of disk space."""
         self.shortage = error
         self._next_check_s = now_s + _CHECK_EVERY_S
 
     def is_back(self, now_s: float) -> bool:
-        """Whether the log may try again; asked once a second while there is a shortage."""
+        """Check, at most once a second, whether a full disk has enough space again."""
         if self.shortage is None or now_s < self._next_check_s:
             return False
         self._next_check_s = now_s + _CHECK_EVERY_S

@@ -1,12 +1,13 @@
-"""The bytes of the log: frames, and the records inside them. Pure; knows no file, no rule of Raft.
+"""Encode and decode the log's frames and the records inside them.
 
-    frame  = magic 4 | payload length u32 | number u64 | CRC of the frame before u32 | head CRC u32
-             | payload: records, one behind the other | frame CRC u32
+    frame  = magic 4 | payload length u32 | number u64 | previous frame's CRC u32 | head CRC u32
+             | payload: consecutive records | frame CRC u32
     record = kind u8 | length u32 | body
 
-All integers are big endian. The head CRC starts from the log's salt, so bytes that a user put into
-an entry cannot look like a frame; the frame CRC continues the head CRC over the payload. Entries
-are packed by hand, because they are the hot path; everything else is rare and msgpack.
+All integers are big-endian. The head CRC is seeded with the log's salt, so user data in an entry
+cannot look like a frame. The frame CRC continues the head CRC over the payload. Entries are on the
+hot path and are packed with `struct`; rarer records use msgpack. This module is pure and knows
+nothing about files or the rules of Raft.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ INSTALL: Final = 6
 BASE: Final = 7
 
 _U64: Final = struct.Struct(">Q")
-_TWO: Final = struct.Struct(">QQ")
+_U64_PAIR: Final = struct.Struct(">QQ")
 _RECORD: Final = struct.Struct(">BI")
 _ENTRY: Final = struct.Struct(">BIQQ")
 MAGIC: Final = b"\xf1HCf"
@@ -38,7 +39,7 @@ _HEAD_BYTES: Final = _HEAD.size + _U32.size
 
 @dataclass(frozen=True, slots=True)
 class DumpRef:
-    """Names one dump: the state after applying `index`, in the file `name` under dumps/."""
+    """A reference to the Raft snapshot of the state at `index`, stored as dumps/`name`."""
 
     index: int
     term: int
@@ -46,10 +47,12 @@ class DumpRef:
     name: str
 
 
-# A named tuple: one is built for every sync.
+# This is a named tuple because one is built for every sync.
 class Base(NamedTuple):
-    """What a log is at one moment, without its entries: each segment begins with one, so that the
-    segments before it may go."""
+    """The state of the log at one point, without its entries.
+
+    Every segment starts with one, so that earlier segments can be deleted.
+    """
 
     anchor_index: int
     anchor_term: int
@@ -62,66 +65,73 @@ class Base(NamedTuple):
 
 
 def first_base(anchor_index: int, anchor_term: int, dump: DumpRef | None) -> Base:
-    """A log without entries. With a dump the anchor is the dump's place."""
+    """Return the checkpoint of an empty log, anchored at `dump` if one is given."""
     index, term = (anchor_index, anchor_term) if dump is None else (dump.index, dump.term)
     return Base(index, term, index, term, term, None, index, dump)
 
 
 def split(data: bytes, start: int, stop: int) -> Iterator[tuple[int, bytes]]:
-    """(kind, body) of each record in data[start:stop]; ValueError when they do not fill it."""
-    at = start
-    while at < stop:
-        if at + _RECORD.size > stop:
-            raise ValueError("a record is cut")
-        kind, length = _RECORD.unpack_from(data, at)
-        at += _RECORD.size
-        if at + length > stop:
-            raise ValueError("a record goes beyond its frame")
-        yield kind, data[at : at + length]
-        at += length
+    """Yield the (kind, body) of each record in `data[start:stop]`.
+
+    Raises:
+        ValueError: The records do not fill the range exactly.
+    """
+    position = start
+    while position < stop:
+        if position + _RECORD.size > stop:
+            raise ValueError("a record header is truncated")
+        kind, length = _RECORD.unpack_from(data, position)
+        position += _RECORD.size
+        if position + length > stop:
+            raise ValueError("a record extends beyond its frame")
+        yield kind, data[position : position + length]
+        position += length
 
 
 def entry_head(index: int, term: int, size_bytes: int) -> bytes:
-    """What stands before an entry's own bytes in its record."""
-    return _ENTRY.pack(ENTRY, size_bytes + _TWO.size, index, term)
+    """Encode the part of an entry record that precedes the entry's data."""
+    return _ENTRY.pack(ENTRY, size_bytes + _U64_PAIR.size, index, term)
 
 
 def decode_entry(body: bytes) -> tuple[bytes, int, int]:
-    """(data, index, term)."""
-    if len(body) < _TWO.size:
+    """Decode an entry record into (data, index, term)."""
+    if len(body) < _U64_PAIR.size:
         raise ValueError("an entry record is too short")
-    index, term = _TWO.unpack_from(body)
-    return body[_TWO.size :], index, term
+    index, term = _U64_PAIR.unpack_from(body)
+    return body[_U64_PAIR.size :], index, term
 
 
-def _record(kind: int, body: bytes) -> bytes:
+def _encode_record(kind: int, body: bytes) -> bytes:
     return _RECORD.pack(kind, len(body)) + body
 
 
 def commit_record(index: int) -> bytes:
-    return _record(COMMIT, _U64.pack(index))
+    return _encode_record(COMMIT, _U64.pack(index))
 
 
 def decode_commit(body: bytes) -> int:
     if len(body) != _U64.size:
-        raise ValueError(f"a commit record of {len(body)} bytes")
+        raise ValueError(f"a commit record has an invalid length of {len(body)} bytes")
     return int(_U64.unpack(body)[0])
 
 
 def truncate_record(index: int, term_before: int) -> bytes:
-    """Drops the entries from `index` on; `term_before` is the term of entry index - 1."""
-    return _record(TRUNCATE, _TWO.pack(index, term_before))
+    """Encode a record that deletes the entries from `index` onward.
+
+    `term_before` is the term of entry `index - 1`.
+    """
+    return _encode_record(TRUNCATE, _U64_PAIR.pack(index, term_before))
 
 
 def decode_truncate(body: bytes) -> tuple[int, int]:
-    if len(body) != _TWO.size:
-        raise ValueError(f"a truncate record of {len(body)} bytes")
-    index, term_before = _TWO.unpack(body)
+    if len(body) != _U64_PAIR.size:
+        raise ValueError(f"a truncate record has an invalid length of {len(body)} bytes")
+    index, term_before = _U64_PAIR.unpack(body)
     return index, term_before
 
 
 def term_record(term: int, vote: str | None) -> bytes:
-    return _record(TERM, codec.pack([term, vote]))
+    return _encode_record(TERM, codec.pack([term, vote]))
 
 
 def decode_term(body: bytes) -> tuple[int, str | None]:
@@ -130,26 +140,28 @@ def decode_term(body: bytes) -> tuple[int, str | None]:
 
 
 def compact_record(keep_from: int, term: int, dump: DumpRef) -> bytes:
-    return _record(COMPACT, codec.pack([keep_from, term, _pack_dump(dump)]))
+    return _encode_record(COMPACT, codec.pack([keep_from, term, _pack_dump_ref(dump)]))
 
 
 def decode_compact(body: bytes) -> tuple[int, int, DumpRef]:
     keep_from, term, dump = codec.unpack(body)
-    return int(keep_from), int(term), _unpack_dump(dump)
+    return int(keep_from), int(term), _unpack_dump_ref(dump)
 
 
 def install_record(dump: DumpRef) -> bytes:
-    return _record(INSTALL, codec.pack(_pack_dump(dump)))
+    return _encode_record(INSTALL, codec.pack(_pack_dump_ref(dump)))
 
 
 def decode_install(body: bytes) -> DumpRef:
-    return _unpack_dump(codec.unpack(body))
+    return _unpack_dump_ref(codec.unpack(body))
 
 
 def base_record(base: Base) -> bytes:
-    dump = None if base.dump is None else _pack_dump(base.dump)
+    dump = None if base.dump is None else _pack_dump_ref(base.dump)
     numbers = [base.anchor_index, base.anchor_term, base.last_index, base.last_term]
-    return _record(BASE, codec.pack([*numbers, base.term, base.vote, base.commit_index, dump]))
+    return _encode_record(
+        BASE, codec.pack([*numbers, base.term, base.vote, base.commit_index, dump])
+    )
 
 
 def decode_base(body: bytes) -> Base:
@@ -163,24 +175,24 @@ def decode_base(body: bytes) -> Base:
         int(term),
         None if vote is None else str(vote),
         int(commit),
-        None if dump is None else _unpack_dump(dump),
+        None if dump is None else _unpack_dump_ref(dump),
     )
 
 
-def _pack_dump(dump: DumpRef) -> list[object]:
+def _pack_dump_ref(dump: DumpRef) -> list[object]:
     return [dump.index, dump.term, dump.sha256, dump.name]
 
 
-def _unpack_dump(value: object) -> DumpRef:
+def _unpack_dump_ref(value: object) -> DumpRef:
     if not isinstance(value, list) or len(value) != 4:
-        raise ValueError("not the name of a dump")
+        raise ValueError("malformed reference to a Raft snapshot")
     index, term, sha256, name = value
     return DumpRef(int(index), int(term), str(sha256), str(name))
 
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """One whole frame: its payload is data[start:stop], the next frame begins at `end`."""
+    """A complete frame. Its payload is `data[start:stop]`; the next frame starts at `end`."""
 
     number: int
     previous: int
@@ -191,7 +203,7 @@ class Frame:
 
 
 def encode_frame(number: int, previous: int, records: list[bytes], salt: int) -> tuple[bytes, int]:
-    """The frame's bytes and its CRC. `records` may be in pieces."""
+    """Return a frame's bytes and CRC. A record may span several items of `records`."""
     payload = b"".join(records)
     head = _HEAD.pack(MAGIC, len(payload), number, previous)
     head_crc = codec.crc32(head, salt)
@@ -199,8 +211,8 @@ def encode_frame(number: int, previous: int, records: list[bytes], salt: int) ->
     return b"".join((head, _U32.pack(head_crc), payload, _U32.pack(crc))), crc
 
 
-def _read_head(data: bytes, offset: int, salt: int) -> tuple[int, int, int, int] | None:
-    """(payload length, number, previous, head CRC), or None where no frame begins."""
+def _read_frame_head(data: bytes, offset: int, salt: int) -> tuple[int, int, int, int] | None:
+    """Return (payload length, number, previous CRC, head CRC), or None if invalid."""
     if offset + _HEAD_BYTES > len(data):
         return None
     magic, length, number, previous = _HEAD.unpack_from(data, offset)
@@ -211,8 +223,8 @@ def _read_head(data: bytes, offset: int, salt: int) -> tuple[int, int, int, int]
 
 
 def read_frame(data: bytes, offset: int, salt: int) -> Frame | None:
-    """The frame at `offset`, or None when there is no whole one."""
-    head = _read_head(data, offset, salt)
+    """Return the frame at `offset`, or None if there is no complete, valid frame."""
+    head = _read_frame_head(data, offset, salt)
     if head is None:
         return None
     length, number, previous, head_crc = head
@@ -227,14 +239,14 @@ def read_frame(data: bytes, offset: int, salt: int) -> Frame | None:
 
 
 def find_successor(data: bytes, offset: int, number: int, salt: int) -> int | None:
-    """Where a frame with a number above `number` begins at or behind `offset`, or None.
+    """Return the first position from `offset` of a frame numbered above `number`, or None.
 
-    A head is proof enough: it is written only after frame `number` was durable.
+    A valid frame head is enough, because it is written only after frame `number` is durable.
     """
-    at = data.find(MAGIC, offset)
-    while at >= 0:
-        head = _read_head(data, at, salt)
+    position = data.find(MAGIC, offset)
+    while position >= 0:
+        head = _read_frame_head(data, position, salt)
         if head is not None and head[1] > number:
-            return at
-        at = data.find(MAGIC, at + 1)
+            return position
+        position = data.find(MAGIC, position + 1)
     return None

@@ -1,12 +1,12 @@
-"""The log's segment files: their bytes, and making one.
+r"""The format and creation of the log's segment files.
 
     segment  = preamble | frame | frame | ... | zeros
-    preamble = b"heroctl log\\n" 12 | format u32 | log id 16 | segment number u64 | size u64
+    preamble = b"heroctl log\n" 12 | format u32 | log id 16 | segment number u64 | size u64
                | CRC u32
 
-The first frame holds one record, the Base: what is needed so that older segments may go. A segment
-is made under NAME.new, filled with zeros, synced and then renamed, so one with its final name is
-always whole; only the last frame of the last segment can be torn.
+The first frame holds a single checkpoint record, which allows older segments to be deleted. A
+segment is created as NAME.new, zero-filled, synced and then renamed, so a file with its final name
+is always complete. Only the last frame of the last segment can be torn.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ _MAGIC: Final = b"heroctl log\n"
 _PREAMBLE: Final = struct.Struct(">12sI16sQQ")
 _CRC: Final = struct.Struct(">I")
 PREAMBLE_BYTES: Final = _PREAMBLE.size + _CRC.size
-# No preamble with a base takes as much.
+# An upper bound for the preamble plus the checkpoint frame.
 BASE_BYTES_MAX: Final = 4096
 
 WAYS_OUT: Final = (
-    "let this node rejoin as a new member (move its data folder away, start it with an empty one), "
-    "or restore a snapshot: heroctl snapshot restore FILE"
+    "let this node rejoin as a new member (move its data directory aside and start "
+    "it with an empty one), or restore a snapshot: heroctl snapshot restore FILE"
 )
 
 
 @dataclass(slots=True)
 class Segment:
-    """One file. `last_index` bounds the entries in it that still count, from above."""
+    """A segment file. `last_index` is an upper bound on its entries that are still valid."""
 
     number: int
     path: Path
@@ -60,11 +60,11 @@ def encode_preamble(log_id: bytes, number: int, size_bytes: int) -> bytes:
 
 
 def decode_preamble(path: Path, data: bytes) -> tuple[bytes, int]:
-    """(log id, segment number) of a segment's bytes; raises the error that says what is wrong."""
+    """Validate a segment's preamble and return (log id, segment number)."""
     if data[: len(_MAGIC)] != _MAGIC:
-        raise NotAnArchive(f"{path} is no segment of a log", hint=WAYS_OUT)
+        raise NotAnArchive(f"{path} is not a log segment", hint=WAYS_OUT)
     if len(data) < PREAMBLE_BYTES:
-        raise damaged(path, len(data), "the file is cut inside its preamble")
+        raise damaged(path, len(data), "the file is truncated inside its preamble")
     if codec.crc32(data[: _PREAMBLE.size]) != _CRC.unpack_from(data, _PREAMBLE.size)[0]:
         raise damaged(path, 0, "the preamble's checksum does not match")
     _, version, log_id, number, size_bytes = _PREAMBLE.unpack_from(data)
@@ -78,27 +78,27 @@ def decode_preamble(path: Path, data: bytes) -> tuple[bytes, int]:
     return log_id, number
 
 
-def damaged(path: Path, offset: int, what: str) -> Damaged:
-    """The error for a log that cannot be trusted: names file, offset and the ways out."""
-    return Damaged(f"{path} at byte {offset}: {what}", hint=WAYS_OUT)
+def damaged(path: Path, offset: int, problem: str) -> Damaged:
+    """Return the error for a corrupt log, with the file, offset and recovery options."""
+    return Damaged(f"{path} at byte {offset}: {problem}", hint=WAYS_OUT)
 
 
 def make_segment(
     disk: Disk,
-    folder: Path,
+    directory: Path,
     log_id: bytes,
     number: int,
     size_bytes: int,
     frame: tuple[int, int],
     base: Base,
 ) -> tuple[Path, int, int]:
-    """(path, where the next frame goes, CRC of its first frame) of a new, durable segment.
+    """Durably create a segment. Return (path, next frame's offset, first frame's CRC).
 
-    `frame` is (number of its first frame, CRC of the frame before). On OSError with "no space"
-    there is no new segment.
+    `frame` is (number of the first frame, CRC of the previous frame). If an OSError reports a full
+    disk, no segment was created.
     """
-    path = folder / segment_name(number)
-    new = folder / (path.name + ".new")
+    path = directory / segment_name(number)
+    new = directory / (path.name + ".new")
     first, crc = records.encode_frame(*frame, [records.base_record(base)], salt_of(log_id))
     data = encode_preamble(log_id, number, size_bytes) + first
     try:
@@ -113,11 +113,11 @@ def make_segment(
         try:
             disk.unlink(new)
         except OSError:
-            pass  # `open` removes it; the first error is the one that counts
+            pass  # `RaftLog.open` deletes it later; the first error is the one to report.
         raise
     try:
-        disk.sync_folder(folder)
+        disk.sync_folder(directory)
     except OSError as error:
-        # Never "no space": the segment is there, so it cannot be as if never asked.
-        raise OSError(errno.EIO, f"sync of {folder} failed: {error.strerror}") from error
+        # Never report a full disk here: the segment exists, so the call did have an effect.
+        raise OSError(errno.EIO, f"sync of {directory} failed: {error.strerror}") from error
     return path, len(data), crc

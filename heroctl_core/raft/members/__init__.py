@@ -1,1 +1,1 @@
-"""Who belongs to the cluster, and what each member can do."""
+"""Cluster membership, and the reachability and capabilities of each member."""

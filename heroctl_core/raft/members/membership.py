@@ -1,8 +1,9 @@
-"""Who belongs to the cluster: the configuration in the log, and the next single change. Pure.
+"""The Raft configuration and the choice of the next membership change.
 
-One voter is added or removed at a time (Raft thesis 4.1). An entry of the log carries the whole
-configuration; the newest one in the log counts, committed or not. It also says who was removed, and
-where: a node that was away learns from it why nobody talks to it any more.
+One voter is added or removed at a time (Raft thesis 4.1). A membership entry carries the whole
+configuration, and the latest one in the log is in effect, committed or not. It also lists removed
+members and where they were removed, so that a returning node can learn why it is refused. This
+module is pure.
 """
 
 from __future__ import annotations
@@ -13,31 +14,37 @@ from typing import Any, Final
 
 from ...base import codec
 
-KEPT_REMOVED: Final = 64  # the newest removed members, and as many certificates
-_REMOVED: Final = "removed"  # beside the member ids, which are hex
-# Before the name of a node: all certificates that it had. They stand beside the removed members,
-# where nodes of an older release keep them unknown.
+KEPT_REMOVED: Final = 64  # How many removed members, and how many revocations, are remembered.
+_REMOVED: Final = "removed"  # Stored next to the member ids, which are hex and cannot clash.
+# This prefix plus a node name denotes all of that node's certificates. Revocations are stored with
+# the removed members, where older releases preserve them without interpreting them.
 CERTIFICATE: Final = "certificate/"
 
 
 @dataclass(frozen=True, slots=True)
 class MemberSpec:
-    """What the configuration says of one member."""
+    """One member's entry in the Raft configuration."""
 
     name: str
-    address: str  # host:port where its Raft listener is reached
+    address: str  # The host:port of its Raft listener.
     voter: bool
 
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """Members by member id. Equal values encode to equal bytes. `removed` has former members, with
-    the index of the entry that removed them; 0: that was before a restore. Under CERTIFICATE and
-    a node's name it has the second (since 1970) up to which those issued to it are revoked."""
+    """The members of a Raft cluster. Equal configurations encode to equal bytes.
+
+    Attributes:
+        members: The members by id.
+        removed: For each former member, the index of the entry that removed it, or 0 if that was
+            before a restore. A key of CERTIFICATE_PREFIX plus a node name instead maps to the Unix
+            time in seconds up to which that node's certificates are revoked.
+    """
 
     members: Mapping[str, MemberSpec]
     removed: Mapping[str, int] = field(default_factory=dict)
-    voters: frozenset[str] = field(init=False, repr=False, compare=False)  # asked in every turn
+    # Cached, because it is read on every iteration.
+    voters: frozenset[str] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         voters = frozenset(m for m, spec in self.members.items() if spec.voter)
@@ -45,43 +52,48 @@ class Configuration:
 
     @property
     def quorum(self) -> int:
-        """How many voters are a majority."""
+        """The number of voters that form a majority."""
         return len(self.voters) // 2 + 1
 
     def is_quorum(self, members: Iterable[str]) -> bool:
-        """Whether `members` hold a majority of the voters."""
+        """Check whether `members` include a majority of the voters."""
         return len(self.voters & set(members)) >= self.quorum
 
     def with_member(self, member_id: str, spec: MemberSpec) -> Configuration:
         return replace(self, members={**self.members, member_id: spec})
 
     def without(self, member_id: str, index: int, *, revoked_s: int | None = None) -> Configuration:
-        """This one without a member, which the entry at `index` removes; with `revoked_s` without
-        the certificates that it had until then."""
+        """Return a copy with a member removed by the log entry at `index`.
+
+        If `revoked_s` is given, the member's certificates issued up to that time are revoked too.
+        """
         members = {m: s for m, s in self.members.items() if m != member_id}
-        gone = {**self.removed, member_id: index}
+        all_removed = {**self.removed, member_id: index}
         if revoked_s is not None:
-            gone[CERTIFICATE + self.members[member_id].name] = revoked_s
-        removed = sorted(gone.items(), key=lambda item: item[1])
-        # Apart: a certificate has a time, beside which every index is old.
+            all_removed[CERTIFICATE + self.members[member_id].name] = revoked_s
+        removed = sorted(all_removed.items(), key=lambda item: item[1])
+        # Trim the two lists separately, because a revocation's timestamp would outrank every index.
         certificates = [item for item in removed if item[0].startswith(CERTIFICATE)]
         former = [item for item in removed if not item[0].startswith(CERTIFICATE)]
         return Configuration(members, dict(former[-KEPT_REMOVED:] + certificates[-KEPT_REMOVED:]))
 
     def restored(self, member_id: str, spec: MemberSpec) -> Configuration:
-        """What a generation begins with that this member restored: itself. Who was removed stays
-        so, or their old folders would follow the restore as those of members do."""
+        """Return the single-member configuration with which a restored generation starts.
+
+        Removed members stay removed. Otherwise their old data directories would join the restored
+        cluster as those of current members do.
+        """
         removed = {m: at if m.startswith(CERTIFICATE) else 0 for m, at in self.removed.items()}
         return Configuration({member_id: spec}, {m: removed[m] for m in removed if m != member_id})
 
     def find(self, name_or_id: str) -> str | None:
-        """The id of the member of that name or id."""
+        """Return the id of the member with this name or id, or None."""
         if name_or_id in self.members:
             return name_or_id
         return next((m for m, s in self.members.items() if s.name == name_or_id), None)
 
     def to_value(self) -> dict[str, dict[str, Any]]:
-        """Plain maps, as header.json and hello frames carry it."""
+        """Return the configuration as plain dicts, for header.json and hello frames."""
         value: dict[str, dict[str, Any]] = {
             m: {"address": s.address, "name": s.name, "voter": s.voter}
             for m, s in sorted(self.members.items())
@@ -98,7 +110,7 @@ EMPTY = Configuration({})
 
 
 def from_value(value: Mapping[str, Mapping[str, Any]]) -> Configuration:
-    """The configuration in plain maps; ValueError when it is none."""
+    """Parse a configuration from plain dicts. Raise ValueError if it is invalid."""
     try:
         members = {
             str(m): MemberSpec(str(s["name"]), str(s["address"]), bool(s["voter"]))
@@ -107,20 +119,20 @@ def from_value(value: Mapping[str, Mapping[str, Any]]) -> Configuration:
         }
         removed = {str(m): int(index) for m, index in value.get(_REMOVED, {}).items()}
     except (TypeError, KeyError, AttributeError) as error:
-        raise ValueError(f"no configuration: {error!r}") from error
+        raise ValueError(f"invalid configuration: {error!r}") from error
     return Configuration(members, removed)
 
 
 def decode(data: bytes) -> Configuration:
-    """The configuration in the bytes of a log entry or dump; ValueError when it is none."""
+    """Decode a configuration from a log entry or snapshot. Raise ValueError if invalid."""
     value = codec.unpack(data)
     if not isinstance(value, dict):
-        raise ValueError("no configuration: not a map")
+        raise ValueError("invalid configuration: not a map")
     return from_value(value)
 
 
 def is_configuration(data: bytes) -> bool:
-    """Whether `decode` would take the bytes."""
+    """Check whether `data` is a valid encoded configuration."""
     try:
         decode(data)
     except ValueError:
@@ -130,10 +142,10 @@ def is_configuration(data: bytes) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A node that the leader reaches, member or not, and what it says of itself."""
+    """A node that the leader can reach, member or not, as it describes itself."""
 
     name: str
-    address: str  # "" while it is reached elsewhere, and not where it says
+    address: str  # Empty until the node has been reached at its advertised address.
     version: str = ""
 
 
@@ -145,28 +157,37 @@ def next_change(
     missing: frozenset[str],
     index: int,
 ) -> Configuration | None:
-    """The next single change that brings the cluster nearer to what it should be, or None; `index`
-    is where it would be. `answering` are the members that answer now, the leader included;
-    `missing` those that said nothing for so long that they may be replaced.
+    """Return the configuration after the next single membership change, or None.
 
-    None is made that would leave the voters without a majority that answers: an operator's removal
-    is held to the same.
+    No change is made that would leave the voters without a responsive majority. The same rule
+    applies when an operator removes a member.
+
+    Args:
+        current: The configuration in effect.
+        candidates: The nodes that the leader can reach.
+        caught_up: The members whose logs are nearly up to date.
+        answering: The members that currently respond, including the leader.
+        missing: The members that have been silent long enough to be replaced.
+        index: The log index that the change would have.
     """
-    wanted = _wanted_changes(current, candidates, caught_up & answering, missing, index)
-    return next((change for change in wanted if change.is_quorum(answering)), None)
+    changes = _iter_desired_changes(current, candidates, caught_up & answering, missing, index)
+    return next((change for change in changes if change.is_quorum(answering)), None)
 
 
-def _wanted_changes(
+def _iter_desired_changes(
     current: Configuration,
     candidates: Mapping[str, Candidate],
     ready: frozenset[str],
     missing: frozenset[str],
     index: int,
 ) -> Iterator[Configuration]:
-    """A learner that is ready becomes a voter; a member that calls itself otherwise, or is reached
-    elsewhere, keeps its identity. A candidate whose node name belongs to a missing member replaces
-    it: the old member goes first, because the same disk cannot be both (guarantees.md, "Identity").
-    Then the candidate learns. Who was removed never comes back."""
+    """Yield the desirable membership changes in order of priority.
+
+    A learner that is ready is promoted. A member with a new name or address keeps its id. A new
+    node joins as a learner. If its name belongs to a missing member, that member is removed first,
+    because one disk cannot be both (docs/guarantees.md, "Identity"). A removed member never
+    returns.
+    """
     for member_id, spec in sorted(current.members.items()):
         if not spec.voter and member_id in ready:
             yield current.with_member(member_id, replace(spec, voter=True))
@@ -174,10 +195,11 @@ def _wanted_changes(
     for member_id, candidate in sorted(candidates.items()):
         old = by_name.get(candidate.name)
         if known := current.members.get(member_id):
-            address = candidate.address or known.address  # a wrong one would cut it off
-            told = replace(known, name=candidate.name, address=address)
-            if told != known and old in (None, member_id):
-                yield current.with_member(member_id, told)
+            # A wrong address would isolate the member.
+            address = candidate.address or known.address
+            updated = replace(known, name=candidate.name, address=address)
+            if updated != known and old in (None, member_id):
+                yield current.with_member(member_id, updated)
         elif member_id in current.removed or not candidate.address:
             continue
         elif old is None:
@@ -188,11 +210,14 @@ def _wanted_changes(
 
 
 class ConfigurationLog:
-    """The configurations that the log holds: the one in force is the newest, committed or not
-    (Raft thesis 4.1), also after a restart, a truncation and a snapshot (rows 1 and 2)."""
+    """The history of configurations in the log.
+
+    The latest one is in effect, committed or not (Raft thesis 4.1). This also holds after a
+    restart, a truncation or a snapshot (rows 1 and 2).
+    """
 
     def __init__(self, index: int, configuration: Configuration) -> None:
-        """Begins with the configuration that was in force at `index`."""
+        """Start with the configuration that was in effect at `index`."""
         self._entries: list[tuple[int, Configuration]] = [(index, configuration)]
         self.newest = configuration
 
@@ -201,16 +226,16 @@ class ConfigurationLog:
         return self._entries[-1][0]
 
     def at(self, index: int) -> Configuration:
-        """The one in force at `index`, which a dump of that index carries."""
+        """Return the configuration in effect at log index `index`."""
         return [c for at, c in self._entries if at <= index][-1]
 
     def appended(self, index: int, data: bytes) -> None:
-        """A membership entry was appended."""
+        """Record a membership entry that was appended at `index`."""
         self.newest = decode(data)
         self._entries.append((index, self.newest))
 
     def truncated(self, index: int) -> bool:
-        """Entries from `index` on are gone; True when a configuration went with them."""
+        """Drop the configurations from `index` onward and return whether there were any."""
         before = len(self._entries)
         while len(self._entries) > 1 and self._entries[-1][0] >= index:
             self._entries.pop()
@@ -218,6 +243,6 @@ class ConfigurationLog:
         return len(self._entries) != before
 
     def forget_below(self, index: int) -> None:
-        """A dump at `index` is the new start."""
+        """Drop the configurations that were superseded by the snapshot at `index`."""
         older = [entry for entry in self._entries if entry[0] <= index]
         self._entries = [older[-1], *(e for e in self._entries if e[0] > index)]

@@ -1,9 +1,8 @@
-"""What an operator has to know of who is reached where: others that do not answer at their address,
-this node at its own one, and a second node of a member's name.
+"""Warn about unreachable peers, an unreachable own address and duplicate node names.
 
-Each node dials every other one, and hears it on the connection that the other one made. So a node
-that nobody reaches still reaches the others, and only waits. It then dials its own address, which
-tells it what the others see. Used by the engine's thread only.
+Each node dials every other node and receives on the connections that the others opened. A node that
+cannot be reached can therefore still reach its peers, and would just wait. In that case it dials
+its own address to see what the peers see. Use this module only from the engine thread.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ if TYPE_CHECKING:
     from ..generations.neighbours import RaftSettings
     from ..node import RaftNode
 
-# A restart takes less.
+# Longer than a restart takes.
 _GRACE_S: Final = 3.0
 _FORGOTTEN_AFTER_S: Final = 15.0
 
@@ -30,9 +29,15 @@ log = logging.getLogger("heroctl.raft")
 
 
 @dataclass(frozen=True, slots=True)
-class _Failure:
-    """Why nobody answers at an address, and when that was found last; since when nobody does, and
-    when it was tried last."""
+class _DialFailure:
+    """A run of failed connection attempts to one address.
+
+    Attributes:
+        reason: The cause to report.
+        reason_seen_s: When that cause last occurred.
+        since_s: When the first attempt failed.
+        at_s: When the last attempt failed.
+    """
 
     reason: str
     found_s: float
@@ -41,85 +46,92 @@ class _Failure:
 
 
 class Reachability:
-    """The failed dials and the incoming connections of one node."""
+    """Tracks the failed dials and incoming connections of one node."""
 
     def __init__(self, settings: RaftSettings, address: str) -> None:
-        """`address` is where other members reach this node."""
+        """Track the node that other members reach at `address`."""
         self._settings = settings
         self._address = address
-        self._failures: dict[str, _Failure] = {}
-        self._incoming = Counter[str]()  # open connections by member
+        self._failures: dict[str, _DialFailure] = {}
+        self._incoming = Counter[str]()  # Number of open connections by member id.
         self._reached_s = -math.inf
-        self.reaches_itself = False  # the address led here
+        self.reaches_itself = False  # Dialing the advertised address reached this process.
         self.warnings: tuple[str, ...] = ()
 
     def begin(self, now_s: float) -> None:
-        """Everything begins again: the others have a moment to connect."""
+        """Restart the grace period in which peers are expected to connect."""
         self._reached_s = now_s
 
-    # -- what the transport tells
+    # -- Transport events
 
     def failed(self, address: str, reason: str, now_s: float) -> None:
-        """Nobody answered there. Of causes that take turns the first one stays."""
-        found = self._failures.get(address) or _Failure(reason, now_s, now_s, now_s)
-        if reason == found.reason or now_s - found.found_s >= _GRACE_S:
-            found = replace(found, reason=reason, found_s=now_s)
-        self._failures[address] = replace(found, at_s=now_s)
+        """Record a failed dial. If causes alternate, the first one is kept."""
+        failure = self._failures.get(address) or _DialFailure(reason, now_s, now_s, now_s)
+        if reason == failure.reason or now_s - failure.found_s >= _GRACE_S:
+            failure = replace(failure, reason=reason, found_s=now_s)
+        self._failures[address] = replace(failure, at_s=now_s)
 
-    def met(self, address: str | None, theirs: Hello, now_s: float, *, is_itself: bool) -> None:
-        """A node said hello, at an address that this one dialed or, None, on a connection to it."""
+    def met(self, address: str | None, remote: Hello, now_s: float, *, is_itself: bool) -> None:
+        """Record a hello from the dialed `address`, or from an incoming connection if None."""
         if address is None:
             self._reached_s = self._reached_s if is_itself else now_s
         elif address == self._address and not is_itself:
             self._failures.pop(address, None)
-            self.failed(address, f"another process answers there, {theirs.name}", now_s)
+            self.failed(
+                address, f"a different process ({remote.name}) responds at that address", now_s
+            )
         else:
             self._failures.pop(address, None)
             self.reaches_itself |= is_itself and address == self._address
 
     def incoming_opened(self, member_id: str) -> None:
-        """A peer has connected to this node."""
+        """Record that a peer has connected to this node."""
         self._incoming[member_id] += 1
 
     def incoming_closed(self, member_id: str) -> None:
-        """A connection that a peer had made has ended."""
+        """Record that a peer's connection to this node has closed."""
         self._incoming[member_id] -= 1
 
-    # -- what follows
+    # -- Warnings
 
     def is_reached(self, now_s: float) -> bool:
-        """Whether others reach this node, as far as they had time to."""
+        """Check whether a peer has connected, or the grace period is still running."""
         return now_s - self._reached_s < _GRACE_S or any(n > 0 for n in self._incoming.values())
 
     def update(self, node: RaftNode | None, peers: Mapping[str, Hello], now_s: float) -> None:
-        """Sets `warnings` anew; the log has each of them once. `peers` are the nodes of the same
-        generation, by member id."""
+        """Recompute `warnings` and log each new one.
+
+        `peers` holds the nodes of the same generation by member id.
+        """
         for address, failure in list(self._failures.items()):
             if now_s - failure.at_s > _FORGOTTEN_AFTER_S:
                 del self._failures[address]
-        found = [*self._unreached(node, peers, now_s), *self._itself(node, now_s)]
+        warnings = [
+            *self._iter_unreachable_peer_warnings(node, peers, now_s),
+            *self._iter_own_address_warnings(node, now_s),
+        ]
         if node is not None:
-            found += namesakes(node, self._settings.node_name, peers, now_s)
-        for warning in found:
+            warnings += namesakes(node, self._settings.node_name, peers, now_s)
+        for warning in warnings:
             if warning not in self.warnings:
                 log.warning("%s", warning)
-        self.warnings = tuple(found)
+        self.warnings = tuple(warnings)
 
-    def _unreached(
+    def _iter_unreachable_peer_warnings(
         self, node: RaftNode | None, peers: Mapping[str, Hello], now_s: float
     ) -> Iterator[str]:
-        """The others that should answer and do not."""
+        """Yield a warning for each node that should be reachable but is not."""
         if self._failures:
-            names = _awaited(node, peers)
-            if not _is_member(node):  # whoever may let it in
+            names = _get_names_by_address(node, peers)
+            if not _is_member(node):  # Any configured peer could admit this node.
                 names |= {address: name for name, address in self._settings.peers.items()}
             for address, failure in sorted(self._failures.items()):
                 name = names.get(address, "" if _is_member(node) else "a member")
                 if name and address != self._address and now_s - failure.since_s >= _GRACE_S:
-                    yield f"{name} is not reached at {address}: {failure.reason}"
+                    yield f"{name} is unreachable at {address}: {failure.reason}"
 
-    def _itself(self, node: RaftNode | None, now_s: float) -> Iterator[str]:
-        """This node, when nobody reaches it."""
+    def _iter_own_address_warnings(self, node: RaftNode | None, now_s: float) -> Iterator[str]:
+        """Yield a warning if no peer can reach this node."""
         if not self._address or self.is_reached(now_s):
             return
         if failure := self._failures.get(self._address):
@@ -129,9 +141,9 @@ class Reachability:
         else:
             return
         yield (
-            f"{self._settings.node_name} is not reached at {self._address}: {reason}. The others "
-            "know that address from raft.advertise, or from this node's own entry in raft.peers; "
-            f"it listens at {self._settings.listen}"
+            f"{self._settings.node_name} is unreachable at {self._address}: {reason}. Peers get "
+            "that address from raft.advertise, or from this node's own entry in raft.peers; it "
+            f"listens at {self._settings.listen}"
         )
 
 
@@ -139,8 +151,8 @@ def _is_member(node: RaftNode | None) -> bool:
     return node is not None and node.member_id in node.configuration.members
 
 
-def _awaited(node: RaftNode | None, peers: Mapping[str, Hello]) -> dict[str, str]:
-    """The names of the others, by the address where they say that they answer."""
+def _get_names_by_address(node: RaftNode | None, peers: Mapping[str, Hello]) -> dict[str, str]:
+    """Return the names of the known nodes by advertised address."""
     members = node.configuration.members.values() if node is not None else ()
     return {h.address: h.name for h in peers.values()} | {m.address: m.name for m in members}
 
@@ -148,27 +160,27 @@ def _awaited(node: RaftNode | None, peers: Mapping[str, Hello]) -> dict[str, str
 def namesakes(
     node: RaftNode, own_name: str, peers: Mapping[str, Hello], now_s: float
 ) -> Iterator[str]:
-    """Who runs beside a member of its name, or beside this node; and who waits for the place of a
-    member that is gone."""
+    """Yield warnings about nodes that share a name or are waiting to replace a member."""
     members = node.configuration.members
     by_name = {spec.name: m for m, spec in members.items()}
     alive = node.connected | {m for m, at_s in node.heard.items() if now_s - at_s < _GRACE_S}
-    here = {m: theirs.name for m, theirs in peers.items() if m in alive} | {
+    running = {m: remote.name for m, remote in peers.items() if m in alive} | {
         node.member_id: own_name
     }
-    waiting = {name for m, name in here.items() if m not in members and name in by_name}
-    for name in sorted(name for name in waiting if by_name[name] not in here.keys() | alive):
+    waiting = {name for m, name in running.items() if m not in members and name in by_name}
+    for name in sorted(name for name in waiting if by_name[name] not in running.keys() | alive):
         yield (
-            f"a new node {name} takes the place of the member of that name when that was silent "
-            f"for {node.timing.missing_s:g} s; sooner: heroctl cluster remove {in_command(name)}"
+            f"a new node named {name} will replace the member with that name once the member has "
+            f"been silent for {node.timing.missing_s:g} s; to replace it now, run: heroctl cluster "
+            f"remove {in_command(name)}"
         )
-    for member_id, theirs in sorted(peers.items()):
-        other = node.member_id if theirs.name == own_name else by_name.get(theirs.name, member_id)
-        if other in members and members[other].address == theirs.address:
-            continue  # what was there is gone, though it was heard a moment ago
+    for member_id, remote in sorted(peers.items()):
+        other = node.member_id if remote.name == own_name else by_name.get(remote.name, member_id)
+        if other in members and members[other].address == remote.address:
+            continue  # The previous process at this address is gone, despite recent contact.
         if other != member_id and member_id in alive and other in alive | {node.member_id}:
             yield (
-                f"{theirs.name} also runs at {theirs.address}: two nodes have one node.name. Give "
-                "the newer one another name, or stop it; it would take the other's place when that "
-                f"one is silent for {node.timing.missing_s:g} s"
+                f"{remote.name} also runs at {remote.address}: two nodes have the same node.name. "
+                "Rename or stop the newer one; otherwise it will replace the other once that one "
+                f"has been silent for {node.timing.missing_s:g} s"
             )

@@ -1,1 +1,1 @@
-"""Connections between nodes: dialled, accepted, greeted and encrypted."""
+"""Connections between nodes: dialing, accepting, authentication and encryption."""

@@ -1,6 +1,6 @@
-"""Addresses of members: resolved beside the engine's thread, listened on, and tried again in time.
+"""Resolve member addresses in the background, listen for peers and schedule redials.
 
-A name server may take half a minute to answer or never do; the engine must not wait for it.
+A DNS lookup may take half a minute or never finish, and the engine must not wait for it.
 """
 
 from __future__ import annotations
@@ -20,54 +20,58 @@ from ...config.model import split_address
 from ...errors import Busy, ConfigError
 from .channel import Channel
 
-Target = tuple[int, Any]  # family and socket address
+Target = tuple[int, Any]  # (address family, socket address)
 
-_LOOKUPS_AT_ONCE: Final = 16
+_CONCURRENT_LOOKUPS_MAX: Final = 16
 _BACKLOG: Final = 64
-_PAUSE_S: Final = 1.0  # when the system had no descriptor left
+_PAUSE_S: Final = 1.0  # Pause in accepting after running out of file descriptors.
 _RETRY_S: Final = (0.05, 0.1, 0.2, 0.4, 0.5)
-_PARKED_S: Final = 30.0  # until an address is tried again that leads to where we are already
+_PARKED_S: Final = 30.0  # Delay before redialing an address of an already connected process.
 _LONGEST_S: Final = 60.0
 _RESOLVING: Final = attrgetter("resolving")
 
 
 class Resolver:
-    """Finds socket addresses without waiting. `wake` is called, on another thread, when an answer
-    has come."""
+    """A non-blocking DNS resolver. It calls `wake` from another thread when a lookup ends."""
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self._wake = wake
-        self._asked: set[str] = set()
-        self._answers: dict[str, list[Target] | OSError] = {}
+        self._in_progress: set[str] = set()
+        self._results: dict[str, list[Target] | OSError] = {}
 
     def look_up(self, address: str) -> list[Target] | None:
-        """Where `address` is, or None when the answer is not there yet: ask again after `wake`.
-        OSError when it means nothing. An answer is given once, then it is asked anew."""
+        """Return the socket addresses for `address`, or None while the lookup is running.
+
+        Call again after `wake`. Results are not cached: each one is returned once.
+
+        Raises:
+            OSError: The address cannot be resolved.
+        """
         if is_numeric(address):
             return resolve(address)
-        if address in self._answers:
-            answer = self._answers.pop(address)
+        if address in self._results:
+            answer = self._results.pop(address)
             if isinstance(answer, OSError):
                 raise answer
             return answer
-        if address not in self._asked and len(self._asked) < _LOOKUPS_AT_ONCE:
-            self._asked.add(address)
+        if address not in self._in_progress and len(self._in_progress) < _CONCURRENT_LOOKUPS_MAX:
+            self._in_progress.add(address)
             threading.Thread(
-                target=self._ask, args=(address,), name="heroctl-resolve", daemon=True
+                target=self._resolve_and_wake, args=(address,), name="heroctl-resolve", daemon=True
             ).start()
         return None
 
-    def _ask(self, address: str) -> None:
+    def _resolve_and_wake(self, address: str) -> None:
         try:
-            self._answers[address] = resolve(address)
+            self._results[address] = resolve(address)
         except OSError as error:
-            self._answers[address] = error
-        self._asked.discard(address)
+            self._results[address] = error
+        self._in_progress.discard(address)
         self._wake()
 
 
 def is_numeric(address: str) -> bool:
-    """Whether no name server is needed for HOST:PORT; also for what is no address at all."""
+    """Check whether `address` needs no DNS lookup, because it is numeric or malformed."""
     host, colon, _ = address.rpartition(":")
     try:
         ipaddress.ip_address(host.strip("[]"))
@@ -77,31 +81,41 @@ def is_numeric(address: str) -> bool:
 
 
 def resolve(address: str) -> list[Target]:
-    """Where HOST:PORT is, at least one place; OSError when it means nothing. May take long."""
+    """Resolve `host:port` to at least one socket address. This may block for a long time.
+
+    Raises:
+        OSError: The address cannot be resolved.
+    """
     host, _, port = address.rpartition(":")
     try:
-        if port != "0":  # a listener may leave the choice to the system
+        if port != "0":  # A listener may let the system choose the port.
             split_address(address)
-        found = socket.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)
-    except ValueError as error:  # also a host that no encoding can hold
+        results = socket.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)
+    except ValueError as error:  # This includes host names that cannot be encoded.
         raise OSError(errno.EINVAL, str(error)) from error
-    return [(family, target) for family, _, _, _, target in found]
+    return [(family, target) for family, _, _, _, target in results]
 
 
 def listen(address: str, *, anywhere: bool) -> socket.socket:
-    """A bound socket; only on loopback unless members prove who they are by certificates. Busy when
-    another process has it, ConfigError for an address that cannot be had."""
+    """Return a socket bound to `address`, which must be loopback unless `anywhere` is set.
+
+    Other addresses are allowed only if members authenticate with certificates.
+
+    Raises:
+        Busy: Another process uses the address.
+        ConfigError: The address is invalid or cannot be bound.
+    """
     try:
         family, target = resolve(address)[0]
         server = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
     except OSError as error:
         text = error.strerror or str(error)
-        raise ConfigError(f"raft.listen {address!r} is no address: {text}") from error
+        raise ConfigError(f"raft.listen {address!r} is not a valid address: {text}") from error
     if not anywhere and not ipaddress.ip_address(target[0]).is_loopback:
         server.close()
         raise ConfigError(
             f"raft.listen {address!r} is not a loopback address",
-            hint="without tls: the Raft listener binds only to loopback, as in 127.0.0.1:7101",
+            hint="configure tls, or use a loopback address such as 127.0.0.1:7101",
         )
     server.setblocking(False)
     server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -124,11 +138,13 @@ def listen(address: str, *, anywhere: bool) -> socket.socket:
 
 
 class ListeningSocket:
-    """Where others connect to: bound at once, opened later, paused when descriptors run out.
-    `address` is where it really is."""
+    """The Raft listener, which binds immediately but accepts only after `open`.
+
+    It pauses when file descriptors run out. `address` includes the port that was actually bound.
+    """
 
     def __init__(self, address: str, epoll: select.epoll, *, anywhere: bool) -> None:
-        """Binds; ConfigError when the address cannot be had."""
+        """Bind to `address`, or raise ConfigError if that is not possible."""
         self._server = listen(address, anywhere=anywhere)
         self._epoll = epoll
         self.address = f"{address.rpartition(':')[0]}:{self._server.getsockname()[1]}"
@@ -136,58 +152,58 @@ class ListeningSocket:
         self._resume_s = 0.0
 
     def fileno(self) -> int:
-        """The descriptor that epoll names."""
+        """Return the file descriptor that is registered with epoll."""
         return self._server.fileno()
 
     def open(self) -> None:
-        """Lets others connect."""
+        """Start accepting connections."""
         if not self._is_open:
             self._server.listen(_BACKLOG)
             self._is_open = True
-            self._register()
+            self._register_with_epoll()
 
     def resume(self, now_s: float) -> None:
-        """Goes on accepting after a pause."""
+        """Resume accepting connections if the pause has ended."""
         if self._is_open and not self._accepting and self._resume_s <= now_s:
-            self._register()
+            self._register_with_epoll()
 
     def accept(self, now_s: float) -> tuple[socket.socket, str] | None:
-        """One connection and the host that it comes from; None when there is none."""
+        """Return a new connection and its remote host, or None if there is none."""
         try:
-            sock, where = self._server.accept()
+            sock, remote_address = self._server.accept()
         except (BlockingIOError, ConnectionAbortedError):
             return None
         except OSError as error:
-            # No descriptor or memory left: what is open goes on, the others wait.
+            # Out of descriptors or memory: keep the open connections and let new ones wait.
             if error.errno in EXHAUSTED:
                 accept_failures.record("the Raft listener", str(error.strerror).lower())
             self._epoll.unregister(self._server.fileno())
             self._accepting = False
             self._resume_s = now_s + _PAUSE_S
             return None
-        return sock, str(where[0])
+        return sock, str(remote_address[0])
 
     def close(self) -> None:
         self._server.close()
 
-    def _register(self) -> None:
+    def _register_with_epoll(self) -> None:
         self._epoll.register(self._server.fileno(), select.EPOLLIN)
         self._accepting = True
 
 
 @dataclass(slots=True)
 class Dial:
-    """One address."""
+    """The connection and retry state of one outgoing address."""
 
     next_s: float = 0.0
     tried_s: float = 0.0
     tries: int = 0
     channel: Channel | None = None
-    parked_at: str | None = None  # the member that another address reached first
-    resolving: bool = False  # a name server is asked
+    parked_at: str | None = None  # The member that was already reached at another address.
+    resolving: bool = False  # A DNS lookup is in progress.
 
     def try_again(self, now_s: float) -> int:
-        """Counts a try, and says how many there were before."""
+        """Record an attempt, schedule the next, and return the number of earlier attempts."""
         self.tried_s = now_s
         self.next_s = now_s + _RETRY_S[min(self.tries, len(_RETRY_S) - 1)]
         self.parked_at = None
@@ -196,62 +212,62 @@ class Dial:
 
 
 class Dials:
-    """All of them."""
+    """The retry schedule for all outgoing connections."""
 
     def __init__(self) -> None:
         self._dials: dict[str, Dial] = {}
 
     @property
     def any_resolving(self) -> bool:
-        """Whether a name server is asked for some address."""
+        """Whether a DNS lookup is in progress for any address."""
         return any(map(_RESOLVING, self._dials.values()))
 
     def want(self, addresses: set[str]) -> list[Channel]:
-        """Keeps these addresses from now on; the connections that are not wanted any more."""
+        """Set the addresses to dial and return the connections that are no longer needed."""
         for address in addresses - self._dials.keys():
             self._dials[address] = Dial()
-        gone = [self._dials.pop(address) for address in self._dials.keys() - addresses]
-        return [dial.channel for dial in gone if dial.channel is not None]
+        removed = [self._dials.pop(address) for address in self._dials.keys() - addresses]
+        return [dial.channel for dial in removed if dial.channel is not None]
 
     def due(self, now_s: float) -> Iterator[tuple[str, Dial]]:
-        """What should be tried now."""
+        """Yield the addresses that should be dialed now."""
         for address, dial in list(self._dials.items()):
             if dial.channel is None and dial.next_s <= now_s:
                 yield address, dial
 
     def wait_s(self, now_s: float) -> float:
-        """Until something is due; whoever resolves wakes the loop."""
+        """Return the seconds until the next dial. DNS lookups wake the loop themselves."""
         dials = self._dials.values()
         waits = [d.next_s - now_s for d in dials if d.channel is None and not d.resolving]
         return max(0.001, min(waits, default=_LONGEST_S))
 
     def all_due(self) -> None:
-        """Tries every address at once."""
+        """Clear all backoff, so that every address is dialed immediately."""
         for dial in self._dials.values():
             dial.next_s, dial.tries = 0.0, 0
 
     def heard(self, address: str) -> None:
-        """A peer that we do not reach has reached us, and says that it is there."""
+        """Dial `address` soon, because its node has just connected to this one."""
         if dial := self._dials.get(address):
             dial.next_s = min(dial.next_s, dial.tried_s + _RETRY_S[0])
 
     def reached(self, channel: Channel) -> None:
-        """A peer answered there."""
+        """Reset the backoff of an address after a successful handshake."""
         if dial := self._dials.get(channel.address or ""):
             dial.tries = 0
 
     def park(self, channel: Channel, member_id: str, now_s: float) -> None:
-        """Leaves a second address of a process alone that we reach already, or of this one."""
+        """Postpone an address that leads to this node or to an already connected peer."""
         if dial := self._dials.get(channel.address or ""):
             dial.next_s, dial.parked_at = now_s + _PARKED_S, member_id
 
     def closed(self, channel: Channel) -> None:
-        """A connection that we made has ended."""
+        """Record that an outgoing connection has closed."""
         if (dial := self._dials.get(channel.address or "")) and dial.channel is channel:
             dial.channel = None
 
     def lost(self, member_id: str) -> None:
-        """A member is not reached any more: perhaps another address still leads to it."""
+        """Redial the postponed addresses of a member whose connection was lost."""
         for dial in self._dials.values():
             if dial.parked_at == member_id:
                 dial.next_s = 0.0

@@ -1,9 +1,9 @@
-"""One connection between members: a byte stream, and frames in both directions.
+"""A connection between members: a byte stream that carries frames in both directions.
 
-A frame is `length u32 | tag 8 | msgpack`. Nothing here knows what a frame means or who may send it.
-The byte stream is a plain socket on loopback, and TLS elsewhere. On
-loopback the frames of peers are sealed: any user could listen at the port of a node that is down,
-and relay.
+A frame is `length u32 | tag 8 | msgpack`. This module does not interpret frames or authorize
+senders. The stream is a plain socket on loopback and TLS elsewhere. On loopback the frames
+themselves are encrypted and authenticated, because any local user could listen on the port of a
+stopped node and relay traffic.
 """
 
 from __future__ import annotations
@@ -24,32 +24,36 @@ from .credentials import certificate_of
 from .handshake import Hello, frame_tag
 
 FRAME_HEAD: Final = struct.Struct(">I8s")
-SPEAKS_HTTP: Final = "it speaks HTTP, and this is the Raft port: the API is at api.listen"
-_HTTP: Final = (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE")  # how a request begins
+SPEAKS_HTTP: Final = "it sent an HTTP request to the Raft port: the API is at api.listen"
+_HTTP: Final = (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE")  # Prefixes of HTTP requests.
 NO_TAG: Final = bytes(8)
-_HELLO_BYTES: Final = 64 * limits.KIB  # whoever has not said who it is may not fill our memory
+_HELLO_BYTES: Final = 64 * limits.KIB  # Limits the memory that an unauthenticated peer can use.
 RECEIVE_BYTES: Final = 256 * limits.KIB
-_OUTBOX_BYTES: Final = 64 * limits.MIB  # a peer that reads slower than this is cut off
-_UNSENT_BYTES: Final = 128 * limits.KIB  # in the kernel: what is queued there cannot be overtaken
-# Linux' number, for a Python whose builder had older headers: conda-forge's does not have the name.
+_OUTBOX_BYTES: Final = 64 * limits.MIB  # A peer that falls further behind is disconnected.
+# Limit for the kernel's send queue, where frames can no longer be prioritized.
+_UNSENT_BYTES: Final = 128 * limits.KIB
+# Fall back to Linux's value, because Python builds with older headers (conda-forge) lack the name.
 _TCP_NOTSENT_LOWAT: Final = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
-_READ_BYTES: Final = 64 * 1024  # more than a record has, so that none is left in OpenSSL's buffer
-_RECORD_BYTES: Final = 16 * 1024  # of data in a full record (RFC 8446, section 5.1)
-_ALERTS: Final = {  # what the other end says of our certificate
-    "TLSV1_ALERT_UNKNOWN_CA": "its authority did not sign it",
+# Larger than a TLS record, so that no data stays in OpenSSL's buffer.
+_READ_BYTES: Final = 64 * 1024
+_RECORD_BYTES: Final = 16 * 1024  # Payload of a full TLS record (RFC 8446, section 5.1).
+_ALERTS: Final = {  # TLS alerts with which the peer rejects this node's certificate.
+    "TLSV1_ALERT_UNKNOWN_CA": "it is not signed by that node's CA",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it has expired by that node's clock",
     "SSLV3_ALERT_BAD_CERTIFICATE": "it is not valid",
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "it is not valid",
     "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "it is not meant for this use",
-    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "there was none",
+    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "no certificate was presented",
 }
 
 
 class Stream:
-    """A non-blocking byte stream over one socket. ValueError from `secure` or `receive` is a reason
-    to cut the other side off."""
+    """A non-blocking byte stream over a socket.
 
-    certificate: Certificate | None = None  # whose the other end is, when it had to show one
+    A ValueError from `continue_tls_handshake` or `receive` is a reason to disconnect the peer.
+    """
+
+    certificate: Certificate | None = None  # The peer's certificate, if TLS is in use.
 
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
@@ -59,30 +63,35 @@ class Stream:
         self._sock = sock
 
     def take_socket(self) -> socket.socket:
-        """The socket, for another stream over it; this one is closed."""
+        """Detach and return the socket for use by another stream, closing this one."""
         sock, self._sock = self._sock, socket.socket()
         self._sock.close()
         return sock
 
     def fileno(self) -> int:
-        """The descriptor, -1 when it is closed."""
+        """Return the file descriptor, or -1 if the stream is closed."""
         return self._sock.fileno()
 
     def connect(self, target: Any) -> int:
-        """Begins to connect; 0 or EINPROGRESS when it may succeed, else the error's number."""
+        """Start connecting. Return 0 or EINPROGRESS if it may succeed, or another errno."""
         return self._sock.connect_ex(target)
 
     def error(self) -> int:
-        """What became of `connect`: 0 or the error's number."""
+        """Return the result of `connect`: 0 or an errno value."""
         return self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
 
     def secure(self) -> int:
-        """Goes on until both ends trust the stream: 0 when they do, else the epoll event that is
-        waited for. OSError when the connection ended. A plain stream has nothing to do."""
+        """Advance the TLS handshake. Return 0 when done, or the epoll event to wait for.
+
+        A plain stream returns 0 immediately.
+
+        Raises:
+            OSError: The connection was closed.
+        """
         return 0
 
     def receive(self) -> bytes | None:
-        """Some bytes, b"" at the end, None when there are none now."""
+        """Return the available bytes, b"" at end of stream, or None if there are none yet."""
         try:
             return self._sock.recv(RECEIVE_BYTES)
         except (BlockingIOError, InterruptedError):
@@ -91,7 +100,7 @@ class Stream:
             return b""
 
     def send(self, data: memoryview) -> int | None:
-        """How many bytes were taken; None when the connection is broken."""
+        """Return the number of bytes sent, or None if the connection is broken."""
         try:
             return self._sock.send(data)
         except (BlockingIOError, InterruptedError):
@@ -100,11 +109,11 @@ class Stream:
             return None
 
     def end(self) -> None:
-        """Sends no more. To close at once could take from the other end what it has not read."""
+        """Shut down the sending side. A full close could discard data the peer has not read."""
         try:
             self._sock.shutdown(socket.SHUT_WR)
         except OSError:
-            pass  # it has ended already
+            pass  # The connection is already closed.
 
     def close(self) -> None:
         self._sock.close()
@@ -112,46 +121,49 @@ class Stream:
 
 @dataclass(slots=True, eq=False)
 class Channel:
-    """One connection. `address` is set on those that we dialed; `where` is the other end."""
+    """A connection to another node.
+
+    `address` is set only if this node dialed. `remote_label` describes the other end in messages.
+    """
 
     stream: Stream
     address: str | None
     opened_s: float
     where: str
     connecting: bool = False
-    introduction: Introduction | None = None  # once the stream is secure
-    member_id: str | None = None  # once both sides are peers
-    boot_nonce: str = ""  # of the process at the other end
-    tag: bytes = NO_TAG  # what its frames must carry
-    closing: bool = False  # after the outbox is empty
+    introduction: Introduction | None = None  # Set once the TLS handshake, if any, is done.
+    member_id: str | None = None  # Set once both sides are peers.
+    boot_nonce: str = ""  # Identifies the remote process.
+    tag: bytes = NO_TAG  # The lineage tag that its frames must carry.
+    closing: bool = False  # Close once the outbox is empty.
     wants_write: bool = False
     is_open: bool = True
     _inbox: bytearray = field(default_factory=bytearray)
     _outbox: bytearray = field(default_factory=bytearray)
-    _bulk: deque[bytes] = field(default_factory=deque)  # leaves when nothing else is waiting
+    _bulk: deque[bytes] = field(default_factory=deque)  # Sent only when the outbox is empty.
     _bulk_bytes: int = 0
     _cipher: FrameCipher | None = None
 
     @property
     def is_unidentified(self) -> bool:
-        """Whether it came to us and is nobody's yet."""
+        """Whether this is an incoming connection that is not yet an accepted peer."""
         return self.address is None and self.member_id is None
 
     @property
     def is_introduced(self) -> bool:
-        """Whether the other end has said who it is."""
+        """Whether the other end has sent its name."""
         return self.introduction is not None and bool(self.introduction.name)
 
-    def become_peer(self, theirs: Hello) -> None:
-        """From now on frames are of that member's lineage, and sealed where TLS does not do it."""
+    def become_peer(self, remote: Hello) -> None:
+        """Bind the connection to a member and its lineage; encrypt frames if TLS does not."""
         assert self.introduction is not None
-        self.member_id, self.boot_nonce = theirs.member_id, theirs.boot_nonce
-        self.tag = frame_tag(theirs.cluster_id, theirs.lineage)
-        if (key := self.introduction.frame_key(theirs)) is not None:
+        self.member_id, self.boot_nonce = remote.member_id, remote.boot_nonce
+        self.tag = frame_tag(remote.cluster_id, remote.lineage)
+        if (key := self.introduction.frame_key(remote)) is not None:
             self._cipher = FrameCipher(key, dialed=self.address is not None)
 
     def close(self) -> None:
-        """Ends the connection."""
+        """Close the connection."""
         self.is_open = False
         self.stream.close()
 
@@ -160,19 +172,23 @@ class Channel:
         return bool(self._outbox or self._bulk)
 
     def fill(self) -> bool:
-        """Takes in what came; False when the connection has ended."""
+        """Read the available bytes into the buffer. Return False if the connection closed."""
         data = self.stream.receive()
         if data:
             self._inbox += data
         return data != b""
 
     def drop_input(self) -> None:
-        """Forgets what came: this end has said all that it will say."""
+        """Discard buffered input on a connection that is closing."""
         self._inbox.clear()
 
     def next_frame(self) -> tuple[bytes, bytes] | None:
-        """Tag and body of the next whole frame, or None; ValueError for one that is too long,
-        before any of it is kept, and for one that is not sealed as it should be."""
+        """Return the tag and body of the next complete frame, or None.
+
+        Raises:
+            ValueError: The frame fails authentication or is too long. The length is checked before
+                the body is buffered.
+        """
         inbox = self._inbox
         if len(inbox) < FRAME_HEAD.size:
             return None
@@ -180,33 +196,35 @@ class Channel:
         limit = limits.FRAME_BYTES if self.member_id is not None else _HELLO_BYTES
         if length > limit:
             if self.introduction is not None and inbox[:2] == b"\x16\x03":
-                raise ValueError("it speaks TLS, and this node has none: see tls in server.yaml")
+                raise ValueError("it uses TLS, but this node does not: see tls in server.yaml")
             if self.member_id is None and bytes(inbox[:4]) in _HTTP:
                 raise ValueError(SPEAKS_HTTP)
-            raise ValueError(f"a frame of {length} bytes, the limit is {limit}")
+            raise ValueError(f"a frame of {length} bytes exceeds the limit of {limit}")
         end = FRAME_HEAD.size + length
         if len(inbox) < end:
             return None
         body = bytes(memoryview(inbox)[FRAME_HEAD.size : end])
-        del inbox[:end]  # moves the start, not the bytes
+        del inbox[:end]  # This moves the start offset without copying.
         return tag, body if self._cipher is None else self._cipher.open(body, tag)
 
     def queue(self, body: bytes, *, bulk: bool = False) -> bool:
-        """Puts a frame into the outbox; False when the peer reads too slowly. A `bulk` frame lets
-        everything else go first, so that a snapshot delays no heartbeat."""
+        """Queue a frame for sending. Return False if the peer is reading too slowly.
+
+        A `bulk` frame has the lowest priority, so that a snapshot does not delay heartbeats.
+        """
         if bulk:
             self._bulk.append(body)
             self._bulk_bytes += len(body)
         else:
-            self._put(body)
+            self._append_to_outbox(body)
         return len(self._outbox) + self._bulk_bytes <= _OUTBOX_BYTES
 
     def flush(self) -> bool:
-        """Lets go what the stream takes; False when the connection is broken."""
+        """Send as much as the stream accepts. Return False if the connection is broken."""
         while self._outbox or self._bulk:
             if not self._outbox:
                 self._bulk_bytes -= len(self._bulk[0])
-                self._put(self._bulk.popleft())
+                self._append_to_outbox(self._bulk.popleft())
             sent = self.stream.send(memoryview(self._outbox)[:RECEIVE_BYTES])
             if sent is None:
                 return False
@@ -215,8 +233,11 @@ class Channel:
             del self._outbox[:sent]
         return True
 
-    def _put(self, body: bytes) -> None:
-        """Sealed only here: frames are counted in the order in which they leave."""
+    def _append_to_outbox(self, body: bytes) -> None:
+        """Encrypt a frame if needed and append it to the outbox.
+
+        Encryption happens only here, because the cipher numbers frames in sending order.
+        """
         if self._cipher is not None:
             body = self._cipher.seal(body, self.tag)
         self._outbox += FRAME_HEAD.pack(len(body), self.tag)
@@ -224,17 +245,17 @@ class Channel:
 
 
 class TlsStream(Stream):
-    """TLS over a connected socket, which belongs to the stream from now on."""
+    """A TLS stream that takes ownership of a connected socket."""
 
     def __init__(self, stream: Stream, context: ssl.SSLContext, *, server_side: bool) -> None:
-        """OSError when the connection has ended already."""
+        """Wrap the socket of `stream`, or raise OSError if it is already disconnected."""
         self._tls = context.wrap_socket(
             stream.take_socket(), server_side=server_side, do_handshake_on_connect=False
         )
         self._sock: socket.socket = self._tls
 
     def secure(self) -> int:
-        """The handshake; see Stream.secure."""
+        """Advance the TLS handshake. Return 0 when done, or the epoll event to wait for."""
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -242,34 +263,34 @@ class TlsStream(Stream):
         except ssl.SSLWantWriteError:
             return select.EPOLLOUT
         except ssl.SSLError as error:
-            raise _refusal(error) from error
+            raise _translate_tls_error(error) from error
         self.certificate = certificate_of(self._tls.getpeercert() or {})
         return 0
 
     def receive(self) -> bytes | None:
-        """See Stream.receive."""
-        found = bytearray()
+        """Return the available bytes, b"" at end of stream, or None if there are none yet."""
+        received = bytearray()
         try:
-            while len(found) < RECEIVE_BYTES:
+            while len(received) < RECEIVE_BYTES:
                 data = self._tls.recv(_READ_BYTES)
-                if 0 < len(data) < _RECORD_BYTES and not found:
-                    return data  # one short burst, as nearly always
+                if 0 < len(data) < _RECORD_BYTES and not received:
+                    return data  # The common case is one short record.
                 if not data:
-                    return bytes(found)  # b"" comes again when the rest was taken
-                found += data
+                    return bytes(received)  # The next call reports the end of the stream again.
+                received += data
                 if len(data) < _RECORD_BYTES:
-                    break  # the burst is over; if it is not, epoll says so again
+                    break  # The burst has probably ended; otherwise epoll reports it again.
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
             pass
         except ssl.SSLError as error:
-            if not found:
-                raise _refusal(error) from error
+            if not received:
+                raise _translate_tls_error(error) from error
         except OSError:
-            return bytes(found)
-        return bytes(found) or None
+            return bytes(received)
+        return bytes(received) or None
 
     def send(self, data: memoryview) -> int | None:
-        """See Stream.send."""
+        """Return the number of bytes sent, or None if the connection is broken."""
         try:
             return self._tls.send(data)
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
@@ -278,19 +299,20 @@ class TlsStream(Stream):
             return None
 
 
-def _refusal(error: ssl.SSLError) -> Exception:
-    """What to tell the operator; ConnectionError when the other end just hung up."""
+def _translate_tls_error(error: ssl.SSLError) -> Exception:
+    """Convert a TLS error to a readable ValueError, or ConnectionError for a disconnect."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        told = f"its certificate: {error.verify_message}"
+        message = f"its certificate is invalid: {error.verify_message}"
         if is_by_date(error.verify_message):
-            day = rfc3339(SystemClock().time_ms())[:10]  # no more: one refusal has one text
-            told += f"; this machine's clock shows {day}"
-        return ValueError(told)
+            # Use only the date, so that repeated refusals have the same text.
+            day = rfc3339(SystemClock().time_ms())[:10]
+            message += f"; this machine's clock shows {day}"
+        return ValueError(message)
     reason = error.reason or str(error)
     if reason in _ALERTS:
         return ValueError(f"it refused this node's certificate: {_ALERTS[reason]}")
     if reason == "HTTP_REQUEST":
         return ValueError(SPEAKS_HTTP)
     if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):
-        return ConnectionError("the connection ended")
-    return ValueError(f"no TLS 1.3 of a member: {reason.lower().replace('_', ' ')}")
+        return ConnectionError("the connection was closed")
+    return ValueError(f"the TLS 1.3 connection failed: {reason.lower().replace('_', ' ')}")

@@ -1,8 +1,8 @@
-"""The certificates of this node: read, tried out, watched, and replaced without a restart.
+"""Load and verify this node's TLS certificates, and reload them without a restart.
 
-New files are tried in a handshake of this node with itself, in memory. So what is checked is
-exactly what the other members will check: that the key fits, that an authority in ca_file signed
-the certificate, that it is valid now and good for both ends of a connection.
+New files are tested in an in-memory handshake of the node with itself. This checks exactly what
+other members will check: that the key matches, that a CA in ca_file signed the certificate, and
+that it is currently valid for both client and server use.
 """
 
 from __future__ import annotations
@@ -32,8 +32,10 @@ log = logging.getLogger("heroctl.raft")
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """Where the certificates are, and whose they must be. `ca_file` may hold several authorities,
-    which is how one is replaced by another."""
+    """The paths of a node's TLS files and the subject that its certificate must have.
+
+    `ca_file` may contain several CAs, which allows rotating the CA.
+    """
 
     ca_file: Path
     cert_file: Path
@@ -43,75 +45,94 @@ class TlsFiles:
 
 @dataclass(frozen=True, slots=True)
 class Contexts:
-    """What connections are made with, and until when (seconds since 1970) it is valid. `api` is
-    for clients, who show a token and no certificate."""
+    """A node's SSL contexts and their expiry in Unix seconds.
+
+    `api` is for API clients, which present a token instead of a certificate.
+    """
 
     server: ssl.SSLContext
     client: ssl.SSLContext
     api: ssl.SSLContext
     node_expires_s: float
-    authority_expires_s: float  # of the first authority to end
+    authority_expires_s: float  # Expiry of the CA that expires first.
 
 
 class Credentials:
-    """The certificates that count now. `refresh` from one thread, everything else from any."""
+    """The TLS certificates currently in use.
+
+    Call `refresh` from only one thread. Everything else is thread-safe.
+    """
 
     def __init__(self, files: TlsFiles, clock: Clock) -> None:
-        """ConfigError says which file cannot be used, and why."""
+        """Load `files`, or raise a ConfigError that names the unusable file."""
         self._files = files
         self._clock = clock
         self._problem: str | None = None
-        self._seen = _signature(files)
-        self.contexts = _load(files)
+        self._loaded_signature = _stat_tls_files(files)
+        self.contexts = _load_ssl_contexts(files)
 
     def use(self, files: TlsFiles) -> None:
-        """Takes other files from now on; ConfigError when they cannot be used, and nothing has
-        changed. Should a `refresh` end at this moment, the next one puts it right."""
-        seen = _signature(files)
-        contexts = _load(files)
-        self._files, self.contexts, self._seen, self._problem = files, contexts, seen, None
+        """Switch to other TLS files.
+
+        If a concurrent `refresh` overwrites the change, the next one corrects it.
+
+        Raises:
+            ConfigError: The files are unusable. Nothing was changed.
+        """
+        signature = _stat_tls_files(files)
+        contexts = _load_ssl_contexts(files)
+        self._files, self.contexts, self._loaded_signature, self._problem = (
+            files,
+            contexts,
+            signature,
+            None,
+        )
 
     def refresh(self) -> None:
-        """Takes files that have changed; broken ones are told and change nothing."""
-        seen = _signature(self._files)
-        if seen == self._seen:
+        """Reload the TLS files if they have changed. Invalid files are reported and ignored."""
+        signature = _stat_tls_files(self._files)
+        if signature == self._loaded_signature:
             return
         try:
-            contexts = _load(self._files)
+            contexts = _load_ssl_contexts(self._files)
         except ConfigError as error:
             if str(error) != self._problem:
-                log.error("the new TLS files are not used: %s", error)  # noqa: TRY400 – no traceback
+                log.error("the new TLS files are not used: %s", error)  # noqa: TRY400 - no traceback
             self._problem = str(error)
             return
-        if _signature(self._files) != seen:
-            return  # they are being replaced at this moment
-        self.contexts, self._seen, self._problem = contexts, seen, None
-        log.info("new TLS files are used, for new connections: %s", self._files.cert_file)
+        if _stat_tls_files(self._files) != signature:
+            return  # The files are being replaced right now.
+        self.contexts, self._loaded_signature, self._problem = contexts, signature, None
+        log.info("new TLS files are used for new connections: %s", self._files.cert_file)
 
     @property
     def warnings(self) -> list[str]:
-        """What the operator should do something about."""
+        """Warnings about unusable TLS files and expiring certificates."""
         contexts, now_s = self.contexts, self._clock.time_ms() / 1000
-        found = [f"the new TLS files are not used: {self._problem}"] if self._problem else []
+        warnings = [f"the new TLS files are not used: {self._problem}"] if self._problem else []
         for path, end_s in (
             (self._files.cert_file, contexts.node_expires_s),
             (self._files.ca_file, contexts.authority_expires_s),
         ):
             days = (end_s - now_s) / _DAY_S
             if days < 0:
-                found.append(
+                warnings.append(
                     f"{path} has expired: new connections are refused (this machine's clock shows "
                     f"{rfc3339(self._clock.time_ms())})"
                 )
             elif days < WARN_DAYS:
-                found.append(f"{path} expires in {int(days)} days: heroctl tls issue")
-        return found
+                warnings.append(
+                    f"{path} expires in {int(days)} days: renew it with heroctl tls issue"
+                )
+        return warnings
 
 
 @dataclass(frozen=True, slots=True)
 class Trust:
-    """By what members know each other: a key derived from the secrets key, of which both ends of a
-    connection prove that they have it, and certificates. Without those no TLS, and only loopback.
+    """The secrets with which members authenticate each other.
+
+    `key` is derived from the secrets key, and both ends of a connection prove that they have it.
+    Without `credentials` there is no TLS, and the node listens only on loopback.
     """
 
     key: bytes = field(repr=False)
@@ -119,73 +140,76 @@ class Trust:
 
 
 def certificate_of(fields: Mapping[str, Any]) -> Certificate:
-    """Whose a verified certificate is, from what ssl tells of it; ValueError when it does not say
-    so, or not clearly."""
+    """Extract the cluster and node from the fields of a verified certificate.
+
+    Raises:
+        ValueError: The certificate does not name exactly one node.
+    """
     names = fields.get("subjectAltName", ())
-    found = [
+    subjects = [
         value.removeprefix(CERTIFICATE_SCHEME).split("/")
         for kind, value in names
         if kind == "URI" and value.startswith(CERTIFICATE_SCHEME)
     ]
-    if len(found) != 1 or len(found[0]) != 2 or not all(found[0]):
+    if len(subjects) != 1 or len(subjects[0]) != 2 or not all(subjects[0]):
         raise ValueError(f"its certificate has no name {CERTIFICATE_SCHEME}CLUSTER/NODE")
-    cluster, node = found[0]
-    begins_s = ssl.cert_time_to_seconds(fields["notBefore"])
-    return Certificate(cluster, node, begins_s + CERTIFICATE_SLACK_S)
+    cluster, node = subjects[0]
+    not_before_s = ssl.cert_time_to_seconds(fields["notBefore"])
+    return Certificate(cluster, node, not_before_s + CERTIFICATE_SLACK_S)
 
 
-def _signature(files: TlsFiles) -> tuple[object, ...]:
-    """What changes when a file is written or replaced."""
-    found: list[object] = []
+def _stat_tls_files(files: TlsFiles) -> tuple[object, ...]:
+    """Return file metadata that changes whenever a TLS file is modified or replaced."""
+    metadata: list[object] = []
     for path in (files.ca_file, files.cert_file, credential_path(files.key_file)):
         try:
             status = path.stat()
         except OSError as error:
-            found.append(error.errno)
+            metadata.append(error.errno)
         else:
-            found.append((status.st_mtime_ns, status.st_ino, status.st_size, status.st_mode))
-    return tuple(found)
+            metadata.append((status.st_mtime_ns, status.st_ino, status.st_size, status.st_mode))
+    return tuple(metadata)
 
 
-def _load(files: TlsFiles) -> Contexts:
-    """Contexts of the files as they are now; ConfigError."""
-    server = _context(files, ssl.PROTOCOL_TLS_SERVER)
-    server.num_tickets = 0  # every connection shows its certificate
-    client = _context(files, ssl.PROTOCOL_TLS_CLIENT)
-    own = _try_out(files, server, client)
+def _load_ssl_contexts(files: TlsFiles) -> Contexts:
+    """Build and verify the SSL contexts, or raise ConfigError."""
+    server = _create_ssl_context(files, ssl.PROTOCOL_TLS_SERVER)
+    server.num_tickets = 0  # Disable resumption, so that every connection presents a certificate.
+    client = _create_ssl_context(files, ssl.PROTOCOL_TLS_CLIENT)
+    own = _verify_with_self_handshake(files, server, client)
     owner = certificate_of_own(files, own)
     if owner != files.owner:
         raise ConfigError(
-            f"tls.cert_file {files.cert_file} is that of node {owner.node} of cluster "
-            f"{owner.cluster}, this is {files.owner.node} of {files.owner.cluster}",
-            hint="correct cluster.name or node.name in server.yaml; or make the right one with: "
-            f"heroctl tls issue --node {in_command(files.owner.node)}",
+            f"tls.cert_file {files.cert_file} is for node {owner.node} of cluster {owner.cluster}, "
+            f"but this is {files.owner.node} of {files.owner.cluster}",
+            hint="correct cluster.name or node.name in server.yaml, or issue a matching "
+            f"certificate with: heroctl tls issue --node {in_command(files.owner.node)}",
         )
-    ends = [ssl.cert_time_to_seconds(ca["notAfter"]) for ca in server.get_ca_certs()]  # type: ignore[arg-type]
-    api = _context(files, ssl.PROTOCOL_TLS_SERVER)
+    ca_expiries = [ssl.cert_time_to_seconds(ca["notAfter"]) for ca in server.get_ca_certs()]  # type: ignore[arg-type]
+    api = _create_ssl_context(files, ssl.PROTOCOL_TLS_SERVER)
     api.verify_mode = ssl.CERT_NONE
-    node_end = ssl.cert_time_to_seconds(str(own["notAfter"]))
-    return Contexts(server, client, api, node_end, min(ends))
+    node_expiry = ssl.cert_time_to_seconds(str(own["notAfter"]))
+    return Contexts(server, client, api, node_expiry, min(ca_expiries))
 
 
 def certificate_of_own(files: TlsFiles, own: Mapping[str, Any]) -> Certificate:
-    """Whose this node's certificate is; ConfigError."""
+    """Extract the cluster and node from this node's certificate, or raise ConfigError."""
     try:
         return certificate_of(own)
     except ValueError as error:
         text = str(error).removeprefix("its certificate ")
         raise ConfigError(
-            f"tls.cert_file {files.cert_file} {text}", hint="make one with: heroctl tls issue"
+            f"tls.cert_file {files.cert_file} {text}", hint="issue one with: heroctl tls issue"
         ) from error
 
 
-def _context(files: TlsFiles, protocol: int) -> ssl.SSLContext:
+def _create_ssl_context(files: TlsFiles, protocol: int) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # names of nodes count, not of machines
+    context.check_hostname = False  # Node names are verified instead of host names.
     context.verify_mode = ssl.CERT_REQUIRED
     for key, path in (("ca_file", files.ca_file), ("cert_file", files.cert_file)):
-        _readable(key, path)
+        _check_file_readable(key, path)
     try:
         secret_files.read_bytes(files.key_file)
     except FileFault as error:
@@ -195,35 +219,37 @@ def _context(files: TlsFiles, protocol: int) -> ssl.SSLContext:
     except ssl.SSLError as error:
         cause = pem.cause_in([("tls.ca_file", files.ca_file, pem.CERTIFICATE)])
         raise ConfigError(
-            cause or f"tls.ca_file {files.ca_file} has no certificate in PEM",
-            hint="put ca.crt of heroctl tls init there",
+            cause or f"tls.ca_file {files.ca_file} contains no PEM certificate",
+            hint="use the ca.crt that heroctl tls init created",
         ) from error
     try:
         key_file = credential_path(files.key_file)
-        context.load_cert_chain(files.cert_file, key_file, password=_no_password)
+        context.load_cert_chain(files.cert_file, key_file, password=_return_empty_password)
     except ssl.SSLError as error:
-        raise ConfigError(_pair_fault(files, error), hint=_again(files)) from error
+        raise ConfigError(
+            _describe_key_pair_error(files, error), hint=_make_reissue_hint(files)
+        ) from error
     return context
 
 
-def _no_password() -> str:
-    return ""  # without it OpenSSL would ask at the terminal
+def _return_empty_password() -> str:
+    return ""  # Without this callback, OpenSSL would prompt on the terminal.
 
 
-def _readable(key: str, path: Path) -> None:
+def _check_file_readable(key: str, path: Path) -> None:
     try:
         path.open("rb").close()
     except OSError as error:
         text = (error.strerror or str(error)).lower()
-        hint = "make it with: heroctl tls init, heroctl tls issue"
+        hint = "create it with heroctl tls init and heroctl tls issue"
         raise ConfigError(f"tls.{key} {path}: {text}", hint=hint) from error
 
 
-def _again(files: TlsFiles) -> str:
-    return f"make a new one with: heroctl tls issue --node {in_command(files.owner.node)}"
+def _make_reissue_hint(files: TlsFiles) -> str:
+    return f"issue a new certificate with: heroctl tls issue --node {in_command(files.owner.node)}"
 
 
-def _pair_fault(files: TlsFiles, error: ssl.SSLError) -> str:
+def _describe_key_pair_error(files: TlsFiles, error: ssl.SSLError) -> str:
     if error.reason == "KEY_VALUES_MISMATCH":
         return f"tls.key_file {files.key_file} is not the key of tls.cert_file {files.cert_file}"
     key_file = credential_path(files.key_file)
@@ -234,16 +260,26 @@ def _pair_fault(files: TlsFiles, error: ssl.SSLError) -> str:
         ]
     )
     return (
-        cause or f"tls.cert_file {files.cert_file} or tls.key_file {files.key_file} is no valid PEM"
+        cause
+        or f"tls.cert_file {files.cert_file} or tls.key_file {files.key_file} is not valid PEM"
     )
 
 
-def _try_out(files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLContext) -> dict[str, Any]:
-    """This node's certificate as the others will see it; ConfigError when they will refuse it."""
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    ends = [client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)]
+def _verify_with_self_handshake(
+    files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLContext
+) -> dict[str, Any]:
+    """Run an in-memory TLS handshake and return this node's certificate as peers see it.
+
+    Raises:
+        ConfigError: Peers would reject the certificate.
+    """
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ends = [
+        client.wrap_bio(to_client, to_server),
+        server.wrap_bio(to_server, to_client, server_side=True),
+    ]
     try:
-        for _ in range(4):  # more rounds than a handshake has
+        for _ in range(4):  # A handshake needs fewer rounds than this.
             for end in ends:
                 try:
                     end.do_handshake()
@@ -251,18 +287,18 @@ def _try_out(files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLContext) ->
                     pass
         return dict(ends[1].getpeercert() or {})
     except (ssl.SSLError, ValueError) as error:
-        why = getattr(error, "verify_message", "") or str(error)
+        reason = getattr(error, "verify_message", "") or str(error)
         raise ConfigError(
-            f"tls.cert_file {files.cert_file} does not pass with tls.ca_file {files.ca_file}: "
-            f"{_WHY.get(plain_refusal(why), why)}",
-            hint=clock_first(why, _again(files)),
+            f"tls.cert_file {files.cert_file} cannot be verified with tls.ca_file {files.ca_file}: "
+            f"{_VERIFY_ERROR_TEXTS.get(plain_refusal(reason), reason)}",
+            hint=clock_first(reason, _make_reissue_hint(files)),
         ) from error
 
 
-_WHY: Final = {
+_VERIFY_ERROR_TEXTS: Final = {
     EXPIRED: "it has expired",
     NOT_YET_VALID: "it is not valid yet; compare the clocks",
-    "unable to get local issuer certificate": "no authority in that file signed it",
-    "self-signed certificate": "no authority in that file signed it",
-    "certificate signature failure": "no authority in that file signed it",
+    "unable to get local issuer certificate": "no CA in that file signed it",
+    "self-signed certificate": "no CA in that file signed it",
+    "certificate signature failure": "no CA in that file signed it",
 }

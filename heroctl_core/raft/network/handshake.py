@@ -1,8 +1,9 @@
-"""Who talks to whom: the hello of both sides and what follows from it. Pure.
+"""The hello message, and the rules that decide which nodes may exchange Raft messages.
 
-Two nodes exchange Raft messages only when cluster and lineage are equal. Lineages are compared by
-containment, never by number: after a restore the longer one continues the shorter; when neither
-contains the other the data forked, and nothing is exchanged (docs/generations.md).
+Two nodes exchange Raft messages only if their cluster and lineage are equal. Lineages are compared
+by prefix, never by generation number: after a restore, the longer one extends the shorter. If
+neither is a prefix of the other, the data has forked and nothing is exchanged
+(docs/generations.md). This module is pure.
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ from ...config.model import split_address
 from ...state.envelope import SCHEMA
 from ...version import __version__
 
-PROTOCOL: Final = 4  # 4: members tell each other what their clocks show; 3: commands of version 2
-OLDEST_PROTOCOL: Final = 3  # what a node of an older release may speak at least
-# What a node of an older release does not say, and what is taken instead.
-_NEWER: Final = {
+PROTOCOL: Final = 4  # Version 4 added clock reports; version 3 added commands of schema 2.
+OLDEST_PROTOCOL: Final = 3  # The oldest protocol version that a peer may speak.
+# Defaults for the fields that older releases do not send.
+_OPTIONAL_FIELD_DEFAULTS: Final = {
     "confirmed": False,
     "contested": False,
     "extensions": (),
@@ -34,65 +35,79 @@ _NEWER: Final = {
 }
 _RESTORE_ID: Final = re.compile(r"[0-9A-Za-z-]{1,64}")
 
-ITSELF: Final = "itself"  # why a node refuses to talk to itself
+ITSELF: Final = "itself"  # The refusal reason when a node has connected to itself.
 
-Lineage = tuple[tuple[int, str], ...]  # (generation, restore id) from the first to the newest
+Lineage = tuple[tuple[int, str], ...]  # (generation, restore id) pairs, oldest first.
 
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """What a node says of itself when a connection opens."""
+    """A node's description of itself, sent when a connection opens."""
 
     cluster_name: str
-    cluster_id: str  # "" while the folder is empty
+    cluster_id: str  # Empty while the node has no generation.
     lineage: Lineage
     member_id: str
     boot_nonce: str
     name: str
     address: str
     key_id: str
-    expect: int  # bootstrap_expect; 0 = never founds
-    has_quorum: bool = False  # serves with a quorum of its own generation
-    suspended: bool = False  # takes no part: met a newer generation, or is contested
-    left: tuple[tuple[str, str], ...] = ()  # (old member id, restore id that it left)
-    header: Mapping[str, Any] = field(default_factory=dict)  # for those who join
+    expect: int  # The value of bootstrap_expect; 0 means never bootstrap.
+    has_quorum: bool = False  # The node is in a quorum of its own generation.
+    suspended: bool = False  # The node has met a newer generation or is contested.
+    left: tuple[tuple[str, str], ...] = ()  # (old member id, restore id that the node left for)
+    # The generation header, for joining nodes.
+    header: Mapping[str, Any] = field(default_factory=dict)
     protocol: int = PROTOCOL
-    confirmed: bool = False  # knows that nothing older can commit any more
-    contested: bool = False  # has met a live parent or a fork of its generation itself
-    removed: tuple[tuple[str, int], ...] = ()  # (member id, index): members that are no more
-    members: tuple[str, ...] = ()  # where they are reached, for one that knows only some of them
+    confirmed: bool = False  # No older generation can commit any more.
+    contested: bool = False  # The node itself has met a live parent generation or a fork.
+    removed: tuple[tuple[str, int], ...] = ()  # (member id, index) of removed members.
+    members: tuple[str, ...] = ()  # Member addresses, for nodes that know only some of them.
     oldest_protocol: int = OLDEST_PROTOCOL
-    schema: int = SCHEMA  # the newest commands that it knows
+    schema: int = SCHEMA  # The newest supported command schema.
     release: str = __version__
-    seals: bool = True  # seals its frames where there is no TLS
-    extensions: tuple[tuple[str, int], ...] = ()  # name and version of those that it has registered
+    seals: bool = True  # The node encrypts its frames when there is no TLS.
+    extensions: tuple[tuple[str, int], ...] = ()  # (name, version) of registered extensions.
 
     def to_value(self) -> dict[str, Any]:
         return asdict(self)
 
 
 def hello_from(value: object) -> Hello:
-    """The hello in a frame; ValueError when it is none. No value of it can surprise later. What
-    only a newer release says is passed over."""
+    """Parse and fully validate a hello, ignoring fields added by newer releases.
+
+    Raises:
+        ValueError: The hello is malformed.
+    """
     value = spoken(value)
     try:
-        known = {name: value[name] for name in Hello.__dataclass_fields__ if name not in _NEWER}
-        known |= {name: value.get(name, default) for name, default in _NEWER.items()}
-        known["lineage"] = tuple((int(n), str(r)) for n, r in known["lineage"])
-        known["left"] = tuple((str(m), str(r)) for m, r in known["left"])
-        known["removed"] = tuple((str(m), int(index)) for m, index in known["removed"])
-        known["members"] = tuple(known["members"])
-        known["extensions"] = tuple((str(n), int(version)) for n, version in known["extensions"])
-        hello = Hello(**known)
+        fields = {
+            name: value[name]
+            for name in Hello.__dataclass_fields__
+            if name not in _OPTIONAL_FIELD_DEFAULTS
+        }
+        fields |= {
+            name: value.get(name, default) for name, default in _OPTIONAL_FIELD_DEFAULTS.items()
+        }
+        fields["lineage"] = tuple((int(n), str(r)) for n, r in fields["lineage"])
+        fields["left"] = tuple((str(m), str(r)) for m, r in fields["left"])
+        fields["removed"] = tuple((str(m), int(index)) for m, index in fields["removed"])
+        fields["members"] = tuple(fields["members"])
+        fields["extensions"] = tuple((str(n), int(version)) for n, version in fields["extensions"])
+        hello = Hello(**fields)
     except (KeyError, TypeError, ValueError) as error:
         raise ValueError(f"malformed hello: {error!r}") from error
-    if fault := _fault(hello):
-        raise ValueError(f"malformed hello: {fault}")
+    if problem := _find_invalid_hello_field(hello):
+        raise ValueError(f"malformed hello: {problem}")
     return hello
 
 
 def spoken(value: object) -> dict[str, Any]:
-    """A greeting or hello of a node that we have a protocol in common with; else ValueError."""
+    """Return a greeting or hello if its sender shares a protocol version with this node.
+
+    Raises:
+        ValueError: There is no common protocol version.
+    """
     newest = value.get("protocol") if isinstance(value, dict) else None
     oldest = value.get("oldest_protocol", newest) if isinstance(value, dict) else None
     if (
@@ -102,126 +117,132 @@ def spoken(value: object) -> dict[str, Any]:
         or newest < OLDEST_PROTOCOL
         or oldest > PROTOCOL
     ):
-        theirs = newest if newest == oldest else f"{oldest} to {newest}"
-        ours = f"{OLDEST_PROTOCOL} to {PROTOCOL}"
-        raise ValueError(f"the peer speaks protocol {theirs!s:.20}, this node speaks {ours}")
+        remote_range = newest if newest == oldest else f"{oldest} to {newest}"
+        local_range = f"{OLDEST_PROTOCOL} to {PROTOCOL}"
+        raise ValueError(
+            f"the peer speaks protocol {remote_range!s:.20}, this node speaks {local_range}"
+        )
     return value
 
 
-def _fault(hello: Hello) -> str:
+def _find_invalid_hello_field(hello: Hello) -> str:
     texts = (hello.cluster_name, hello.cluster_id, hello.member_id, hello.boot_nonce,
              hello.name, hello.address, hello.key_id, hello.release)  # fmt: skip
     if not all(isinstance(text, str) and len(text) <= 512 for text in texts):
-        return "a field is no text"
+        return "a text field is not a string or is too long"
     if not isinstance(hello.header, dict) or type(hello.expect) is not int:
-        return "header or expect"
+        return "header or expect has the wrong type"
     if type(hello.schema) is not int:
-        return "schema"
+        return "schema is not an integer"
     flags = (hello.has_quorum, hello.suspended, hello.confirmed, hello.contested, hello.seals)
     if not all(type(flag) is bool for flag in flags):
-        return "a flag"
+        return "a flag is not a boolean"
     if bool(hello.cluster_id) != bool(hello.lineage):
-        return "cluster id and lineage do not go together"
+        return "cluster id and lineage must both be set or both be empty"
     if not all(is_restore_id(restore_id) for _, restore_id in hello.lineage):
-        return "a restore id"
+        return "a restore id is invalid"
     if not all(isinstance(address, str) for address in hello.members):
-        return "the address of a member"
-    for address in filter(None, (hello.address, *hello.members)):  # who cannot be reached has none
+        return "the address of a member is not a string"
+    # A node without a listener has no address.
+    for address in filter(None, (hello.address, *hello.members)):
         split_address(address)
     return ""
 
 
 def is_restore_id(text: str) -> bool:
-    """Whether `text` can be a restore id: part of a folder's name, so nothing but letters, digits
-    and hyphens."""
+    """Check whether `text` is a valid restore id.
+
+    It becomes part of a directory name, so only letters, digits and hyphens are allowed.
+    """
     return bool(_RESTORE_ID.fullmatch(text))
 
 
 class Relation(Enum):
-    """What the other node is to this one."""
+    """The relation of another node to this one."""
 
-    PEER = "peer"  # same cluster, same lineage: Raft messages flow
-    ASIDE = "aside"  # the same, but one of the two takes no part any more
-    BOTH_EMPTY = "both_empty"  # may found a cluster together
-    JOINER = "joiner"  # it is empty, we are a cluster
-    HOST = "host"  # we are empty, it is a cluster
-    NEWER = "newer"  # it continues our lineage: we are superseded
-    OLDER = "older"  # we continue its lineage
-    FORK = "fork"  # neither continues the other
-    REMOVED = "removed"  # we are a member of its cluster no more
+    PEER = "peer"  # Same cluster and lineage, so Raft messages are exchanged.
+    ASIDE = "aside"  # Same cluster and lineage, but one of the two is suspended.
+    BOTH_EMPTY = "both_empty"  # The two may bootstrap a cluster together.
+    JOINER = "joiner"  # The other node is empty, and this one has a cluster.
+    HOST = "host"  # This node is empty, and the other one has a cluster.
+    NEWER = "newer"  # Its lineage extends this node's, which is superseded.
+    OLDER = "older"  # This node's lineage extends its lineage.
+    FORK = "fork"  # Neither lineage extends the other.
+    REMOVED = "removed"  # This node was removed from its cluster.
     REFUSED = "refused"
 
 
 @dataclass(frozen=True, slots=True)
 class Judgement:
-    """The relation, and for a refusal or a fork the reason as an operator should read it."""
+    """Another node's relation to this one, with a readable reason for a refusal or fork."""
 
     relation: Relation
     reason: str = ""
 
 
-def judge(mine: Hello, theirs: Hello) -> Judgement:
-    """What `theirs` is to the node that says `mine`."""
-    if reason := _refusal(mine, theirs):
+def judge(local: Hello, remote: Hello) -> Judgement:
+    """Determine the relation of the `remote` node to the `local` one from their hellos."""
+    if reason := _find_refusal_reason(local, remote):
         return Judgement(Relation.REFUSED, reason)
-    if not mine.cluster_id or not theirs.cluster_id:
+    if not local.cluster_id or not remote.cluster_id:
         relations = {
             (False, False): Relation.BOTH_EMPTY,
             (True, False): Relation.JOINER,
             (False, True): Relation.HOST,
         }
-        return Judgement(relations[bool(mine.cluster_id), bool(theirs.cluster_id)])
-    if mine.lineage == theirs.lineage:
-        if (index := dict(mine.removed).get(theirs.member_id)) is not None:
+        return Judgement(relations[bool(local.cluster_id), bool(remote.cluster_id)])
+    if local.lineage == remote.lineage:
+        if (index := dict(local.removed).get(remote.member_id)) is not None:
             return Judgement(Relation.REFUSED, f"it was removed from the cluster at index {index}")
-        if mine.member_id in dict(theirs.removed):
+        if local.member_id in dict(remote.removed):
             return Judgement(Relation.REMOVED)
-        aside = mine.suspended or theirs.suspended
-        return Judgement(Relation.ASIDE if aside else Relation.PEER)
-    if contains(theirs.lineage, mine.lineage):
+        is_suspended = local.suspended or remote.suspended
+        return Judgement(Relation.ASIDE if is_suspended else Relation.PEER)
+    if contains(remote.lineage, local.lineage):
         return Judgement(Relation.NEWER)
-    if contains(mine.lineage, theirs.lineage):
+    if contains(local.lineage, remote.lineage):
         return Judgement(Relation.OLDER)
     return Judgement(
         Relation.FORK,
-        f"fork: {theirs.name} has restore {theirs.lineage[-1][1][:8]} of generation "
-        f"{theirs.lineage[-1][0]}, this node has {mine.lineage[-1][1][:8]} of generation "
-        f"{mine.lineage[-1][0]}, and neither continues the other",
+        f"fork: {remote.name} has restore {remote.lineage[-1][1][:8]} of generation "
+        f"{remote.lineage[-1][0]}, this node has {local.lineage[-1][1][:8]} of generation "
+        f"{local.lineage[-1][0]}, and neither descends from the other",
     )
 
 
 def contains(longer: Lineage, shorter: Lineage) -> bool:
-    """Whether `longer` continues `shorter`."""
+    """Check whether lineage `longer` starts with lineage `shorter`."""
     return longer[: len(shorter)] == shorter
 
 
-def _refusal(mine: Hello, theirs: Hello) -> str:
-    if theirs.cluster_name != mine.cluster_name:
-        return f"it belongs to cluster {theirs.cluster_name!r}, this is {mine.cluster_name!r}"
-    if theirs.member_id == mine.member_id:
-        if theirs.boot_nonce == mine.boot_nonce:
+def _find_refusal_reason(local: Hello, remote: Hello) -> str:
+    if remote.cluster_name != local.cluster_name:
+        return f"it belongs to cluster {remote.cluster_name!r}, not {local.cluster_name!r}"
+    if remote.member_id == local.member_id:
+        if remote.boot_nonce == local.boot_nonce:
             return ITSELF
-        return "two live processes have one member id: a data folder was copied"
-    if mine.cluster_id and theirs.cluster_id and mine.cluster_id != theirs.cluster_id:
+        return "two live processes have the same member id: a data directory was copied"
+    if local.cluster_id and remote.cluster_id and local.cluster_id != remote.cluster_id:
         return (
-            f"its cluster id is {theirs.cluster_id[:8]}, ours {mine.cluster_id[:8]}. Where one was "
-            "made anew after a lost disk: stop that node, move its data folder away, and there say "
-            "heroctl cluster join HOST:PORT, the address of the other"
+            f"its cluster id is {remote.cluster_id[:8]}, but this node's is "
+            f"{local.cluster_id[:8]}. If a node bootstrapped a new cluster after losing its disk, "
+            "stop it, move its data directory aside, and run heroctl cluster join HOST:PORT there "
+            "with the other node's address"
         )
-    if theirs.key_id != mine.key_id:
-        return another_key(theirs.key_id, mine.key_id)
+    if remote.key_id != local.key_id:
+        return another_key(remote.key_id, local.key_id)
     return ""
 
 
-def another_key(theirs: str, ours: str) -> str:
-    """The refusal of a node whose secrets key has another id."""
+def another_key(remote_key_id: str, local_key_id: str) -> str:
+    """Return the reason for refusing a node that has a different secrets key."""
     return (
-        f"its secrets key is {theirs}, ours {ours}: all nodes need the same key file, and heroctl "
-        "key id FILE tells which one that is"
+        f"its secrets key is {remote_key_id}, but this node's is {local_key_id}: all nodes need "
+        "the same key file; heroctl key id FILE prints a file's key id"
     )
 
 
 def frame_tag(cluster_id: str, lineage: Lineage) -> bytes:
-    """Eight bytes that stand for a cluster and the head of its lineage."""
+    """Return the eight-byte tag that identifies a cluster and its latest generation."""
     number, restore_id = lineage[-1]
     return hashlib.sha256(f"{cluster_id} {number} {restore_id}".encode()).digest()[:8]

@@ -1,8 +1,8 @@
-"""Asks addresses who answers there, without taking part: for a restore that must know whether the
-cluster that it replaces still lives.
+"""Probe addresses for live nodes without joining their cluster.
 
-The probe introduces itself as a node with an empty folder and a random member id, reads the answer
-and hangs up; nobody changes anything because of it.
+A restore uses this to learn whether the cluster that it replaces is still running. The probe
+presents itself as an empty node with a random member id, reads the response and disconnects. It
+causes no change on the probed node.
 """
 
 from __future__ import annotations
@@ -25,14 +25,17 @@ from .credentials import Credentials, certificate_of
 from .handshake import Hello
 
 _TIMEOUT_S: Final = 2.0
-_ASKED_AT_ONCE: Final = 8
+_CONCURRENT_PROBES_MAX: Final = 8
 
 log = logging.getLogger("heroctl.raft")
 
 
 @dataclass(frozen=True, slots=True)
 class Asker:
-    """As whom the probe asks. `proof_keys`: key id → key of proofs, the most likely one first."""
+    """The identity and credentials with which a probe connects.
+
+    `proof_keys` maps key ids to handshake keys, most likely key first.
+    """
 
     cluster_name: str
     node_name: str
@@ -40,101 +43,112 @@ class Asker:
     credentials: Credentials | None = None
 
 
-def probe(addresses: Sequence[str], asker: Asker) -> list[tuple[str, Hello]]:
-    """(address, hello) of every node that answers within two seconds, in the order of addresses.
-    WrongKey when a node of this cluster has a key that the asker lacks: it may well be serving."""
-    if not asker.proof_keys:
+def probe(addresses: Sequence[str], identity: Asker) -> list[tuple[str, Hello]]:
+    """Return (address, hello) for each node that responds within two seconds, in order.
+
+    Raises:
+        WrongKey: A node of this cluster uses a key that is not available, so it may be serving.
+    """
+    if not identity.proof_keys:
         return []
-    with ThreadPoolExecutor(_ASKED_AT_ONCE) as pool:
-        answers = pool.map(lambda address: _ask(address, asker), addresses)
-        return [(a, h) for a, h in zip(addresses, answers, strict=True) if h is not None]
+    with ThreadPoolExecutor(_CONCURRENT_PROBES_MAX) as pool:
+        hellos = pool.map(lambda address: _probe_address(address, identity), addresses)
+        return [(a, h) for a, h in zip(addresses, hellos, strict=True) if h is not None]
 
 
-def _ask(address: str, asker: Asker) -> Hello | None:
+def _probe_address(address: str, identity: Asker) -> Hello | None:
     try:
-        answer = _converse(address, asker, next(iter(asker.proof_keys)))
-        if answer.other_key is not None and answer.other_key.key_id in asker.proof_keys:
-            answer = _converse(address, asker, answer.other_key.key_id)
+        result = _connect_and_handshake(address, identity, next(iter(identity.proof_keys)))
+        if result.other_key is not None and result.other_key.key_id in identity.proof_keys:
+            result = _connect_and_handshake(address, identity, result.other_key.key_id)
     except socket.gaierror as error:
         log.warning("cannot resolve %s, so it is assumed to be down: %s", address, error)
         return None
     except (OSError, ValueError) as error:
         if not isinstance(error, ConnectionRefusedError | TimeoutError):
-            log.warning("%s answers, but not as a node that this one can ask: %s", address, error)
+            log.warning(
+                "%s accepted the connection, but the Raft handshake failed: %s", address, error
+            )
         return None
-    if answer.other_key is not None and answer.other_key.has_cluster:
-        raise _wrong_key(address, answer.other_key)
-    return answer.hello
+    if result.other_key is not None and result.other_key.has_cluster:
+        raise _make_wrong_key_error(address, result.other_key)
+    return result.hello
 
 
-def _wrong_key(address: str, theirs: Greeting) -> WrongKey:
+def _make_wrong_key_error(address: str, remote: Greeting) -> WrongKey:
     return WrongKey(
-        f"node {theirs.name} at {address} has the secrets key {theirs.key_id}, which is not given, "
-        "so nobody knows what it serves",
-        hint="give that key too, or stop that node",
+        f"node {remote.name} at {address} uses the secrets key {remote.key_id}, which was not "
+        "provided, so its state cannot be checked",
+        hint="provide that key too, or stop that node",
     )
 
 
-def _converse(address: str, asker: Asker, key_id: str) -> Taken:
-    """How the conversation with an address ends; OSError or ValueError when it does not."""
+def _connect_and_handshake(address: str, identity: Asker, key_id: str) -> Taken:
+    """Connect to `address` and return the result of the handshake.
+
+    Raises:
+        OSError, ValueError: The handshake did not finish.
+    """
     host, _, port = address.rpartition(":")
     with socket.create_connection((host.strip("[]"), int(port)), _TIMEOUT_S) as plain:
         plain.settimeout(_TIMEOUT_S)
-        if asker.credentials is None:
-            return _introduce(plain, asker, key_id)
-        with asker.credentials.contexts.client.wrap_socket(plain) as sock:
-            return _introduce(sock, asker, key_id)
+        if identity.credentials is None:
+            return _run_handshake(plain, identity, key_id)
+        with identity.credentials.contexts.client.wrap_socket(plain) as sock:
+            return _run_handshake(sock, identity, key_id)
 
 
-def _introduce(sock: socket.socket, asker: Asker, key_id: str) -> Taken:
-    mine = Hello(
-        cluster_name=asker.cluster_name,
+def _run_handshake(sock: socket.socket, identity: Asker, key_id: str) -> Taken:
+    local = Hello(
+        cluster_name=identity.cluster_name,
         cluster_id="",
         lineage=(),
         member_id=secrets.token_hex(16),
         boot_nonce=secrets.token_hex(8),
-        name=asker.node_name,
+        name=identity.node_name,
         address="",
         key_id=key_id,
         expect=0,
     )
-    shown = certificate_of(sock.getpeercert() or {}) if isinstance(sock, ssl.SSLSocket) else None
-    introduction = Introduction(
-        lambda: mine,
-        asker.proof_keys[key_id],
+    certificate = (
+        certificate_of(sock.getpeercert() or {}) if isinstance(sock, ssl.SSLSocket) else None
+    )
+    handshake = Introduction(
+        lambda: local,
+        identity.proof_keys[key_id],
         dialed=True,
-        certificate=shown,
+        certificate=certificate,
         nonce=secrets.token_bytes(NONCE_BYTES),
     )
-    _send(sock, introduction.greet())
+    _send_frame(sock, handshake.greet())
     while True:
-        taken = introduction.take(_receive(sock))
-        if taken.hello is not None or taken.refusal:
-            return taken
-        for reply in taken.replies:
-            _send(sock, reply)
+        result = handshake.take(_receive_frame(sock))
+        if result.hello is not None or result.refusal:
+            return result
+        for reply in result.replies:
+            _send_frame(sock, reply)
 
 
-def _send(sock: socket.socket, frame: list[object]) -> None:
+def _send_frame(sock: socket.socket, frame: list[object]) -> None:
     body = codec.pack_frame(frame)
     sock.sendall(FRAME_HEAD.pack(len(body), NO_TAG) + body)
 
 
-def _receive(sock: socket.socket) -> list[Any]:
-    length, _ = FRAME_HEAD.unpack(_read(sock, FRAME_HEAD.size))
+def _receive_frame(sock: socket.socket) -> list[Any]:
+    length, _ = FRAME_HEAD.unpack(_read_exactly(sock, FRAME_HEAD.size))
     if length > limits.FRAME_BYTES:
-        raise ValueError("a frame that is too long")
-    frame = codec.unpack(_read(sock, length))
+        raise ValueError("a frame is too long")
+    frame = codec.unpack(_read_exactly(sock, length))
     if not isinstance(frame, list) or not frame:
-        raise ValueError("a frame that is no list")
+        raise ValueError("a frame is not a list")
     return frame
 
 
-def _read(sock: socket.socket, length: int) -> bytes:
+def _read_exactly(sock: socket.socket, length: int) -> bytes:
     data = bytearray()
     while len(data) < length:
-        piece = sock.recv(length - len(data))
-        if not piece:
-            raise ValueError("the connection ended in the middle of a frame")
-        data += piece
+        chunk = sock.recv(length - len(data))
+        if not chunk:
+            raise ValueError("the connection was closed in the middle of a frame")
+        data += chunk
     return bytes(data)

@@ -1,11 +1,13 @@
-"""All connections of one node: who is dialed, who is let in, what they send. The engine's thread.
+"""Manage all peer connections of one node, on the engine thread.
 
-Each node dials every other one and sends on the connection that it made; what it receives comes on
-connections that others made. The tag of a frame binds it to one lineage, so that nothing crosses a
-change of generation. A connection begins with TLS where there are certificates, then both sides
-prove that they have the cluster's key and say hello (raft/network/authentication.py). Unless that
-makes them peers it ends right after, and the dialer tries again later, which is how nodes of
-different generations keep telling each other their state.
+Each node dials every other node and sends on the connection that it opened; it receives on the
+connections that the others opened. A frame's tag binds it to one lineage, so no frame crosses a
+change of generation.
+
+A connection starts with TLS if certificates are configured. Both sides then prove that they have
+the cluster's key and exchange hellos (raft/network/authentication.py). If they are not peers, the
+connection closes and the dialer retries later, which is how nodes of different generations keep
+each other informed.
 """
 
 from __future__ import annotations
@@ -29,21 +31,25 @@ from .handshake import Hello, Relation, judge
 if TYPE_CHECKING:
     from .dispatch import Dispatcher
 
-_HANDSHAKE_S: Final = 5.0
-_UPKEEP_EVERY_S: Final = 1.0
-# Connections whose peers have not said who they are; their handshakes take time from members.
+_HANDSHAKE_TIMEOUT_S: Final = 5.0
+_MAINTENANCE_INTERVAL_S: Final = 1.0
+# Limits for unauthenticated connections, whose handshakes take time away from members.
 _UNIDENTIFIED_MAX: Final = 128
 _UNIDENTIFIED_PER_POLL: Final = 8
-_BULK: Final = frozenset({"inst"})  # frames that let the others go first
+_BULK: Final = frozenset({"inst"})  # Frame types that are sent with low priority.
 
 
 class Transport:
-    """The connections. `wake`, for any thread, ends a `poll` that waits."""
+    """The peer connections of one node. Any thread may call `wake` to interrupt `poll`."""
 
     def __init__(
         self, listen: str | None, listener: Dispatcher, clock: Clock, trust: Trust
     ) -> None:
-        """Binds at once; ConfigError when the address cannot be had. None: nobody can connect."""
+        """Bind to `listen` immediately, or accept no connections if it is None.
+
+        Raises:
+            ConfigError: The address cannot be bound.
+        """
         self._trust = trust
         self._listener = listener
         self._clock = clock
@@ -57,77 +63,79 @@ class Transport:
         self.wake = self._wakeup.set
         self._resolver = Resolver(self.wake)
         self._channels: dict[int, Channel] = {}
-        self._out: dict[str, Channel] = {}
+        self._outgoing: dict[str, Channel] = {}
         self._dials = Dials()
         self._unflushed: set[Channel] = set()
-        self._upkeep_s = 0.0  # when something is due by time
-        self.cut_off = 0  # connections that ended because the peer sent rubbish
+        self._next_maintenance_s = 0.0  # When dials and timeouts must be processed next.
+        self.cut_off = 0  # Number of connections closed because of invalid input.
         self._epoll.register(self._wakeup.fileno, select.EPOLLIN)
 
     def accept_connections(self) -> None:
-        """Lets others connect; before, the log must have been taken in (row 12)."""
+        """Start accepting connections. The log must be loaded first (row 12)."""
         if self._listening is not None:
             self._listening.open()
 
     def dial(self, addresses: set[str]) -> None:
-        """The addresses to keep connections to, from now on."""
+        """Set the addresses that this node keeps connections to."""
         for channel in self._dials.want(addresses):
-            self._close(channel)
-        self._upkeep_s = 0.0
+            self._close_channel(channel)
+        self._next_maintenance_s = 0.0
 
     def send(self, member_id: str, frame: list[object]) -> None:
-        """Queues a frame; dropped when there is no connection, as a network would."""
-        channel = self._out.get(member_id)
+        """Queue a frame for a member, or drop it if there is no connection."""
+        channel = self._outgoing.get(member_id)
         if channel is not None:
-            self._queue(channel, frame)
+            self._queue_frame(channel, frame)
 
     def flush(self) -> None:
-        """Lets queued bytes go as far as the sockets take them."""
+        """Send as much queued data as the sockets accept."""
         for channel in list(self._unflushed):
-            self._flush(channel)
+            self._flush_channel(channel)
 
     def poll(self, timeout_s: float, *, callers_first: bool = False) -> None:
-        """Waits for the network or a wake-up, then delivers what came. With `callers_first` the
-        network is looked at only when the time is over without a wake-up."""
+        """Wait for network events or a wakeup, then dispatch the events.
+
+        With `callers_first`, the network is polled only if the timeout passes without a wakeup.
+        """
         if callers_first:
-            if self._was_woken(timeout_s):
+            if self._wait_for_wakeup(timeout_s):
                 return
             timeout_s = 0.0
         now = self._clock.monotonic_s()
-        if now >= self._upkeep_s:
-            self._upkeep_s = self._keep_up(now)
+        if now >= self._next_maintenance_s:
+            self._next_maintenance_s = self._run_maintenance(now)
         unidentified = 0
-        for fd, event in self._epoll.poll(min(timeout_s, self._upkeep_s - now)):
+        for fd, event in self._epoll.poll(min(timeout_s, self._next_maintenance_s - now)):
             if (channel := self._channels.get(fd)) is not None:
                 unidentified += (is_unidentified := channel.is_unidentified)
                 if not is_unidentified or unidentified <= _UNIDENTIFIED_PER_POLL:
-                    self._serve(channel, event)
+                    self._handle_socket_event(channel, event)
             elif fd == self._wakeup.fileno:
-                self._was_woken(0.0)
+                self._wait_for_wakeup(0.0)
             elif self._listening is not None and fd == self._listening.fileno():
-                self._accept(self._listening)
+                self._accept_pending_connections(self._listening)
 
-    def _was_woken(self, timeout_s: float) -> bool:
-        """Whether another thread woke this one, or does so within that time."""
+    def _wait_for_wakeup(self, timeout_s: float) -> bool:
+        """Wait up to `timeout_s` and return whether another thread has woken this one."""
         woken = self._wakeup.wait(timeout_s)
         if woken and self._dials.any_resolving:
-            self._upkeep_s = 0.0  # perhaps a name server has answered
+            self._next_maintenance_s = 0.0  # A DNS lookup may have finished.
         return woken
 
     def close_all(self) -> None:
-        """Ends every connection and drops what is queued: the generation or the state changed."""
+        """Close every connection and drop queued frames, after a generation or state change."""
         for channel in list(self._channels.values()):
-            self._close(channel)
+            self._close_channel(channel)
         self._dials.all_due()
-        self._upkeep_s = 0.0
+        self._next_maintenance_s = 0.0
 
     def drop(self, member_id: str) -> None:
-        """Ends the connections with one member; it may come back with a new hello."""
+        """Close the connections to one member. It may reconnect with a new handshake."""
         for channel in [c for c in self._channels.values() if c.member_id == member_id]:
-            self._close(channel)
+            self._close_channel(channel)
 
     def close(self) -> None:
-        """Ends everything; a second call does nothing."""
+        """Close all connections and the listener. Safe to call more than once."""
         self.close_all()
         if self._listening is not None:
             self._listening.close()
@@ -135,7 +143,7 @@ class Transport:
         self._epoll.close()
 
     def leave_to_parent(self) -> None:
-        """In a fork: closes the copies of the descriptors, which the parent goes on using."""
+        """Close the inherited descriptors in a forked child; the parent keeps using them."""
         for channel in self._channels.values():
             channel.close()
         if self._listening is not None:
@@ -143,28 +151,33 @@ class Transport:
         self._epoll.close()
         self._wakeup.leave_to_parent()
 
-    # -- dialing and accepting
+    # -- Dialing and accepting
 
-    def _keep_up(self, now: float) -> float:
-        """Does what is due by time; when the next of it will be."""
+    def _run_maintenance(self, now: float) -> float:
+        """Start due dials, time out slow handshakes, and return when to run again."""
         for address, dial in self._dials.due(now):
-            self._connect(address, dial, now)
+            self._start_connecting(address, dial, now)
         if self._listening is not None:
             self._listening.resume(now)
-        next_s = now + min(self._dials.wait_s(now), _UPKEEP_EVERY_S)
+        next_s = now + min(self._dials.wait_s(now), _MAINTENANCE_INTERVAL_S)
         for channel in [c for c in self._channels.values() if c.member_id is None]:
-            if channel.opened_s < now - _HANDSHAKE_S:  # it connects and does not say who it is
-                self._hang_up(channel, TimeoutError(f"no answer within {_HANDSHAKE_S:g} s"))
+            # The peer connected but never identified itself.
+            if channel.opened_s < now - _HANDSHAKE_TIMEOUT_S:
+                self._close_failed_connection(
+                    channel, TimeoutError(f"no response within {_HANDSHAKE_TIMEOUT_S:g} s")
+                )
             else:
-                next_s = min(next_s, channel.opened_s + _HANDSHAKE_S)
+                next_s = min(next_s, channel.opened_s + _HANDSHAKE_TIMEOUT_S)
         return max(next_s, now + 0.001)
 
-    def _connect(self, address: str, dial: Dial, now: float) -> None:
+    def _start_connecting(self, address: str, dial: Dial, now: float) -> None:
         try:
             targets = self._resolver.look_up(address)
             dial.resolving = targets is None
             if targets is None:
-                self._listener.unreachable(address, TimeoutError("no name server has answered"))
+                self._listener.unreachable(
+                    address, TimeoutError("the name server has not responded yet")
+                )
                 return
             family, target = targets[dial.try_again(now) % len(targets)]
             stream = Stream(socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC))
@@ -183,46 +196,46 @@ class Transport:
         self._channels[stream.fileno()] = channel
         self._epoll.register(stream.fileno(), select.EPOLLIN | select.EPOLLOUT)
 
-    def _accept(self, listening: ListeningSocket) -> None:
+    def _accept_pending_connections(self, listening: ListeningSocket) -> None:
         now = self._clock.monotonic_s()
         for _ in range(_UNIDENTIFIED_PER_POLL):
             if (accepted := listening.accept(now)) is None:
                 return
             sock, host = accepted
-            self._make_room()
+            self._evict_oldest_unauthenticated()
             channel = Channel(Stream(sock), None, now, f"a peer at {host}")
             self._channels[sock.fileno()] = channel
             self._epoll.register(sock.fileno(), select.EPOLLIN)
-            self._upkeep_s = min(self._upkeep_s, now + _HANDSHAKE_S)
+            self._next_maintenance_s = min(self._next_maintenance_s, now + _HANDSHAKE_TIMEOUT_S)
             self._begin_tls(channel)
 
-    def _make_room(self) -> None:
-        """Closes the oldest of the connections without a known peer when there are too many."""
+    def _evict_oldest_unauthenticated(self) -> None:
+        """Close the oldest unauthenticated connection if there are too many."""
         unidentified = [c for c in self._channels.values() if c.is_unidentified]
         if len(unidentified) >= _UNIDENTIFIED_MAX:
-            self._close(min(unidentified, key=lambda c: c.opened_s))
+            self._close_channel(min(unidentified, key=lambda c: c.opened_s))
 
-    # -- one connection
+    # -- Handling one connection
 
-    def _serve(self, channel: Channel, event: int) -> None:
-        if event == select.EPOLLIN and channel.member_id is not None:  # nearly always
-            self._receive(channel)
-            return  # what a member sends is answered on the other connection
+    def _handle_socket_event(self, channel: Channel, event: int) -> None:
+        if event == select.EPOLLIN and channel.member_id is not None:  # This is the common case.
+            self._receive_frames(channel)
+            return  # Responses to a member are sent on the outgoing connection.
         if channel.connecting and event & (select.EPOLLOUT | select.EPOLLERR | select.EPOLLHUP):
             if problem := channel.stream.error():
-                self._hang_up(channel, OSError(problem, os.strerror(problem)))
+                self._close_failed_connection(channel, OSError(problem, os.strerror(problem)))
                 return
             channel.connecting = False
             self._begin_tls(channel)
         if channel.introduction is None and channel.is_open and not channel.connecting:
-            self._secure(channel)
+            self._continue_tls_handshake(channel)
         if channel.introduction is None or not channel.is_open:
             return
         if event & select.EPOLLOUT:
-            self._flush(channel)
+            self._flush_channel(channel)
         if event & (select.EPOLLIN | select.EPOLLHUP | select.EPOLLERR) and channel.is_open:
-            self._receive(channel)
-            self._flush(channel)
+            self._receive_frames(channel)
+            self._flush_channel(channel)
 
     def _begin_tls(self, channel: Channel) -> None:
         if self._trust.credentials is None:
@@ -232,23 +245,25 @@ class Transport:
         fd = channel.stream.fileno()
         try:
             channel.stream = TlsStream(channel.stream, context, server_side=server_side)
-        except OSError:  # it has hung up already; the socket is closed
+        except OSError:  # The peer has already disconnected, and the socket is closed.
             channel.close()
-            self._forget(channel, fd)
+            self._remove_channel(channel, fd)
 
-    def _secure(self, channel: Channel) -> None:
-        """Goes on with the TLS handshake; when it is done both sides introduce themselves."""
+    def _continue_tls_handshake(self, channel: Channel) -> None:
+        """Advance the TLS handshake, and start the authentication handshake once it is done."""
         try:
-            awaited = channel.stream.secure()
+            wait_event = channel.stream.secure()
         except ValueError as error:
-            self._cut_off(channel, str(error))
+            self._disconnect_for_invalid_input(channel, str(error))
             return
         except OSError:
-            self._hang_up(channel, ConnectionError("it hangs up in the TLS handshake"))
+            self._close_failed_connection(
+                channel, ConnectionError("it closed the connection during the TLS handshake")
+            )
             return
-        if awaited:
-            channel.wants_write = bool(awaited & select.EPOLLOUT)
-            self._epoll.modify(channel.stream.fileno(), select.EPOLLIN | awaited)
+        if wait_event:
+            channel.wants_write = bool(wait_event & select.EPOLLOUT)
+            self._epoll.modify(channel.stream.fileno(), select.EPOLLIN | wait_event)
             return
         channel.introduction = Introduction(
             self._listener.my_hello,
@@ -258,139 +273,142 @@ class Transport:
             nonce=os.urandom(NONCE_BYTES),
         )
         if channel.address is not None:
-            self._queue(channel, channel.introduction.greet())
-        self._flush(channel)
+            self._queue_frame(channel, channel.introduction.greet())
+        self._flush_channel(channel)
 
-    def _receive(self, channel: Channel) -> None:
-        """Takes every whole frame; whatever the other side sends, only its connection may end."""
+    def _receive_frames(self, channel: Channel) -> None:
+        """Process all complete frames. Invalid input closes only this connection."""
         try:
             if not channel.fill():
-                self._hang_up(channel, ConnectionError("it hangs up without a word"))
+                self._close_failed_connection(
+                    channel, ConnectionError("it closed the connection without responding")
+                )
                 return
             if channel.closing:
                 channel.drop_input()
             while channel.is_open and not channel.closing:
                 if (frame := channel.next_frame()) is None:
                     return
-                if fault := self._take(channel, frame[0], codec.unpack(frame[1])):
-                    self._cut_off(channel, fault)
+                if reason := self._handle_frame(channel, frame[0], codec.unpack(frame[1])):
+                    self._disconnect_for_invalid_input(channel, reason)
         except ValueError as error:
-            self._cut_off(channel, str(error))
+            self._disconnect_for_invalid_input(channel, str(error))
 
-    def _take(self, channel: Channel, tag: bytes, frame: object) -> str | None:
-        """Takes one frame; the reason to cut the peer off, or None."""
+    def _handle_frame(self, channel: Channel, tag: bytes, frame: object) -> str | None:
+        """Process one frame. Return a reason to disconnect the peer, or None."""
         if not isinstance(frame, list) or not frame:
-            return "a frame that is no list"
-        # With a reason a refusal is that of a greeting: whom we dialed hears our hello first.
+            return "a frame is not a list"
+        # A `refused` frame with a reason belongs to the handshake: a dialed node checks this node's
+        # hello first.
         if channel.member_id is None or (frame[0] == "refused" and len(frame) == 2):
-            self._introduce(channel, frame)
+            self._handle_handshake_frame(channel, frame)
             return None
         if channel.address is not None:
-            return "frames on a connection that only sends"
+            return "received a frame on a send-only connection"
         if tag != channel.tag:
-            return "a frame of another lineage"
+            return "received a frame from another lineage"
         return self._listener.received(channel.member_id, frame)
 
-    def _introduce(self, channel: Channel, frame: list[Any]) -> None:
-        """Takes a frame of one that is no peer yet; ValueError when it must be cut off."""
+    def _handle_handshake_frame(self, channel: Channel, frame: list[Any]) -> None:
+        """Process a handshake frame. Raise ValueError if the peer must be disconnected."""
         assert channel.introduction is not None
-        mine = self._listener.my_hello()
-        taken = channel.introduction.take(frame)
-        for reply in taken.replies:
-            self._queue(channel, reply)
-        if taken.refusal:
-            if taken.other_key is not None and channel.address is not None:
-                self._listener.met_other_key(taken.other_key)
-            self._listener.refused(channel.introduction.name or channel.where, taken.refusal)
-            channel.closing = True  # our reason must still leave
-        elif taken.hello is not None:
-            self._meet(channel, mine, taken.hello)
+        local = self._listener.my_hello()
+        result = channel.introduction.take(frame)
+        for reply in result.replies:
+            self._queue_frame(channel, reply)
+        if result.refusal:
+            if result.other_key is not None and channel.address is not None:
+                self._listener.met_other_key(result.other_key)
+            self._listener.refused(channel.introduction.name or channel.where, result.refusal)
+            channel.closing = True  # The refusal must be sent before closing.
+        elif result.hello is not None:
+            self._handle_authenticated_hello(channel, local, result.hello)
 
-    def _meet(self, channel: Channel, mine: Hello, theirs: Hello) -> None:
-        """Both have proved that they have the key: what they are to each other."""
-        check_hello(theirs)
-        judged = judge(mine, theirs)
-        judgement = self._listener.met(channel.address, theirs, judged)
+    def _handle_authenticated_hello(self, channel: Channel, local: Hello, remote: Hello) -> None:
+        """Determine the relation to an authenticated node, and keep or close the connection."""
+        check_hello(remote)
+        initial_judgement = judge(local, remote)
+        judgement = self._listener.met(channel.address, remote, initial_judgement)
         if judgement.relation is not Relation.REFUSED:
             self._listener.accepted(channel.where)
-        if judged.relation is Relation.PEER:
+        if initial_judgement.relation is Relation.PEER:
             is_peer = judgement.relation is Relation.PEER
-            self._end_other_processes(theirs, theirs.boot_nonce if is_peer else None)
+            self._disconnect_other_processes(remote, remote.boot_nonce if is_peer else None)
         if judgement.relation is Relation.PEER:
-            self._become_peers(channel, theirs)
+            self._register_peer(channel, remote)
         elif channel.address is None:
-            channel.closing = True  # our hello must still leave
-        elif theirs.boot_nonce == mine.boot_nonce:
-            self._park(channel, theirs.member_id)
+            channel.closing = True  # This node's hello must be sent before closing.
+        elif remote.boot_nonce == local.boot_nonce:
+            self._close_redundant_connection(channel, remote.member_id)
         else:
-            self._close(channel)
+            self._close_channel(channel)
 
-    def _end_other_processes(self, theirs: Hello, nonce: str | None) -> None:
-        """Hangs up on every process of that peer but the one with this nonce."""
+    def _disconnect_other_processes(self, remote: Hello, nonce: str | None) -> None:
+        """Disconnect every process of this member except the one with boot nonce `nonce`."""
         for other in list(self._channels.values()):
-            if other.member_id == theirs.member_id and other.boot_nonce != nonce:
-                self._close(other)
+            if other.member_id == remote.member_id and other.boot_nonce != nonce:
+                self._close_channel(other)
 
-    def _become_peers(self, channel: Channel, theirs: Hello) -> None:
+    def _register_peer(self, channel: Channel, remote: Hello) -> None:
         if channel.address is not None:
-            old = self._out.get(theirs.member_id)
+            old = self._outgoing.get(remote.member_id)
             if old is not None and old is not channel:
-                self._park(channel, theirs.member_id)
+                self._close_redundant_connection(channel, remote.member_id)
                 return
-        channel.become_peer(theirs)
+        channel.become_peer(remote)
         if channel.address is None:
-            if theirs.member_id not in self._out:  # it is back, and waits for what it has missed
-                self._dials.heard(theirs.address)
-                self._upkeep_s = 0.0
+            if remote.member_id not in self._outgoing:  # The member is back and needs to catch up.
+                self._dials.heard(remote.address)
+                self._next_maintenance_s = 0.0
             return
-        self._out[theirs.member_id] = channel
+        self._outgoing[remote.member_id] = channel
         self._dials.reached(channel)
-        self._listener.opened(theirs.member_id)
+        self._listener.opened(remote.member_id)
 
-    def _park(self, channel: Channel, member_id: str) -> None:
-        """Hangs up on a second address of a process that we reach already, or of this one."""
+    def _close_redundant_connection(self, channel: Channel, member_id: str) -> None:
+        """Close a connection that leads to this node or to an already connected peer."""
         self._dials.park(channel, member_id, self._clock.monotonic_s())
-        self._close(channel)
+        self._close_channel(channel)
 
-    def _queue(self, channel: Channel, frame: list[object]) -> None:
+    def _queue_frame(self, channel: Channel, frame: list[object]) -> None:
         self._unflushed.add(channel)
         if not channel.queue(codec.pack_frame(frame), bulk=frame[0] in _BULK):
-            self._close(channel)
+            self._close_channel(channel)
 
-    def _flush(self, channel: Channel) -> None:
+    def _flush_channel(self, channel: Channel) -> None:
         self._unflushed.discard(channel)
         if channel.connecting or not channel.is_open:
             return
         if not channel.flush():
-            self._close(channel)
+            self._close_channel(channel)
         elif channel.closing and not channel.has_output:
-            channel.stream.end()  # the other end hangs up when it has read it all
+            channel.stream.end()  # The peer closes after reading everything.
         elif channel.has_output != channel.wants_write:
             channel.wants_write = channel.has_output
             interest = select.EPOLLIN | (select.EPOLLOUT if channel.wants_write else 0)
             self._epoll.modify(channel.stream.fileno(), interest)
 
-    def _hang_up(self, channel: Channel, problem: OSError) -> None:
-        """Closes a connection; the problem is told when we dialed and nobody said who is there."""
+    def _close_failed_connection(self, channel: Channel, problem: OSError) -> None:
+        """Close a connection, and report `problem` if a dialed node never identified itself."""
         if channel.address is not None and not channel.is_introduced:
             self._listener.unreachable(channel.address, problem)
-        self._close(channel)
+        self._close_channel(channel)
 
-    def _cut_off(self, channel: Channel, reason: str) -> None:
+    def _disconnect_for_invalid_input(self, channel: Channel, reason: str) -> None:
         self.cut_off += 1
         self._listener.refused(channel.member_id or channel.where, reason)
-        self._close(channel)
+        self._close_channel(channel)
 
-    def _close(self, channel: Channel) -> None:
+    def _close_channel(self, channel: Channel) -> None:
         if not channel.is_open:
             return
         fd = channel.stream.fileno()
         self._epoll.unregister(fd)
         channel.close()
-        self._forget(channel, fd)
+        self._remove_channel(channel, fd)
 
-    def _forget(self, channel: Channel, fd: int) -> None:
-        """Drops what belongs to a connection whose socket is closed."""
+    def _remove_channel(self, channel: Channel, fd: int) -> None:
+        """Remove all state of a connection whose socket is closed."""
         self._channels.pop(fd, None)
         self._unflushed.discard(channel)
         member_id = channel.member_id
@@ -399,8 +417,8 @@ class Transport:
                 self._listener.peer_gone(member_id)
             return
         self._dials.closed(channel)
-        self._upkeep_s = 0.0
-        if member_id is not None and self._out.get(member_id) is channel:
-            del self._out[member_id]
+        self._next_maintenance_s = 0.0
+        if member_id is not None and self._outgoing.get(member_id) is channel:
+            del self._outgoing[member_id]
             self._dials.lost(member_id)
             self._listener.closed(member_id)

@@ -197,13 +197,13 @@ def spoil(authority: Path, what: str) -> TlsFiles:
 WRONG = {
     "expired": "it has expired",
     "not yet valid": "not valid yet; compare the clocks",
-    "another authority": "no authority in that file signed it",
-    "another node": "is that of node node-2 of cluster prod, this is node-1 of prod",
-    "another cluster": "is that of node node-1 of cluster prod, this is node-1 of dev",
+    "another authority": "no CA in that file signed it",
+    "another node": "is for node node-2 of cluster prod, but this is node-1 of prod",
+    "another cluster": "is for node node-1 of cluster prod, but this is node-1 of dev",
     "another key": r"tls\.key_file .* is not the key of tls\.cert_file",
-    "the authority itself": "does not pass|has no name",
-    "rubbish": "no valid PEM",
-    "no authority": r"tls\.ca_file .* has no certificate in PEM",
+    "the authority itself": "cannot be verified|has no name",
+    "rubbish": "is not valid PEM",
+    "no authority": r"tls\.ca_file .* contains no PEM certificate",
     "missing": r"tls\.cert_file .*no such file",
     "empty": r"^tls\.key_file \S+ is empty",
     "UTF-16": r"^tls\.cert_file \S+ is UTF-16: save it",
@@ -280,7 +280,7 @@ def test_files_that_are_replaced_while_they_are_read_wait(
     """What was read may be half old and half new; the next look takes it."""
     pki.issue(authority, "node-1", now=NOW - timedelta(days=100))
     found = credentials(files(authority))
-    first, load = found.contexts, credentials_module._load
+    first, load = found.contexts, credentials_module._load_ssl_contexts
 
     def replaced(of: TlsFiles) -> Contexts:
         loaded = load(of)
@@ -291,7 +291,7 @@ def test_files_that_are_replaced_while_they_are_read_wait(
     for name in ("node-1.key", "node-1.crt"):
         os.replace(authority / "new" / name, authority / name)
     with monkeypatch.context() as patch:
-        patch.setattr(credentials_module, "_load", replaced)
+        patch.setattr(credentials_module, "_load_ssl_contexts", replaced)
         found.refresh()
     assert found.contexts is first
     found.refresh()

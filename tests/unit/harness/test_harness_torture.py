@@ -10,7 +10,7 @@ import pytest
 
 from heroctl_core.errors import Damaged
 from heroctl_core.raft.log.disk import Disk
-from heroctl_core.raft.log.scan import _Reader
+from heroctl_core.raft.log.scan import _SegmentScanner
 from tests.harness import torture
 
 
@@ -52,6 +52,6 @@ def test_damage_that_is_taken_for_the_end_is_noticed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As SQLite's log does: what follows an invalid frame is cut off."""
-    monkeypatch.setattr(_Reader, "_check_tail", lambda *_, **__: 0)
+    monkeypatch.setattr(_SegmentScanner, "_measure_torn_tail", lambda *_, **__: 0)
     with pytest.raises(AssertionError, match="lost in silence"):
         torture.damage(tmp_path, 25, random.Random(7))

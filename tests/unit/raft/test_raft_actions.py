@@ -144,7 +144,7 @@ def test_a_step_that_cannot_be_done_is_no_silence(tmp_path: Path) -> None:
     folder = DataFolder.open(tmp_path / "empty", node_name="n4", cluster_name="prod")
     settings = RaftSettings("n4", "prod", "key")
     wrong = GenerationActions(NoNode(), folder, settings, "n4:1", lambda _: Step(Do.VOTE))
-    with pytest.raises(AssertionError, match="cannot be done"):
+    with pytest.raises(AssertionError, match="cannot be executed"):
         wrong.act(7.0)
     folder.close()
 

@@ -26,7 +26,7 @@ def test_sixteen_names_are_looked_up_at_a_time(monkeypatch: pytest.MonkeyPatch) 
     names = [f"node-{number}.example.org:7101" for number in range(20)]
     try:
         assert [resolver.look_up(name) for name in names] == [None] * 20
-        assert len(resolver._asked) == 16
+        assert len(resolver._in_progress) == 16
     finally:
         answers.set()
     for _ in range(16):

@@ -59,7 +59,7 @@ def test_what_would_leave_no_quorum_is_refused() -> None:
     bench.stop("c")
     error = remove(bench, "a", "node-b")
     assert isinstance(error, RecoveryError)
-    assert "without node-b there would be no quorum: node-c does not answer" in str(error)
+    assert "removing node-b would leave no quorum: no response from node-c" in str(error)
     assert "node-c" in str(error.hint)
     assert remove(bench, "a", "node-c") is None
     assert leader.configuration.voters == {"a", "b"}
@@ -76,7 +76,7 @@ def test_a_voter_that_is_connected_but_silent_does_not_count() -> None:
     assert "c" in leader.connected
     asked = leader.orders.submit(Order.REMOVE, "b")
     bench.run(0.1, cut="c")
-    assert "node-c does not answer" in str(asked.exception(0))
+    assert "no response from node-c" in str(asked.exception(0))
 
 
 def test_members_are_removed_one_at_a_time() -> None:

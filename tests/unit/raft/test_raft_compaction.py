@@ -52,7 +52,7 @@ def test_a_node_without_room_for_the_leaders_snapshot_says_so() -> None:
     node, bench.disks["c"].full = bench.nodes["c"], True
     bench.run(3.0)
     assert [text.partition(":")[0] for text in node.warnings] == [
-        "the leader's snapshot cannot be loaded"
+        "the leader's Raft snapshot cannot be loaded"
     ]
     bench.disks["c"].full = False
     bench.run(3.0)

@@ -60,10 +60,16 @@ def test_the_newest_command_is_of_the_newest_schema() -> None:
     [
         ({"a": NEWER, "b": NEWER, "c": NEWER}, None),
         ({"a": NEWER, "b": NEWER + 1, "c": NEWER, "d": OLDER}, None),  # a learner has no say
-        ({"a": NEWER, "b": OLDER, "c": NEWER}, f"{NEEDS}, node node-b knows schema {OLDER}"),
+        (
+            {"a": NEWER, "b": OLDER, "c": NEWER},
+            f"{NEEDS}, but node node-b supports only schema {OLDER}",
+        ),
         (
             {"a": NEWER, "b": NEWER},
-            f"{NEEDS}, node node-c was not met yet and may know only schema {OLDER}",
+            (
+                f"{NEEDS}, but node node-c has not been contacted yet and may support only schema "
+                f"{OLDER}"
+            ),
         ),
     ],
 )
@@ -95,7 +101,7 @@ def test_what_is_inside_a_command_counts(command: Command, is_new: bool) -> None
     """A node of schema 7 would refuse it where ours apply it, so it must not meet it."""
     envelope = encode(Envelope(REQUEST_ID, 1, "a", "b", command))
     refusal = refusal_of(envelope, ABC, {"a": 8, "b": 7, "c": 8}, {})
-    words = "this write needs command schema 8, node node-b knows schema 7"
+    words = "this write needs command schema 8, node node-b supports only schema 7"
     assert (refusal and refusal.message) == (words if is_new else None)
 
 
@@ -104,7 +110,7 @@ def test_only_empty_rows_make_a_restore_wait_for_schema_9() -> None:
     envelopes = [encode(Envelope(REQUEST_ID, 1, "a", "b", command)) for command in commands]
     filled, empty = (refusal_of(each, ABC, {"a": 9, "b": 8, "c": 9}, {}) for each in envelopes)
     assert filled is None
-    assert str(empty) == "this write needs command schema 9, node node-b knows schema 8"
+    assert str(empty) == "this write needs command schema 9, node node-b supports only schema 8"
 
 
 CALL = encode(Envelope(REQUEST_ID, 1_700_000_000_000, "a", "b", CallExtension("flags", 2, b"x")))
@@ -117,7 +123,7 @@ HAS: dict[str, Any] = {"flags": 2}
         ({"a": HAS, "b": {"flags": 3}, "c": HAS}, None),  # a learner has no say
         ({"a": HAS, "b": {}, "c": HAS}, "node node-b has not registered it"),
         ({"a": HAS, "b": {"flags": 1}, "c": HAS}, "node node-b has version 1"),
-        ({"a": HAS, "b": HAS}, "node node-c was not met yet"),
+        ({"a": HAS, "b": HAS}, "node node-c has not been contacted yet"),
     ],
 )
 def test_every_voter_must_have_the_extension(
@@ -166,7 +172,7 @@ def test_a_command_waits_for_the_last_upgrade(newer: None, through: str) -> None
     for node in bench.nodes.values():
         node.schemas.update(a=NEWER, b=NEWER, c=OLDER)
     last = bench.nodes["a"].log.entries[-1][1]
-    with pytest.raises(NotApplied, match=f"node-c knows schema {OLDER}"):
+    with pytest.raises(NotApplied, match=f"node-c supports only schema {OLDER}"):
         submit(bench, through)
     written = bench.write(through, 1)
     bench.run(0.2)
@@ -189,7 +195,7 @@ def test_the_leader_refuses_what_a_follower_let_through(newer: None) -> None:
     first, refused, second = bench.write("b", 1), submit(bench, "b"), bench.write("b", 2)
     bench.run(0.05)
     error = refused.exception(0)
-    assert isinstance(error, NotApplied) and "node-c knows schema" in str(error)
+    assert isinstance(error, NotApplied) and "node-c supports only schema" in str(error)
     assert "upgrade node node-c" in str(error.hint)
     assert [first.result(0), second.result(0)] == [Applied(1), Applied(2)]  # of the same frame
     assert leader.log.entries[-1][1] == last + 1
@@ -206,7 +212,7 @@ def test_a_refusal_says_nothing_of_a_copy_that_another_leader_took(newer: None) 
     bench.sent.clear()  # the leader may have it, or not
     bench.elect("c")
     assert isinstance(sent.exception(0), OutcomeUnknown)
-    assert "node-c knows schema" in str(sent.exception(0))
+    assert "node-c supports only schema" in str(sent.exception(0))
 
 
 def test_a_refusal_of_somebody_else_counts_for_nothing(newer: None) -> None:

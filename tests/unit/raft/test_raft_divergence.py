@@ -76,7 +76,7 @@ def test_the_node_that_differs_stops_and_the_others_go_on(wrong: str) -> None:
     assert "revision" not in message
     assert "an empty one" in str(hint)
     told = {node.divergence.warning for m, node in bench.nodes.items() if m != wrong}
-    assert told == {f"node-{wrong} had another state at log index 4"}
+    assert told == {f"node-{wrong} had a different state at log index 4"}
     bench.run(4.0)
     assert bench.works(9)
 
@@ -141,7 +141,7 @@ def test_a_learner_makes_no_majority() -> None:
     node = bench.nodes["b"]
     differ(node)
     bench.run(2.0)
-    [said] = node.divergence._heard.values()
+    [said] = node.divergence._reports.values()
     assert node.receive("c", ["print", said[0], [list(each) for each in said[1]]]) is None
     bench.run(0.5)
     assert bench.faults == {}

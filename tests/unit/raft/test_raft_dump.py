@@ -154,11 +154,11 @@ def test_every_truncation_is_found_without_the_digest_too(tmp_path: Path) -> Non
     ("change", "words"),
     [
         (lambda whole: whole[:-20] + b"\x99" + whole[-19:], "checksum mismatch"),
-        (lambda whole: whole + b"\0", "something follows the end"),
-        (lambda whole: b"SQLite format 3\0" + whole, "is no dump"),
+        (lambda whole: whole + b"\0", "unexpected data after the end marker"),
+        (lambda whole: b"SQLite format 3\0" + whole, "is not a Raft snapshot"),
         (lambda whole: b"", "the file ends 13 bytes too early"),
         (lambda whole: whole[:13] + b"\xff" * 8, "a frame of 4294967295 bytes"),
-        (lambda whole: whole[:13] + bytes(8), "there is no header"),
+        (lambda whole: whole[:13] + bytes(8), "the header is missing"),
     ],
 )
 def test_bad_content_with_a_good_digest(tmp_path: Path, change: object, words: str) -> None:
@@ -261,10 +261,10 @@ def test_what_the_disk_changed_is_found_before_the_dump_counts(
 @pytest.mark.parametrize(
     ("ref", "lineage", "words"),
     [
-        ({"index": 8}, LINEAGE, "it is of index 9 term 3, not 8 and 3"),
-        ({"term": 4}, LINEAGE, "it is of index 9 term 3, not 9 and 4"),
-        ({}, LINEAGE[:1], "is of another generation"),
-        ({}, (*LINEAGE[:1], Generation(2, "ffff")), "is of another generation"),
+        ({"index": 8}, LINEAGE, "it has index 9 term 3, expected index 8 term 3"),
+        ({"term": 4}, LINEAGE, "it has index 9 term 3, expected index 9 term 4"),
+        ({}, LINEAGE[:1], "belongs to another generation"),
+        ({}, (*LINEAGE[:1], Generation(2, "ffff")), "belongs to another generation"),
         ({"sha256": "0" * 64}, LINEAGE, "the log says 0000000000000000"),
         ({"name": "2-12345678-10-3.dump"}, LINEAGE, "is missing, and the log needs it"),
     ],

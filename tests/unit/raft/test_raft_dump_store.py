@@ -221,7 +221,7 @@ def test_no_space_for_a_transfer(node: Node, other: Node, monkeypatch: pytest.Mo
 @pytest.mark.parametrize("name", ["../../CURRENT", "1-abc-7-1.dump/x", "/etc/passwd", ""])
 def test_name_that_leaves_the_folder(node: Node, name: str) -> None:
     """The name comes from another node: only names of dumps are taken."""
-    with pytest.raises(ValueError, match="is no name of a dump"):
+    with pytest.raises(ValueError, match="is not a valid Raft snapshot name"):
         node.dumps.sink(DumpRef(7, 1, "0" * 64, name), 10)
 
 

@@ -213,7 +213,9 @@ def test_a_false_suspicion_ends_with_what_a_leader_has_committed() -> None:
     bench.receive("b", "c", ["held", 1, 2**40])
     assert not node.takes_part
     [warning] = node.warnings
-    assert f"this node had confirmed {2**40}: its folder is an older copy" in warning
+    assert (
+        f"this node had acknowledged index {2**40}: its data directory is an older copy" in warning
+    )
     bench.write("a", 1)
     bench.run(0.2)
     assert leader.core.commit_index == node.core.commit_index
@@ -266,10 +268,10 @@ def test_voters_that_answer_and_elect_nobody_are_no_quorum() -> None:
     assert bench.nodes["a"].has_quorum()  # an election may take so long
     bench.run(9.0)
     assert not any(node.has_quorum() or node.leader_id for node in bench.nodes.values())
-    assert "says why one does not vote" in str(bench.nodes["a"].warnings)
+    assert "to see why it does not vote" in str(bench.nodes["a"].warnings)
     refused = bench.write("a", 4)
     bench.run(0.2)
-    with pytest.raises(ReadOnly, match="the voters that answer elect no leader"):
+    with pytest.raises(ReadOnly, match="the reachable voters cannot elect a leader"):
         refused.result(0)
     bench.restart("c")
     bench.run(5.0)

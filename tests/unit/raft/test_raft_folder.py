@@ -76,7 +76,7 @@ def test_path_of_a_file(tmp_path: Path) -> None:
     """A file in place of the folder is refused and stays."""
     path = tmp_path / "data"
     path.write_text("mine")
-    with pytest.raises(UsageError, match="data is not a folder"):
+    with pytest.raises(UsageError, match="data is not a directory"):
         opened(path)
     assert path.read_text() == "mine"
 
@@ -85,7 +85,7 @@ def test_path_of_a_file(tmp_path: Path) -> None:
 def test_folder_of_somebody_else(tmp_path: Path, content: str) -> None:
     """A folder with foreign files is refused and left as it is: not even our lock stays in it."""
     (tmp_path / content).write_text("x")
-    with pytest.raises(UsageError, match=f"no data folder of HeroCtl: it holds {content}"):
+    with pytest.raises(UsageError, match=f"not a HeroCtl data directory: it contains {content}"):
         opened(tmp_path)
     assert [p.name for p in tmp_path.iterdir()] == [content]
 
@@ -123,7 +123,7 @@ def test_folder_that_cannot_be_made(tmp_path: Path) -> None:
 def test_open_existing_makes_nothing(tmp_path: Path) -> None:
     """Offline commands on a wrong path say so and leave no folder behind."""
     for path in (tmp_path / "nowhere", tmp_path):
-        with pytest.raises(UsageError, match="is no data folder of HeroCtl"):
+        with pytest.raises(UsageError, match="is not a HeroCtl data directory"):
             DataFolder.open_existing(path)
     assert list(tmp_path.iterdir()) == []
 
@@ -176,7 +176,9 @@ def test_lost_identity_is_not_an_empty_folder(tmp_path: Path) -> None:
     folder = founded(tmp_path / "data")
     (folder.path / "node.json").unlink()
     folder.close()
-    with pytest.raises(Damaged, match=r"node\.json is missing, but the folder holds a generation"):
+    with pytest.raises(
+        Damaged, match=r"node\.json is missing, but the data directory contains Raft data"
+    ):
         opened(folder.path)
 
 
@@ -187,7 +189,9 @@ def test_generations_alone_are_not_an_empty_folder(tmp_path: Path) -> None:
     for name in ("node.json", "CURRENT"):
         (folder.path / name).unlink()
     folder.close()
-    with pytest.raises(Damaged, match=r"node\.json is missing, but the folder holds a generation"):
+    with pytest.raises(
+        Damaged, match=r"node\.json is missing, but the data directory contains Raft data"
+    ):
         opened(folder.path)
     assert kept.exists()
     assert not (folder.path / "node.json").exists()
@@ -196,8 +200,11 @@ def test_generations_alone_are_not_an_empty_folder(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        *((text, "does not hold the name") for text in ("", "../../etc", "a/b", "..", ".", "\n")),
-        *((text, "does not hold the name") for text in ("\xff", "1", "1-", "-ab", "1-a\x1b[2J")),
+        *(
+            (text, "does not contain the name")
+            for text in ("", "../../etc", "a/b", "..", ".", "\n")
+        ),
+        *((text, "does not contain the name") for text in ("\xff", "1", "1-", "-ab", "1-a\x1b[2J")),
         ("1-unknown", "header.json is missing"),
     ],
 )
@@ -216,7 +223,7 @@ def test_header_under_another_name(tmp_path: Path) -> None:
     folder.generation_folder.rename(folder.generations / "7-other")
     (folder.path / "CURRENT").write_text("7-other\n")
     folder.close()
-    with pytest.raises(Damaged, match="CURRENT says 7-other"):
+    with pytest.raises(Damaged, match="CURRENT names 7-other"):
         opened(folder.path)
 
 

@@ -109,10 +109,12 @@ def test_suspect_folder_waits_for_a_reboot(tmp_path: Path, monkeypatch: pytest.M
     folder.mark_suspect("fsync: Input/output error")
     folder.close()
     for _ in range(2):
-        with pytest.raises(NodeFault, match="suspect since a failed write: fsync: Input") as caught:
+        with pytest.raises(
+            NodeFault, match="may be inconsistent after a failed write: fsync: Input"
+        ) as caught:
             opened(folder.path)
         assert "reboot" in str(caught.value.hint)
-    monkeypatch.setattr(folder_module, "_boot_id", lambda: "another boot")
+    monkeypatch.setattr(folder_module, "_read_boot_id", lambda: "another boot")
     again = opened(folder.path)
     assert again.mark("suspect") is None
     again.close()

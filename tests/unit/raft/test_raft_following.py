@@ -57,5 +57,5 @@ def test_nobody_is_sent_to_a_forced_restore_while_the_others_run() -> None:
     bench.cluster()
     bench.run(2.0, cut="bc")
     error = refusal(bench, cut="bc")
-    assert "answers this node" in error.message
+    assert "responds to this node" in error.message
     assert "force-bootstrap" not in str(error.hint)

@@ -98,7 +98,7 @@ def test_a_hello_must_say_what_the_greeting_said(word: str) -> None:
     acceptor = end(OTHER, dialed=False)
     (answer,) = acceptor.take(sent(dialer.greet())).replies
     (hello,) = dialer.take(sent(answer)).replies
-    with pytest.raises(ValueError, match="its greeting said something else"):
+    with pytest.raises(ValueError, match="it does not match the greeting"):
         acceptor.take(sent(hello))
 
 

@@ -23,41 +23,41 @@ MOST = 512
 def test_a_write_that_comes_alone_leaves_at_once() -> None:
     """Also the next one of the only caller, and any when nothing is under way."""
     grouping = Grouping(MOST)
-    assert grouping.hold(5.0, 1, under_way=False) is None
+    assert grouping.hold(5.0, 1, in_flight=False) is None
     grouping.left()
     grouping.answered(5.1, 1, 0)
-    assert grouping.hold(5.1, 1, under_way=False) is None
+    assert grouping.hold(5.1, 1, in_flight=False) is None
 
 
 def test_what_comes_while_an_entry_is_under_way_waits_for_its_commit() -> None:
     """Until the commit, or a millisecond, or until there are enough for a whole entry."""
     grouping = Grouping(MOST)
-    assert grouping.hold(5.0, 1, under_way=True) == Hold(5.0 + COMMIT_WAIT_S, MOST)
-    assert grouping.hold(5.0, MOST, under_way=True) is None
-    assert grouping.hold(5.0 + COMMIT_WAIT_S / 2, 7, under_way=False) is None
-    assert grouping.hold(5.0 + COMMIT_WAIT_S, 7, under_way=True) is None
+    assert grouping.hold(5.0, 1, in_flight=True) == Hold(5.0 + COMMIT_WAIT_S, MOST)
+    assert grouping.hold(5.0, MOST, in_flight=True) is None
+    assert grouping.hold(5.0 + COMMIT_WAIT_S / 2, 7, in_flight=False) is None
+    assert grouping.hold(5.0 + COMMIT_WAIT_S, 7, in_flight=True) is None
     grouping.left()
     late = 5.0 + COMMIT_WAIT_S
-    assert grouping.hold(late, 1, under_way=True) == Hold(late + COMMIT_WAIT_S, MOST)
+    assert grouping.hold(late, 1, in_flight=True) == Hold(late + COMMIT_WAIT_S, MOST)
 
 
 def test_callers_that_were_answered_may_come_back_first() -> None:
     """Those that waited meanwhile leave together with them."""
     grouping = Grouping(MOST)
     grouping.answered(5.0, 10, 6)
-    assert grouping.hold(5.0, 6, under_way=False) == Hold(5.0 + CALLERS_WAIT_S, 16)
-    assert grouping.hold(5.0, 15, under_way=False) == Hold(5.0 + CALLERS_WAIT_S, 16)
-    assert grouping.hold(5.0, 16, under_way=False) is None
+    assert grouping.hold(5.0, 6, in_flight=False) == Hold(5.0 + CALLERS_WAIT_S, 16)
+    assert grouping.hold(5.0, 15, in_flight=False) == Hold(5.0 + CALLERS_WAIT_S, 16)
+    assert grouping.hold(5.0, 16, in_flight=False) is None
 
 
 def test_nobody_waits_for_more_than_enough() -> None:
     """A disk that waits for the last of many callers does nothing."""
     grouping = Grouping(MOST)
     grouping.answered(5.0, 10 * CALLERS_AWAITED_MAX, 0)
-    assert grouping.hold(5.0, CALLERS_AWAITED_MAX - 1, under_way=False) == Hold(
+    assert grouping.hold(5.0, CALLERS_AWAITED_MAX - 1, in_flight=False) == Hold(
         5.0 + CALLERS_WAIT_S, CALLERS_AWAITED_MAX
     )
-    assert grouping.hold(5.0, CALLERS_AWAITED_MAX, under_way=False) is None
+    assert grouping.hold(5.0, CALLERS_AWAITED_MAX, in_flight=False) is None
 
 
 def test_callers_that_do_not_come_back_are_left_alone_for_a_while() -> None:
@@ -65,14 +65,14 @@ def test_callers_that_do_not_come_back_are_left_alone_for_a_while() -> None:
     grouping = Grouping(MOST)
     grouping.answered(5.0, 10, 6)
     late = 5.0 + CALLERS_WAIT_S
-    assert grouping.hold(late, 6, under_way=False) is None
+    assert grouping.hold(late, 6, in_flight=False) is None
     grouping.left()
     grouping.answered(late + PAUSE_AFTER_MISS_S * 0.9, 10, 6)
-    assert grouping.hold(late + PAUSE_AFTER_MISS_S * 0.9, 6, under_way=False) is None
+    assert grouping.hold(late + PAUSE_AFTER_MISS_S * 0.9, 6, in_flight=False) is None
     grouping.left()
     again = late + PAUSE_AFTER_MISS_S
     grouping.answered(again, 10, 6)
-    assert grouping.hold(again, 6, under_way=False) == Hold(again + CALLERS_WAIT_S, 16)
+    assert grouping.hold(again, 6, in_flight=False) == Hold(again + CALLERS_WAIT_S, 16)
 
 
 def test_no_write_waits_longer_than_both_waits_together() -> None:
@@ -82,7 +82,7 @@ def test_no_write_waits_longer_than_both_waits_together() -> None:
     for step in range(200):
         now = 5.0 + step * CALLERS_WAIT_S / 10
         grouping.answered(now, 5, 1)
-        hold = grouping.hold(now, 1, under_way=True)
+        hold = grouping.hold(now, 1, in_flight=True)
         assert (hold is None) == (now >= end_s), now
         if hold is None:
             break
@@ -94,11 +94,11 @@ def test_a_leader_that_leads_again_begins_anew() -> None:
     """What waited in an earlier term is no reason to wait, or not to, in this one."""
     bench = RaftBench()
     leader = bench.cluster()
-    before = leader.leadership._grouping
+    before = leader.leadership._group_commit
     bench.elect("b")
     bench.elect("a")
     assert leader.leading
-    assert leader.leadership._grouping is not before
+    assert leader.leadership._group_commit is not before
 
 
 def test_writes_under_way_together_share_entries() -> None:

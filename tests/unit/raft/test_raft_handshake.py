@@ -58,10 +58,10 @@ def test_a_removed_member_is_refused_and_told() -> None:
 @pytest.mark.parametrize(
     ("theirs", "words"),
     [
-        (replace(OTHER, cluster_name="drill"), "belongs to cluster 'drill', this is 'shop'"),
+        (replace(OTHER, cluster_name="drill"), "belongs to cluster 'drill', not 'shop'"),
         (replace(OTHER, key_id="k9"), "its secrets key is k9, ours key"),
         (replace(OTHER, lineage=((1, "r1"), (2, "x"))), "fork: node-2 has restore x"),
-        (replace(OTHER, member_id="m1"), "a data folder was copied"),
+        (replace(OTHER, member_id="m1"), "a data directory was copied"),
     ],
 )
 def test_a_refusal_says_why(theirs: Hello, words: str) -> None:

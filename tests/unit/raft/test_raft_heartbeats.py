@@ -73,9 +73,9 @@ def test_the_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     beat(bench, "a", "m1")
     beat(bench, "a", "m2")
     beat(bench, "a", "m1")
-    with pytest.raises(Overloaded, match="2 nodes send heartbeats already"):
+    with pytest.raises(Overloaded, match=r"too many nodes send heartbeats \(the limit is 2\)"):
         beat(bench, "a", "m3")
-    for name, at_s in bench.nodes["a"].changes._heard.items():
-        bench.nodes["a"].changes._heard[name] = at_s - (3600 if name == "m2" else 0)
+    for name, at_s in bench.nodes["a"].changes._heartbeat_at_s.items():
+        bench.nodes["a"].changes._heartbeat_at_s[name] = at_s - (3600 if name == "m2" else 0)
     beat(bench, "a", "m3")
     assert beat(bench, "a").keys() == {"m1", "m3"}

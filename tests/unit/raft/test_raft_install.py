@@ -180,5 +180,5 @@ def test_two_dumps_of_one_index_are_not_mixed() -> None:
 def test_more_bytes_than_announced_are_refused() -> None:
     """A peer that lies about the size is cut off."""
     ends = Ends()
-    with pytest.raises(ValueError, match="longer than it said"):
+    with pytest.raises(ValueError, match="longer than its declared size"):
         ends.receiver.receive("a", [9, 1, "00", "9-1.dump", 10], 0, bytes(11))

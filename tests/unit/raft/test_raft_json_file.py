@@ -113,7 +113,7 @@ def test_half_a_checksum_is_none(file: Path, gone: str) -> None:
     value = json.loads(file.read_text())
     del value[gone]
     file.write_text(json.dumps(value, indent=1, sort_keys=True) + "\n")
-    with pytest.raises(Damaged, match="its sha256 differs"):
+    with pytest.raises(Damaged, match="its sha256 does not match"):
         read_json(file)
 
 
@@ -123,5 +123,5 @@ def test_half_a_checksum_is_none(file: Path, gone: str) -> None:
 def test_what_is_no_json_object(file: Path, text: bytes) -> None:
     """Empty, cut, something else, nested without end: Damaged, never another error."""
     file.write_bytes(text)
-    with pytest.raises(Damaged, match=r"mark\.json is (no JSON|not what was written)"):
+    with pytest.raises(Damaged, match=r"mark\.json is (not valid JSON|not a JSON object|corrupt)"):
         read_json(file)

@@ -57,7 +57,7 @@ def test_a_renewal_may_come_before_its_row() -> None:
     time from when it has. Nothing is kept of leases that never get a row."""
     leases = Leases()
     leases.hear([A, C], {}, 3.0)
-    assert not leases._heard
+    assert not leases._renewed_at_s
     assert leases.alive([A], HELD) == {A}
     assert leases.silent(HELD, 4.0, 0.0) == []
     assert leases.silent(HELD, 13.9, 0.0) == []

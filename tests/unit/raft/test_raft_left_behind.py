@@ -37,4 +37,4 @@ def test_of_many_only_the_newest_are_named() -> None:
 def test_a_command_of_another_release_is_counted() -> None:
     """It cannot be named here."""
     strange = b"\x00" + pack([1, [pack([9999, 1, bytes(16), 1, "a", "b", []])]])
-    assert left_behind([(strange, 5, 1)], 4) == "1 commands: a command of another release"
+    assert left_behind([(strange, 5, 1)], 4) == "1 commands: a command from another release"

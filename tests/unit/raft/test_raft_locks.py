@@ -199,7 +199,9 @@ def test_nothing_is_asked_of_a_leader_that_knows_no_locks() -> None:
     bench.nodes["b"].schemas["a"] = OLDEST_SCHEMA
     asked = bench.ask("b", ONE)
     bench.run(0.1)
-    with pytest.raises(NotApplied, match="node node-a leads, and its release knows no locks"):
+    with pytest.raises(
+        NotApplied, match="the leader, node node-a, runs a release that does not support locks"
+    ):
         asked.result(0)
 
 
@@ -222,7 +224,7 @@ def test_a_renewal_ends_without_a_leader() -> None:
 
 
 @pytest.mark.parametrize(
-    ("left_s", "words"), [(math.inf, "not confirmed yet"), (30.0, "gives locks again in 30 s")]
+    ("left_s", "words"), [(math.inf, "not confirmed yet"), (30.0, "grants locks again in 30 s")]
 )
 def test_a_restored_cluster_gives_no_locks_at_first(left_s: float, words: str) -> None:
     """Holders from before the restore may still believe in theirs."""
@@ -246,6 +248,6 @@ def test_a_take_that_waited_for_a_leader_is_refused_too() -> None:
     take = encode(Envelope(request_id, NOW_MS, "ci", "t", TakeLock("x", OTHER, "web-2", 5_000)))
     waits = bench.nodes["b"].propose(take, request_id)
     bench.elect("b")
-    with pytest.raises(NotApplied, match="gives locks again in"):
+    with pytest.raises(NotApplied, match="grants locks again in"):
         waits.result(0)
     assert not bench.holds("b", "x")

@@ -248,7 +248,7 @@ class TestSegments:
     def test_foreign_content_under_our_name(self, folder: Path, files: list[Path]) -> None:
         """Something else under a segment's name is no segment."""
         files[-1].write_bytes(b"SQLite format 3\0" + bytes(SEGMENT))
-        with pytest.raises(NotAnArchive, match="is no segment of a log"):
+        with pytest.raises(NotAnArchive, match="is not a log segment"):
             reopened(folder)
 
     def test_segment_of_another_log(self, folder: Path, files: list[Path]) -> None:
@@ -277,7 +277,7 @@ class TestSegments:
     def test_empty_file(self, folder: Path, files: list[Path]) -> None:
         """An empty file under a segment's name is refused."""
         files[-1].write_bytes(b"")
-        with pytest.raises(ArchiveError, match="is no segment of a log"):
+        with pytest.raises(ArchiveError, match="is not a log segment"):
             reopened(folder)
 
     def test_newer_format(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -229,7 +229,7 @@ def test_log_cannot_be_made(tmp_path: Path, error: OSError, kind: type[Exception
     """Making a log where nothing can be written says so, and can be tried again."""
     disk = CrashDisk()
     disk.fail["create"] = error
-    with pytest.raises(kind, match=r"cannot make a log in .*log"):
+    with pytest.raises(kind, match=r"cannot create a log in .*log"):
         Log.create(tmp_path / "log", disk=disk)
     disk.fail.clear()
     Log.create(tmp_path / "log", disk=disk).close()
@@ -311,7 +311,7 @@ def check_promises(log: Log, promised: dict[str, object]) -> None:
     for data, index, _ in log.entries[1:]:
         assert data == bytes([index % 251]) * 300
     log.close()
-    again = Log.open(log._folder, segment_bytes=SEGMENT)
+    again = Log.open(log._directory, segment_bytes=SEGMENT)
     assert again.entries == log.entries
     again.close()
 

@@ -124,7 +124,7 @@ def test_segment_of_an_older_copy_of_the_log(tmp_path: Path) -> None:
         log.close()
     name = sorted(path.name for path in folder.iterdir())[-1]
     shutil.copy(copy / name, folder / name)
-    with pytest.raises(Damaged, match=f"{name}.*frame 11 does not fit behind frame 10"):
+    with pytest.raises(Damaged, match=f"{name}.*frame 11 is not the successor of frame 10"):
         reopened(folder)
 
 
@@ -132,11 +132,11 @@ def test_segment_that_begins_with_another_state(tmp_path: Path) -> None:
     """What a segment says about the log so far is compared while the older ones are there."""
     folder = tmp_path / "log"
     log = one_segment_each(folder, 3)
-    log._synced_base = log._synced_base._replace(term=7)  # a defect of ours
+    log._synced_checkpoint = log._synced_checkpoint._replace(term=7)  # a defect of ours
     log.append(bytes(6000), 5, 1)
     log.sync()
     log.close()
-    with pytest.raises(Damaged, match="the base does not fit the segments before"):
+    with pytest.raises(Damaged, match="the checkpoint record does not match the previous segments"):
         reopened(folder)
 
 

@@ -58,9 +58,9 @@ def test_a_majority_of_the_voters_before_confirms(make: Make) -> None:
     assert not markers.is_confirmed(folder)
     said = unconfirmed(HEADER, folder.parent_voters_left())
     assert said.startswith(
-        "UNCONFIRMED: no backup run begins. Of the 3 voters of generation 1 these "
+        "UNCONFIRMED: backups are on hold. Waiting for 2 of 3 voters of generation 1 "
     )
-    assert "did not leave it yet: node-b, node-c. Start them" in said
+    assert "to rejoin: node-b, node-c. Start them" in said
     folder.note_left(((B, "another"),))
     assert not markers.is_confirmed(folder)
     folder.note_left(((B, "second"),))
@@ -71,8 +71,8 @@ def test_a_second_restore_names_the_generation_that_is_fenced() -> None:
     """Its voters are of before the first one: nodes of their names may serve with other disks."""
     header = replace(HEADER, lineage=(*HEADER.lineage, Generation(3, "third")))
     said = unconfirmed(header, frozenset({ME}))
-    assert "the last confirmed generation before 3 these did not leave it yet: node-b" in said
-    assert "with the disks that they had then" in said and "--others-destroyed" in said
+    assert "the last confirmed generation before 3 to rejoin: node-b" in said
+    assert "with their original disks" in said and "--others-destroyed" in said
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,9 @@ def test_without_others_before(make: Make, header: Header, confirmed: bool) -> N
     folder = make(header)
     assert markers.is_confirmed(folder) is confirmed
     if not confirmed:
-        assert "not known who voted" in unconfirmed(header, folder.parent_voters_left())
+        assert "voters of the generation before the restore are unknown" in unconfirmed(
+            header, folder.parent_voters_left()
+        )
 
 
 def test_an_operator_confirms_one_generation_only(make: Make) -> None:

@@ -49,7 +49,7 @@ def test_equal_configurations_are_equal_bytes() -> None:
 )
 def test_what_is_no_configuration_is_refused(value: object) -> None:
     """Also when it is well-formed msgpack."""
-    with pytest.raises(ValueError, match="no configuration"):
+    with pytest.raises(ValueError, match="invalid configuration"):
         decode(pack(value))
 
 

@@ -175,7 +175,7 @@ def test_of_two_processes_with_one_member_id_neither_is_trusted() -> None:
     assert [said(known, nonce, 0.0) for nonce in ("one", "two")] == [Relation.PEER] * 2
     assert said(known, "one", 1.0) is Relation.REFUSED
     assert said(known, "two", 2.0) is Relation.REFUSED
-    assert "a data folder was copied" in known.warnings[0]
+    assert "a data directory was copied" in known.warnings[0]
     assert members(known, 2.0) == set()
     assert said(known, "two", 11.9) is Relation.REFUSED
     assert said(known, "two", 12.0) is Relation.PEER

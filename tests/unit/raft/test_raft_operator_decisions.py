@@ -83,7 +83,7 @@ def test_a_confirmed_generation_that_serves_is_not_given_up(generations: Generat
     """For one that may still have to yield itself."""
     markers.confirm(generations.folder, "nobody else is left")
     meet_twin(generations, confirmed=False)
-    with pytest.raises(RecoveryError, match="gives up nothing"):
+    with pytest.raises(RecoveryError, match="so it cannot yield"):
         operator_decisions.yield_to(generations, 0.0, "n9")
 
 

@@ -51,5 +51,5 @@ def test_a_term_that_no_election_can_follow_is_not_taken(values: list[object]) -
     term = node.core.term
     assert node.leading
     kind, *rest = values
-    assert "elections" in str(node.receive("ff" * 16, [kind, 2**63 - 1, *rest]))
+    assert "implausibly far ahead" in str(node.receive("ff" * 16, [kind, 2**63 - 1, *rest]))
     assert node.leading and node.core.term == term

@@ -68,7 +68,9 @@ def test_any_of_the_keys_will_do(make: Make) -> None:
 def test_a_node_with_another_key_is_not_taken_for_absent(make: Make) -> None:
     """It may serve: a restore beside it would make two clusters."""
     one = make(hello("a"))
-    with pytest.raises(WrongKey, match=r"node-a at .* has the secrets key key, which is not given"):
+    with pytest.raises(
+        WrongKey, match=r"node-a at .* uses the secrets key key, which was not provided"
+    ):
         ask(one, one.address, Asker("prod", "probe", {"old": b"an older key"}))
 
 
@@ -87,7 +89,7 @@ def test_what_answers_but_says_nothing_is_told(
     one = make(hello("a"), trust=trust(tmp_path, "node-a"))
     with caplog.at_level(logging.WARNING):
         assert ask(one, one.address, ASKER) == []
-    assert "but not as a node that this one can ask" in caplog.text
+    assert "but the Raft handshake failed" in caplog.text
 
 
 def test_unresolved_name_is_not_reported_as_a_response(
@@ -102,4 +104,4 @@ def test_unresolved_name_is_not_reported_as_a_response(
     with caplog.at_level(logging.WARNING):
         assert probe(["heroctl-1.heroctl:23451"], ASKER) == []
     assert "cannot resolve heroctl-1.heroctl:23451" in caplog.text
-    assert "answers" not in caplog.text
+    assert "accepted the connection" not in caplog.text

@@ -284,7 +284,7 @@ def test_a_full_queue_refuses_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in "abc":
         proposals.submit(name.encode(), name.encode(), Future())
         proposals.drain()
-    with pytest.raises(Overloaded, match="3 writes are waiting"):
+    with pytest.raises(Overloaded, match=r"too many pending writes \(the limit is 3\)"):
         proposals.submit(b"d", b"d", Future())
     assert proposals.accept_forwarded([b"1", b"2", b"3", b"4"]) == 3
 
@@ -391,5 +391,5 @@ def test_a_forwarded_command_above_the_limit_cuts_the_peer_off() -> None:
     """No honest node lets one through."""
     bench = RaftBench()
     bench.cluster()
-    with pytest.raises(ConnectionError, match="above the limit"):
+    with pytest.raises(ConnectionError, match="exceeds the size limit"):
         bench.receive("a", "b", ["prop", [job(1)[0], bytes(limits.ENTRY_BYTES + 1)]])

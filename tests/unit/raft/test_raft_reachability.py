@@ -34,7 +34,7 @@ def test_a_member_that_does_not_answer_is_told(caplog: pytest.LogCaptureFixture)
             known.failed("b:1", "connection refused", tenth / 10)
             known.update(node, {}, tenth / 10)
             assert bool(known.warnings) == (tenth >= 30)
-    assert known.warnings == ("node-b is not reached at b:1: connection refused",)
+    assert known.warnings == ("node-b is unreachable at b:1: connection refused",)
     assert caplog.messages == list(known.warnings)
     known.met("b:1", hello("b", G1), 4.0, is_itself=False)
     known.update(node, {}, 4.0)
@@ -50,11 +50,11 @@ def test_causes_that_take_turns_are_told_once(caplog: pytest.LogCaptureFixture) 
         reason = ("connection refused", "no name server has answered")[tenth % 2]
         known.failed("b:1", reason, tenth / 10)
         known.update(node, {}, tenth / 10)
-    assert caplog.messages == ["node-b is not reached at b:1: connection refused"]
+    assert caplog.messages == ["node-b is unreachable at b:1: connection refused"]
     for tenth in range(100, 140):
         known.failed("b:1", "no route to host", tenth / 10)
         known.update(node, {}, tenth / 10)
-    assert caplog.messages[1:] == ["node-b is not reached at b:1: no route to host"]
+    assert caplog.messages[1:] == ["node-b is unreachable at b:1: no route to host"]
 
 
 def test_old_addresses_are_not_told() -> None:
@@ -64,7 +64,7 @@ def test_old_addresses_are_not_told() -> None:
     known.failed("former:1", "connection refused", 0.0)
     known.failed("b:1", "connection refused", 0.0)
     known.update(node, {}, 14.0)
-    assert known.warnings == ("node-b is not reached at b:1: connection refused",)
+    assert known.warnings == ("node-b is unreachable at b:1: connection refused",)
     known.update(node, {}, 16.0)
     assert known.warnings == ()
 
@@ -77,8 +77,8 @@ def test_an_empty_node_tells_whom_it_waits_for() -> None:
         known.failed(address, "no route to host", 0.0)
     known.update(None, {}, 4.0)
     assert known.warnings == (
-        "node-b is not reached at b:1: no route to host",
-        "a member is not reached at elsewhere:1: no route to host",
+        "node-b is unreachable at b:1: no route to host",
+        "a member is unreachable at elsewhere:1: no route to host",
     )
 
 
@@ -92,14 +92,14 @@ def test_a_node_that_nobody_reaches_tells_it_of_itself() -> None:
     assert known.is_reached(2.9) and not known.is_reached(3.0)
     known.update(node, {}, 3.0)
     assert known.warnings[0].startswith(
-        "node-a is not reached at a:1: no other node connects to it"
+        "node-a is unreachable at a:1: no other node connects to it"
     )
     known.failed("a:1", "connection refused", 3.0)
     known.update(node, {}, 3.0)
-    assert known.warnings[0].startswith("node-a is not reached at a:1: connection refused")
+    assert known.warnings[0].startswith("node-a is unreachable at a:1: connection refused")
     known.met("a:1", hello("c", G1), 3.0, is_itself=False)
     known.update(node, {}, 3.0)
-    assert "another process answers there, node-c" in known.warnings[0]
+    assert "a different process (node-c) responds at that address" in known.warnings[0]
     known.met(None, hello("c", G1), 3.5, is_itself=False)
     known.update(node, {}, 3.5)
     assert known.warnings == ()
@@ -116,7 +116,9 @@ def test_two_nodes_of_one_name_are_told() -> None:
     node.heard["d"] = now_s = bench.clock.monotonic_s()
     known.update(node, peers, now_s)
     assert len(known.warnings) == 1
-    assert known.warnings[0].startswith("node-c also runs at d:1: two nodes have one node.name")
+    assert known.warnings[0].startswith(
+        "node-c also runs at d:1: two nodes have the same node.name"
+    )
     known.update(node, {"d": replace(spare, address="c:1")}, now_s)
     assert known.warnings == ()  # at its place: the node that was there is gone
     bench.stop("c")
@@ -124,4 +126,4 @@ def test_two_nodes_of_one_name_are_told() -> None:
     node.heard["d"] = now_s = bench.clock.monotonic_s()
     known.update(node, peers, now_s)
     [waits] = known.warnings
-    assert waits.startswith("a new node node-c takes the place of the member of that name when")
+    assert waits.startswith("a new node named node-c will replace the member with that name once")

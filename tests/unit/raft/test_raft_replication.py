@@ -83,7 +83,7 @@ def test_an_acknowledgement_beyond_the_log_cuts_the_peer_off() -> None:
     leader = bench.cluster()
     last = leader.log.entries[-1][1]
     answer(bench, last + 1, success=True)
-    with pytest.raises(ConnectionError, match="beyond our log"):
+    with pytest.raises(ConnectionError, match="beyond the leader's log"):
         answer(bench, last + 2, success=True)
 
 
@@ -91,7 +91,7 @@ def test_an_answer_to_a_message_that_was_never_sent_cuts_the_peer_off() -> None:
     """It would confirm reads that nobody asked about."""
     bench = RaftBench()
     leader = bench.cluster()
-    with pytest.raises(ConnectionError, match="it answers message"):
+    with pytest.raises(ConnectionError, match="the peer responded to message"):
         answer(bench, 3, seq=leader.replication.seq + 1, success=True)
 
 
@@ -155,7 +155,7 @@ def test_a_batch_is_bounded_but_never_empty(monkeypatch: pytest.MonkeyPatch) -> 
     taken = []
     start = 0
     while start < len(log):
-        batch, _ = replication._batch(log, start)
+        batch, _ = replication._build_entry_batch(log, start)
         taken.append([index for _, index, _ in batch])
         start += len(batch)
     assert taken == [[0, 1], [2, 3], [4], [5]]

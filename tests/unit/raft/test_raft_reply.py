@@ -54,7 +54,7 @@ def test_without_an_outcome_in_time_it_says_so() -> None:
     """And it can still end afterwards."""
     callers = CallerQueue()
     reply = Reply(callers)
-    with pytest.raises(TimeoutError, match=r"no outcome within 0\.001 s"):
+    with pytest.raises(TimeoutError, match=r"the write did not complete within 0\.001 s"):
         reply.result(0.001)
     assert not reply.done()
     reply.set_result(Applied(7))

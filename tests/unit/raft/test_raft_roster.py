@@ -44,4 +44,4 @@ def test_a_new_leader_relies_on_nobody_who_has_not_answered_it() -> None:
     assert leader.leading
     asked = leader.orders.submit(Order.REMOVE, "a")
     bench.run(0.1, cut="c")
-    assert "node-c does not answer" in str(asked.exception(0))
+    assert "no response from node-c" in str(asked.exception(0))

@@ -33,4 +33,4 @@ def test_a_contested_node_does_not_call_for_a_forced_bootstrap() -> None:
         with pytest.raises(ReadOnly, match="node-2 still serves") as caught:
             future.result(0)
         hint = str(caught.value.hint)
-        assert "started first" in hint and "force-bootstrap" not in hint
+        assert "start it first" in hint and "force-bootstrap" not in hint

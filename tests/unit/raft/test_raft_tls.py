@@ -126,7 +126,7 @@ def test_what_is_on_the_wire_cannot_be_read(make: Make, authority: Path) -> None
 
     run([one], refused)
     run([one], lambda: one.transport.cut_off == 1)
-    assert "no TLS 1.3 of a member" in one.refusals[0]
+    assert "the TLS 1.3 connection failed" in one.refusals[0]
 
 
 def expired(authority: Path, folder: Path) -> Trust:
@@ -163,8 +163,16 @@ WRONG: dict[str, tuple[Callable[[Path, Path], Trust], str, str]] = {
         "certificate: it has expired by that node's clock",
     ),
     "another authority": (another_authority, "self-signed|local issuer|not sign", "certificate"),
-    "another cluster": (another_cluster, "of cluster 'staging', not", "of cluster 'staging', not"),
-    "another node": (another_node, "is that of node 'node-c', it says", "it refused this node: "),
+    "another cluster": (
+        another_cluster,
+        "for cluster 'staging', not",
+        "for cluster 'staging', not",
+    ),
+    "another node": (
+        another_node,
+        "is for node 'node-c', but it claims to be",
+        "it refused this node: ",
+    ),
 }
 
 
@@ -204,10 +212,10 @@ def test_plain_and_tls_do_not_understand_each_other(make: Make, authority: Path)
     plain = make(hello("b"))
     one.transport.dial({plain.address})
     run([one, plain], lambda: plain.refusals)
-    assert "it speaks TLS, and this node has none" in plain.refusals[0]
+    assert "it uses TLS, but this node does not" in plain.refusals[0]
     plain.refusals.clear()
     plain.transport.dial({one.address})
-    run([one, plain], lambda: any("no TLS 1.3 of a member" in r for r in one.refusals))
+    run([one, plain], lambda: any("the TLS 1.3 connection failed" in r for r in one.refusals))
     assert one.relations == plain.relations == []
 
 
@@ -231,7 +239,7 @@ def test_rubbish_before_the_handshake_is_cut_off(tls_pair: tuple[End, End], name
     raw.send(RUBBISH[name])
     run([one, two], raw.look)
     assert one.transport.cut_off == 1
-    assert ("speaks HTTP, and this is the Raft port" in one.refusals[0]) is (name == "http")
+    assert ("sent an HTTP request to the Raft port" in one.refusals[0]) is (name == "http")
     assert still_works(tls_pair)
 
 

@@ -177,9 +177,9 @@ def test_a_voter_that_cannot_lead_is_refused() -> None:
     bench.elect("a")
     bench.stop("c")
     cases = {
-        "node-c": (RecoveryError, "does not answer"),
+        "node-c": (RecoveryError, "is not responding"),
         "node-d": (RecoveryError, "is a learner"),
-        "nobody": (CommandRejected, "is no member"),
+        "nobody": (CommandRejected, "is not a member"),
     }
     for to, (kind, words) in cases.items():
         asked = transfer(bench, "b", to)
@@ -196,7 +196,7 @@ def test_a_lone_voter_says_that_nobody_else_answers() -> None:
     bench.elect("a")
     asked = transfer(bench, "a")
     bench.run(0.05)
-    assert "no other voter answers" in str(asked.exception(0))
+    assert "no other voter is reachable" in str(asked.exception(0))
     again = transfer(bench, "a", "node-a")
     bench.run(0.05)
     assert again.result(0)[0].member_id == "a"

@@ -163,7 +163,7 @@ def test_others_learn_of_each_other_and_part(
         (hello("b", cluster_id="d" * 32), "cluster id is dddddddd"),
         (other(hello("b"), key_id="other"), "secrets key is other"),
         (hello("b", ((1, "another"),)), "fork: node-b"),
-        (other(hello("a"), boot_nonce="a copy"), "a data folder was copied"),
+        (other(hello("a"), boot_nonce="a copy"), "a data directory was copied"),
     ],
     ids=["name", "cluster id", "key", "fork", "copied folder"],
 )

@@ -105,7 +105,7 @@ def test_who_takes_the_raft_port_for_the_api_is_recognized(pair: tuple[End, End]
     raw = Raw(one)
     raw.send(RUBBISH["http"])  # type: ignore[arg-type]
     run([one, two], raw.look)
-    assert "speaks HTTP, and this is the Raft port" in one.refusals[0]
+    assert "sent an HTTP request to the Raft port" in one.refusals[0]
 
 
 @pytest.mark.parametrize(

@@ -72,7 +72,7 @@ def test_a_refused_folder_is_left_as_it_is(archive: Path, tmp_path: Path) -> Non
     path = tmp_path / "home"
     path.mkdir()
     (path / "letters.txt").write_text("x")
-    with pytest.raises(UsageError, match="is not empty and no data folder"):
+    with pytest.raises(UsageError, match="is not empty and is not a HeroCtl data directory"):
         restore(archive, Local(path, [KEY]))
     assert [p.name for p in path.iterdir()] == ["letters.txt"]
 
@@ -117,7 +117,7 @@ def test_suspect_folder_is_not_restored_into(node: StoppedNode, archive: Path) -
     folder = DataFolder.open_existing(node.path)
     folder.mark_suspect("Input/output error")
     folder.close()
-    with pytest.raises(NodeFault, match="suspect since a failed write"):
+    with pytest.raises(NodeFault, match="may be inconsistent after a failed write"):
         restore(archive, node.local())
     assert len(list((node.path / "generations").iterdir())) == 1
 
