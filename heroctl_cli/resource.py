@@ -20,7 +20,7 @@ import click
 
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.base.formatting import in_command
-from heroctl_core.client.http_client import Event, path_of
+from heroctl_core.client.http_client import ServerSentEvent, build_path
 from heroctl_core.errors import (
     CommandRejected,
     Compacted,
@@ -174,9 +174,9 @@ def _build_selector_query(selector: str) -> dict[str, str]:
     if not selector:
         return {}
     # Imported here so that other commands start faster.
-    from heroctl_core.catalogue.resources.selectors import terms_of
+    from heroctl_core.catalogue.resources.selectors import parse_selector
 
-    terms = terms_of(selector)
+    terms = parse_selector(selector)
     if all(term.values and len(term.values) == 1 and not term.is_negated for term in terms):
         return {f"label.{term.key}": value for term in terms for value in term.values or ()}
     return {"selector": selector}
@@ -322,7 +322,7 @@ def _build_history_command(kind: str, columns: Columns) -> click.Command:
     @connection.online
     def run_history(addr: str | None, name: str) -> None:
         with connection.connect(addr) as client:
-            items = connection.read(client, path_of(f"{kind}-history", name)).body["items"]
+            items = connection.read(client, build_path(f"{kind}-history", name)).body["items"]
         version_columns = {
             "VERSION": "meta.version",
             "WRITTEN": "meta.modified_at",
@@ -353,7 +353,7 @@ def _build_revert_command(kind: str) -> click.Command:
     @connection.online
     def run_revert(addr: str | None, name: str, expect: int | None, version: int | None) -> None:
         with connection.connect(addr) as client:
-            path, body = path_of(f"{kind}-revert", name), {"version": version}
+            path, body = build_path(f"{kind}-revert", name), {"version": version}
             response = client.write("POST", path, body, expect=expect).body
         result = {"kind": kind, "name": name, **response}
         output.emit(
@@ -381,7 +381,7 @@ def watch(kind: str) -> click.Command:
     return run_watch
 
 
-def _stream_events(addr: str | None, prefix: str, cursor: str | None) -> Iterator[Event]:
+def _stream_events(addr: str | None, prefix: str, cursor: str | None) -> Iterator[ServerSentEvent]:
     """Yield each watch event exactly once, reconnecting to any available node.
 
     Raise an error if events were lost (Compacted, EpochChanged), or if no node responds within
@@ -392,7 +392,7 @@ def _stream_events(addr: str | None, prefix: str, cursor: str | None) -> Iterato
         try:
             with connection.connect(addr) as client:
                 query = {"prefix": prefix, "since": cursor}
-                for number, event in enumerate(client.events("/v1/watch", query)):
+                for number, event in enumerate(client.stream_events("/v1/watch", query)):
                     has_started, cursor = True, event.cursor
                     if number:  # The first event only reports where the watch starts.
                         disconnected_at_s = None

@@ -128,7 +128,7 @@ class ControlPlane(Coordination):
         self._hooks = Hooks(self._runtime, extensions)
 
     def _start(self) -> None:
-        self._runtime.start(self._keyring.stored)
+        self._runtime.start(self._keyring.get_stored)
         self._periodic_tasks.start()
         self._reseal_task.start()
         self.alerts.start()
@@ -223,7 +223,7 @@ class ControlPlane(Coordination):
         return Saving(
             self._runtime,
             self._catalogue.writer,
-            self._keyring.of,
+            self._keyring.get_from_view,
             self._keys.wrappers,
             self._data_dir.spool,
             cluster=self.config.cluster.name,
@@ -326,9 +326,11 @@ class ControlPlane(Coordination):
         )
 
     def _finish_restore_test(self) -> None:
-        from .catalogue.backups import TESTED
+        from .catalogue.backups import TEST_HOST_RECORD
 
-        if self.backups.record(TESTED):  # Otherwise the restore test code is never imported.
+        if self.backups.record(
+            TEST_HOST_RECORD
+        ):  # Otherwise the restore test code is never imported.
             self.drill_host.finish()
 
     @property
@@ -493,11 +495,11 @@ class ControlPlane(Coordination):
     def _build_periodic_tasks(self) -> Duties:
         """Build the periodic tasks, with an interval short enough to detect a lost node in time."""
         from .base.periodic import INTERVAL_S, Duties, unless
-        from .catalogue.maintenance import Upkeep
+        from .catalogue.maintenance import CatalogueMaintenance
         from .node.self_metrics import Measures
 
         silence_s = self.config.limits.node_silence_s
-        maintenance = Upkeep(self._runtime, self._catalogue, silence_s)
+        maintenance = CatalogueMaintenance(self._runtime, self._catalogue, silence_s)
         expiry = (maintenance.expire_metrics, maintenance.expire_tokens)
         leader_tasks = (maintenance.update_nodes, *expiry, self._node_backups.begin_restore_test)
         pausable_tasks = unless(lambda: self._runtime.machine.is_paused, *leader_tasks)
@@ -535,4 +537,4 @@ class ControlPlane(Coordination):
         )
 
     def _current_keyring(self) -> Keyring:
-        return self._keyring.current()
+        return self._keyring.get_or_create()

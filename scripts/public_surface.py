@@ -23,6 +23,7 @@ import click
 import heroctl_core
 from heroctl_cli.main import heroctl
 from heroctl_core import AsyncClient, Client, ControlPlane, errors
+from heroctl_core.base.deprecation import DeprecatedAlias
 from heroctl_core.config.keys import KEYS
 from heroctl_core.raft.runtime import Runtime
 from heroctl_core.server.openapi import build_openapi_document
@@ -34,6 +35,7 @@ INSIDE: Final = {
     *("drill_host", "epoch", "evaluate", "examine", "here", "keyed_by_name", "leases"),
     *("lifecycle", "look", "look_again", "may_see", "name_of", "note_end", "noun", "of_bytes"),
     *("of_row", "planned", "position", "prefix", "recognise", "reversion", "right"),
+    *("build_value", "decode_row", "get_row_name", "list_local", "record_end"),
     *("spool_dir", "stored", "table", "time_ms", "value"),
 }
 # Imports from inside that were taught once.
@@ -145,6 +147,8 @@ def members(path: str, of: type, *, without: Collection[str] = ()) -> Iterator[N
     for name in dict.fromkeys(written):
         if not name.startswith("_") and name not in without:
             value = inspect.getattr_static(of, name, None)
+            if isinstance(value, DeprecatedAlias):
+                value = getattr(of, name)
             yield Name(f"{path}.{name}", getattr(value, "__func__", value))
 
 

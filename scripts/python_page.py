@@ -42,6 +42,7 @@ COMMON: Final = {"actor", "consistency", "request_id"}
 INTERNAL: Final = {
     *("ages", "api_tls", "change", "change_archive", "expire", "forget", "go_on", "has_room"),
     *("is_operators", "push", "put_first", "put_run", "record", "records", "release", "start"),
+    *("add_missed", "confirm_renewal", "is_unfiltered", "schedule_notification"),
     *("tell", "to_json", "wants", "Watch.begin", "Watch.end"),
     *(f"ControlPlane.{part}.close" for part in ("alerts", "restore_tests", "watches")),
 }
@@ -58,10 +59,10 @@ the same. Examples that run: [embedding.md](../embedding.md). What later release
 | `consistency` | `"linearizable"`, or `"stale"` for this node's copy |
 
 ## Calls that write
-{writes.PROMISE}
+{writes.WRITE_GUARANTEES}
 
 ## Calls that read
-{reads.PROMISE}
+{reads.READ_GUARANTEES}
 """
 TYPES: Final = """\
 ## Types
@@ -74,8 +75,8 @@ Each says what you may do now, and its `hint` names the way out. The indented on
 one above.
 """
 MARKS: Final = {
-    writes.PROMISE: "[Writes](#calls-that-write). ",
-    reads.PROMISE: "[Reads](#calls-that-read). ",
+    writes.WRITE_GUARANTEES: "[Writes](#calls-that-write). ",
+    reads.READ_GUARANTEES: "[Reads](#calls-that-read). ",
 }
 
 
@@ -127,6 +128,7 @@ def fields(of: Any) -> str:
     assert isinstance(definition, ast.ClassDef)
     written = [part for part in definition.body if isinstance(part, ast.AnnAssign | ast.Assign)]
     written = [part for part in written if not ast.unparse(part).startswith("_")]
+    written = [part for part in written if "DeprecatedAlias(" not in ast.unparse(part)]
     lines = source.splitlines()[written[0].lineno - 1 : written[-1].end_lineno]
     return f"\n```python\n{exported(textwrap.dedent(chr(10).join(lines)), of)}\n```\n"
 

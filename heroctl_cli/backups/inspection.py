@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from heroctl_core.base.formatting import counted, in_command
-from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, path_of, with_query
+from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, build_path, with_query
 from heroctl_core.errors import ArchiveError, CommandRejected, StorageError, UsageError, WrongKey
 
 from ..cluster import connection, local
@@ -88,7 +88,7 @@ def _open_repository(addr: str | None, key_files: tuple[Path, ...]) -> BackupRep
 
 
 def _request_report(addr: str | None, method: str, name: str, dest: str, timeout_s: float) -> Any:
-    path, query = path_of("backup", name), {"dest": dest}
+    path, query = build_path("backup", name), {"dest": dest}
     with states.connect_or_explain(lambda: connection.connect(addr, timeout_s=timeout_s)) as client:
         try:
             if method == "GET":

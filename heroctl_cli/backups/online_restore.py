@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from heroctl_core.base.files import faults
-from heroctl_core.client.http_client import Client, path_of, with_query
+from heroctl_core.client.http_client import Client, build_path, with_query
 from heroctl_core.errors import Interrupted, WrongKey
 
 from ..terminal import output, progress
@@ -28,7 +28,7 @@ def uploading(client: Client, archive: Path, key_headers: dict[str, str], *, onl
         with faults(archive), archive.open("rb") as source:
             size = archive.stat().st_size
             with progress.shown("upload", size) as bar:
-                path, stream = path_of("snapshot" if online else "restore"), bar.counted(source)
+                path, stream = build_path("snapshot" if online else "restore"), bar.counted(source)
                 try:
                     body: PlanJson = client.upload(path, query, stream, size, key_headers).body
                 except WrongKey as error:
@@ -53,7 +53,7 @@ def fetching(client: Client, name: str) -> Ask:
     """Return a request function that makes the node fetch the stored backup `name`."""
 
     def send_fetch_request(query: Mapping[str, object]) -> PlanJson:
-        path = with_query(path_of("backup", "restore", name), query)
+        path = with_query(build_path("backup", "restore", name), query)
         body: PlanJson = client.write("POST", path, {}, retry=False).body
         return body
 

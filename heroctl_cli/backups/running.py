@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.base.files import faults
-from heroctl_core.client.http_client import Client, path_of
+from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.errors import (
     CommandRejected,
     NotApplied,
@@ -45,11 +45,11 @@ def locate(connect: Connect, flush: bool) -> ClusterPosition | None:
 
     try:
         with connect() as client:
-            position = ClusterPosition.from_json(client.get(path_of("backup", "position")).body)
+            position = ClusterPosition.from_json(client.get(build_path("backup", "position")).body)
             if not flush or position.revision is None:
                 return position
             try:
-                flushed = client.write("POST", path_of("backup", "flush"), {}, retry=False)
+                flushed = client.write("POST", build_path("backup", "flush"), {}, retry=False)
             except (CommandRejected, NotApplied, OutcomeUnknown) as error:
                 output.warn(f"pending changes were not flushed: {error.message}")
                 return position
@@ -78,7 +78,7 @@ def export(
     }
     try:
         with faults(file), file.open("xb") as sink, progress.shown("download") as bar:
-            path = path_of("backup", "export")
+            path = build_path("backup", "export")
             summary = client.download(path, query, bar.counted(sink), bar.expect).summary
     except CommandRejected as error:
         if error.reason != "not_found":
@@ -98,7 +98,7 @@ def find_snapshot_on_old_node(client: Client, request: RecoveryRequest) -> str:
 
     With continuous backup a snapshot is not the requested state, so that is refused.
     """
-    status = client.get(path_of("backup", "status")).body
+    status = client.get(build_path("backup", "status")).body
     if status.get("exposure") is not None or request.timeline is not None:
         raise RecoveryError(
             "this node is too old for point-in-time recovery through the API",

@@ -15,9 +15,9 @@ import click
 
 from heroctl_core.base.files import AtomicFile, faults
 from heroctl_core.base.formatting import counted
-from heroctl_core.catalogue.backup_records import LOCAL
-from heroctl_core.client.http_client import Client, Received, Sink, path_of
-from heroctl_core.client.wire import error_of
+from heroctl_core.catalogue.backup_records import LOCAL_PREFIX
+from heroctl_core.client.http_client import Client, Download, DownloadSink, build_path
+from heroctl_core.client.wire import parse_problem
 from heroctl_core.errors import Damaged, Interrupted, NotApplied, PartialCopy, Unreachable
 from heroctl_core.snapshot.archive import outline
 
@@ -94,10 +94,10 @@ def _save_online(
 ) -> Mapping[str, Any]:
     """Download a snapshot, verify it, publish it as `file`, and return its summary."""
 
-    def download_snapshot(sink: Sink) -> Received:
+    def download_snapshot(sink: DownloadSink) -> Download:
         query = {"unencrypted": unencrypted or None, "upload": upload or None}
         with progress.shown("save") as bar:
-            return client.download(path_of("snapshot"), query, bar.counted(sink), bar.expect)
+            return client.download(build_path("snapshot"), query, bar.counted(sink), bar.expect)
 
     if file == "-":
         with faults(gettempdir()), TemporaryFile() as spool:
@@ -120,7 +120,7 @@ def _open_binary_stdout() -> Iterator[BinaryIO]:
         yield pipe
 
 
-def _verify_and_summarize(received: Received, descriptor: int) -> dict[str, Any]:
+def _verify_and_summarize(received: Download, descriptor: int) -> dict[str, Any]:
     check(received, descriptor)
     return {**received.summary, "size_bytes": received.size_bytes, "sha256": received.sha256}
 
@@ -155,7 +155,7 @@ def _save_offline(
     return summary
 
 
-def check(received: Received, descriptor: int) -> None:
+def check(received: Download, descriptor: int) -> None:
     """Raise Damaged unless the downloaded file's checksums match what the node sent."""
     actual = outline(descriptor)
     if actual.sha256 != received.sha256:
@@ -211,7 +211,7 @@ def _poll_backup_run(client: Client, name: str, bar: progress.Progress) -> dict[
         time.monotonic()
     )  # The last time at which the node reported that the run was active.
     while True:
-        backup_run: dict[str, Any] = client.get(path_of("backup", "runs", name)).body
+        backup_run: dict[str, Any] = client.get(build_path("backup", "runs", name)).body
         state = backup_run["state"]
         measure(backup_run, bar)
         if state == "failed":
@@ -219,7 +219,7 @@ def _poll_backup_run(client: Client, name: str, bar: progress.Progress) -> dict[
                 "reason": backup_run["reason"],
                 "detail": f"the backup failed: {backup_run['error']}",
             }
-            raise error_of(problem)
+            raise parse_problem(problem)
         if state == "done" and not any(map(_is_uploading, backup_run["copies"].values())):
             return backup_run
         has_started = state in ("running", "done")
@@ -252,7 +252,7 @@ def measure(backup_run: Mapping[str, Any], bar: progress.Progress) -> None:
     Only the uploading node knows how far an upload in progress has got.
     """
     size, all_copies = backup_run["size_bytes"], backup_run["copies"].items()
-    copies = [copy for destination, copy in all_copies if not destination.startswith(LOCAL)]
+    copies = [copy for destination, copy in all_copies if not destination.startswith(LOCAL_PREFIX)]
     if size is None or any(_is_uploading(c) and c["sent_bytes"] is None for c in copies):
         return
     bar.expect(size * len(copies))

@@ -135,7 +135,7 @@ def build_request(
 ) -> RecoveryRequest:
     """Translate the options. `confirmed` is a cluster name or id, and `pinned` means that the
     operator gave the digest of a stored snapshot."""
-    from heroctl_core.client.documents import time_text
+    from heroctl_core.client.documents import format_time_ms
     from heroctl_core.recovery.repository import RecoveryRequest  # loads half of the library
     from heroctl_core.recovery.target_time import is_relative, parse_target_time
 
@@ -143,7 +143,7 @@ def build_request(
     if moment.at is not None:
         until_ms = parse_target_time(moment.at, now_ms)
         if is_relative(moment.at):
-            output.say(f"{moment.at} is {time_text(until_ms)}")
+            output.say(f"{moment.at} is {format_time_ms(until_ms)}")
     if until_ms is not None and until_ms > now_ms + _SECOND_MS:
         output.warn(
             f"--at {rfc3339(until_ms)} is still to come, so this is the newest state; this "

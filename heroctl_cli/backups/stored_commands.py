@@ -13,7 +13,7 @@ from heroctl_core.client.http_client import (
     DESTINATIONS_TIMEOUT_S,
     TRANSFER_TIMEOUT_S,
     Client,
-    path_of,
+    build_path,
     with_query,
 )
 from heroctl_core.errors import PartialCopy, StorageDenied, StorageError, Unreachable
@@ -49,7 +49,9 @@ def list_(addr: str | None, dest: str) -> int:
     """
     try:
         with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
-            listing = client.get(path_of("backup", "archives"), _build_destination_query(dest)).body
+            listing = client.get(
+                build_path("backup", "archives"), _build_destination_query(dest)
+            ).body
     except Unreachable:
         config = local.resolve(None).config
         if connection.is_elsewhere(addr) or config is None:
@@ -90,7 +92,7 @@ def list_(addr: str | None, dest: str) -> int:
 def prune(addr: str | None, dest: str, *, versions: bool, yes: bool) -> int:
     with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
         query = {**_build_destination_query(dest), "versions": versions or None}
-        all_plans = client.get(path_of("backup", "retention"), query).body
+        all_plans = client.get(build_path("backup", "retention"), query).body
         plans = {
             destination: plan for destination, plan in all_plans.items() if plan["error"] is None
         }
@@ -149,7 +151,7 @@ def _prune_snapshots(client: Client, destination: str, plan: Mapping[str, Any]) 
     """
     pending = [archive for archive in reversed(plan["archives"]) if archive["delete"]]
     results: dict[str, Any] = {"deleted": [], "skipped": {}, "warning": None}
-    path, batch_size = path_of("backup", "retention", destination), _INITIAL_DELETE_BATCH_SIZE
+    path, batch_size = build_path("backup", "retention", destination), _INITIAL_DELETE_BATCH_SIZE
     if plan.get("ends_hold") and not pending:
         client.write("POST", path, {"delete": []})
     while pending:
@@ -185,7 +187,7 @@ def _prune_change_segments(
     output.say(f"{destination}: {_describe_segment_plan(changes)}")
     body, deleted = {"delete": [], "changes": changes["base"], "versions": versions}, 0
     while True:
-        response = client.write("POST", path_of("backup", "retention", destination), body).body
+        response = client.write("POST", build_path("backup", "retention", destination), body).body
         deleted += response["changes"]["deleted"]
         if response["warning"] or not response["changes"]["left"]:
             break
@@ -219,7 +221,7 @@ def delete(addr: str | None, name: str, dest: str, *, newest: bool, yes: bool) -
     output.confirm(f"delete backup {name} from {target}?", yes=yes)
     with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
         query = {**_build_destination_query(dest), "newest": newest}
-        path = with_query(path_of("backup", "archives", name), query)
+        path = with_query(build_path("backup", "archives", name), query)
         results = client.write("DELETE", path, retry=False).body
     output.emit(results, text=lambda: _print_deletions(results))
     was_skipped = any(response["skipped"] for response in results.values())
@@ -264,7 +266,7 @@ def _report_deletion_warnings(results: Mapping[str, Any]) -> int:
 def status(addr: str | None) -> int:
     """Show the backup status. Exit with code 10 if the 3-2-1 rule is not met."""
     with connection.connect(addr) as client:
-        report = client.get(path_of("backup", "status")).body
+        report = client.get(build_path("backup", "status")).body
     if report["next_run"] is None:
         output.warn("automatic backups are off: backup.enabled is false on this node")
     for destination, pruned in report["retention"].items():

@@ -14,7 +14,7 @@ import click
 from click.shell_completion import CompletionItem
 
 from heroctl_core.backup.names import parse_name
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import HeroctlError
 
 from ..cluster import local, names
@@ -76,5 +76,5 @@ def destinations(context: click.Context, _: click.Parameter, prefix: str) -> lis
 
 def _fetch_copy_states() -> dict[str, dict[str, str]]:
     """Return the copy states by snapshot name, or nothing if no node responds in time."""
-    status = names.answer(path_of("backup", "status")) or {"snapshots": []}
+    status = names.answer(build_path("backup", "status")) or {"snapshots": []}
     return {snapshot["name"]: snapshot["copies"] for snapshot in status["snapshots"]}

@@ -19,7 +19,7 @@ import click
 from click.core import ParameterSource
 
 from heroctl_core.client import discovery
-from heroctl_core.client.http_client import TIMEOUT_S, Client, first_reachable
+from heroctl_core.client.http_client import TIMEOUT_S, Client, connect_to_first_reachable
 from heroctl_core.client.wire import Answer
 from heroctl_core.errors import ConfigError, NotApplied, UsageError
 
@@ -34,7 +34,9 @@ def complete(_: click.Context, __: click.Parameter, prefix: str) -> list[str]:
     """Return the context names that start with `prefix`, for shell completion."""
     try:
         return [
-            name for name in discovery.contexts(discovery.config_file()) if name.startswith(prefix)
+            name
+            for name in discovery.load_contexts(discovery.get_config_path())
+            if name.startswith(prefix)
         ]
     except ConfigError:
         return []
@@ -79,13 +81,18 @@ def connect(
         token = (
             None
             if context.token_file is None
-            else discovery.token_in(context.token_file, "token_file")
+            else discovery.read_token_file(context.token_file, "token_file")
         )
-        addresses = discovery.parts(context.addr)
-        return first_reachable(addresses, token=token, tls=context.tls, timeout_s=timeout_s)
+        addresses = discovery.split_addresses(context.addr)
+        return connect_to_first_reachable(
+            addresses, token=token, tls=context.tls, timeout_s=timeout_s
+        )
     if addr:
-        return first_reachable(
-            discovery.parts(addr), token=discovery.token(), tls=discovery.tls(), timeout_s=timeout_s
+        return connect_to_first_reachable(
+            discovery.split_addresses(addr),
+            token=discovery.read_env_token(),
+            tls=discovery.read_env_tls(),
+            timeout_s=timeout_s,
         )
     return connect_here(data_dir, timeout_s)
 
@@ -108,8 +115,8 @@ def process_name() -> str:
 
 def connect_here(data_dir: Path | None = None, timeout_s: float = TIMEOUT_S) -> Client:
     """Return a client for the local node, ignoring any address in the environment."""
-    addresses = [f"unix:{path}" for path in dict.fromkeys(discovery.sockets(data_dir))]
-    return first_reachable(addresses, timeout_s=timeout_s)
+    addresses = [f"unix:{path}" for path in dict.fromkeys(discovery.find_socket_paths(data_dir))]
+    return connect_to_first_reachable(addresses, timeout_s=timeout_s)
 
 
 def is_elsewhere(addr: str | None) -> bool:
@@ -125,14 +132,14 @@ def refuse_typed_cluster(hint: str) -> None:
         raise UsageError(message, hint=hint)
 
 
-def _resolve_context(addr: str | None) -> discovery.Context | None:
+def _resolve_context(addr: str | None) -> discovery.ClusterContext | None:
     """Return the selected context, or None if none is set or something overrides it."""
     flags = _find_explicit_flags("addr", "data_dir")
     name = _get_context_option()
     if name is not None and flags:
         raise UsageError(f"{flags[0]} and --context cannot be used together")
     name = name or (None if addr or flags else os.environ.get("HEROCTL_CONTEXT"))
-    return discovery.chosen(name) if name else None
+    return discovery.load_context(name) if name else None
 
 
 def _warn_if_environment_conflicts() -> None:

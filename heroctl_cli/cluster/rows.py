@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from heroctl_core.client.http_client import Client, path_of
-from heroctl_core.client.wire import error_of
+from heroctl_core.client.http_client import Client, build_path
+from heroctl_core.client.wire import parse_problem
 from heroctl_core.errors import CommandRejected, HeroctlError
 
 from ..documents.reading import place
@@ -68,11 +68,11 @@ def _read_batch(client: Client, batch: Sequence[Row], rows: Rows) -> int:
     The response has a size limit, so it may cover only the start of the batch.
     """
     operations = [{"action": "get", "kind": kind, "name": name} for kind, name in batch]
-    response = client.write("POST", path_of("read"), {"operations": operations}).body
+    response = client.write("POST", build_path("read"), {"operations": operations}).body
     for item in response["items"]:
         rows.documents[item["kind"], item["name"]] = item
     for problem in response["refused"]:
-        rows.denied[batch[problem["operation"] - 1]] = error_of(problem)
+        rows.denied[batch[problem["operation"] - 1]] = parse_problem(problem)
     return len(batch) if response["next"] is None else int(response["next"]) - 1
 
 

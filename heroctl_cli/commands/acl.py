@@ -10,8 +10,8 @@ from typing import Any, Final
 import click
 
 from heroctl_core.base.files import give_to_owner
-from heroctl_core.client.http_client import path_of
-from heroctl_core.client.local_socket import login_name
+from heroctl_core.client.http_client import build_path
+from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.config.model import Api
 from heroctl_core.errors import REJECT_REASONS, NotApplied, Unreachable, UsageError
 
@@ -50,7 +50,7 @@ _token_group = group(
 def _bootstrap_acl(addr: str | None) -> None:
     with connection.connect(addr) as client:
         _print_bootstrap_token(
-            client.write("POST", path_of("acl", "bootstrap"), {}, retry=False).body
+            client.write("POST", build_path("acl", "bootstrap"), {}, retry=False).body
         )
 
 
@@ -73,7 +73,7 @@ def _reset_tokens(addr: str | None, data_dir: Path | None, *, yes: bool) -> None
     else:
         with client:
             _print_bootstrap_token(
-                client.write("POST", path_of("acl", "reset"), {}, retry=False).body
+                client.write("POST", build_path("acl", "reset"), {}, retry=False).body
             )
 
 
@@ -96,7 +96,7 @@ def _reset_tokens_offline(machine: local.Here) -> dict[str, Any]:
         config, data_dir=None if config else directory, wait_s=_STARTUP_TIMEOUT_S
     ) as plane:
         try:
-            return plane.acl.reset(actor=operator(os.getuid(), login_name())).to_json()
+            return plane.acl.reset(actor=operator(os.getuid(), get_login_name())).to_json()
         except NotApplied as error:
             error.hint = (
                 "start the other nodes first; if they are permanently lost: heroctl snapshot "
@@ -135,7 +135,7 @@ def _check_permission(
 ) -> None:
     query = {"token": token, **_build_permission_query(action, resource)}
     with connection.connect(addr) as client:
-        decision = connection.read(client, path_of("acl", "can"), query).body
+        decision = connection.read(client, build_path("acl", "can"), query).body
     verdict = "yes" if decision["allowed"] else "no"
     output.emit(decision, text=lambda: output.line(f"{verdict}: {decision['why']}"))
     if not decision["allowed"]:
@@ -156,7 +156,7 @@ def _build_permission_query(action: str, resource: str) -> dict[str, str]:
 def _list_authorized_tokens(addr: str | None, action: str, resource: str) -> None:
     with connection.connect(addr) as client:
         query = _build_permission_query(action, resource)
-        items = connection.read(client, path_of("acl", "who"), query).body["items"]
+        items = connection.read(client, build_path("acl", "who"), query).body["items"]
     rows = [[item["token"], item["why"]] for item in items]
     empty_message = (
         "no token has this permission; root on a node's machine always has all permissions"

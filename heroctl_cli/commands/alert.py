@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import ChannelError, ConfigError
 
 from ..cluster import connection
@@ -17,7 +17,9 @@ from ..terminal import output
 @connection.online
 def _test_channels(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        channels = client.write("POST", path_of("alerts", "test"), {}, retry=False).body["channels"]
+        channels = client.write("POST", build_path("alerts", "test"), {}, retry=False).body[
+            "channels"
+        ]
     if not channels:
         raise ConfigError(
             "no alert channel is configured", hint="add one to the alerts section of server.yaml"
@@ -35,7 +37,7 @@ def _test_channels(addr: str | None) -> None:
 @connection.online
 def _list_alerts(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        alerts = client.get(path_of("status")).body["alerts"]
+        alerts = client.get(build_path("status")).body["alerts"]
     output.emit(alerts, text=lambda: tell(alerts))
     if not alerts:
         output.say("this node reports no active alerts")
@@ -61,7 +63,7 @@ def tell(alerts: list[dict[str, Any]]) -> None:
 @connection.online
 def _acknowledge_alert(addr: str | None, name: str, subject: str) -> None:
     with connection.connect(addr) as client:
-        path, body = path_of("alerts", "acknowledge"), {"name": name, "subject": subject}
+        path, body = build_path("alerts", "acknowledge"), {"name": name, "subject": subject}
         alert = client.write("POST", path, body, retry=False).body
     output.emit(alert, text=lambda: tell([alert]))
 

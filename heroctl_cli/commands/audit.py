@@ -12,7 +12,7 @@ import click
 
 from heroctl_core import limits
 from heroctl_core.base.formatting import counted
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import UsageError
 
 from ..backups import archives, stored_names
@@ -47,7 +47,7 @@ def _tail_audit_log(
     filters = {"rights": rights} | ({"contains": contains} if contains else {})
     query: dict[str, object] = {"limit": count, **filters}
     with connection.connect(addr) as client:
-        records = connection.read(client, path_of("audit"), query).body["items"]
+        records = connection.read(client, build_path("audit"), query).body["items"]
         if not follow:
             rows = list(map(_format_record_cells, records))
             headings = [name.upper() for name in _COLUMNS]
@@ -61,7 +61,7 @@ def _tail_audit_log(
                 output.emit_one(record, text=_format_record_line)
                 query = {"limit": limits.AUDIT_ROWS, **filters, "after": record["number"]}
             time.sleep(_POLL_INTERVAL_S)
-            records = connection.read(client, path_of("audit"), query).body["items"]
+            records = connection.read(client, build_path("audit"), query).body["items"]
 
 
 def _format_record_line(record: dict[str, Any]) -> str:
@@ -98,7 +98,7 @@ def briefly(operations: list[str]) -> list[str]:
 def _verify_audit_log(
     addr: str | None, file: str | None, key_files: tuple[Path, ...], *, unencrypted: bool
 ) -> None:
-    from heroctl_core.catalogue.audit import verify
+    from heroctl_core.catalogue.audit import verify_chain
 
     head = (
         _read_archived_audit_head(file, key_files, unencrypted=unencrypted)
@@ -106,8 +106,8 @@ def _verify_audit_log(
         else b""
     )
     with connection.connect(addr) as client:
-        response = connection.read(client, path_of("audit", "chain")).body
-    newest = verify(base64.b64decode(response["chain"]), head)
+        response = connection.read(client, build_path("audit", "chain")).body
+    newest = verify_chain(base64.b64decode(response["chain"]), head)
     result = {"verified": True, "newest": newest, "archive": file}
     output.emit(result, text=lambda: output.line(f"audit log: ok up to record {newest}"))
 

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from heroctl_core.base.formatting import age
-from heroctl_core.client.http_client import path_of, with_query
+from heroctl_core.client.http_client import build_path, with_query
 from heroctl_core.errors import RecoveryError, Unreachable
 
 from ..backups.restores import typed_name
@@ -22,7 +22,7 @@ from ..terminal import output
 @connection.online
 def members(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        response = connection.read(client, path_of("cluster", "members")).body
+        response = connection.read(client, build_path("cluster", "members")).body
     for warning in response.get("warnings", ()):  # Older nodes do not send this field.
         output.warn(warning)
     output.emit(response["items"], text=lambda: _print_members(response["items"]))
@@ -57,7 +57,7 @@ def _print_members(items: Sequence[dict[str, Any]]) -> None:
 @connection.online
 def transfer_leader(addr: str | None, node: str | None) -> None:
     with connection.connect(addr) as client:
-        path = path_of("cluster", "transfer-leader")
+        path = build_path("cluster", "transfer-leader")
         leader = client.write("POST", path, {"to": node}, retry=False).body
     output.emit(leader, text=lambda: output.line(f"leader: {leader['name']}"))
 
@@ -72,7 +72,7 @@ def transfer_leader(addr: str | None, node: str | None) -> None:
 def sync_time(addr: str | None, *, yes: bool) -> None:
     output.confirm("the state time cannot be moved back: are the nodes' clocks correct?", yes=yes)
     with connection.connect(addr) as client:
-        result = client.write("POST", path_of("cluster", "sync-time"), {}, retry=False).body
+        result = client.write("POST", build_path("cluster", "sync-time"), {}, retry=False).body
     moved = age(int(result["moved_s"]))
     output.emit(result, text=lambda: output.line(f"state time moved forward by {moved}"))
 
@@ -89,7 +89,7 @@ def sync_time(addr: str | None, *, yes: bool) -> None:
 @connection.online
 def remove(addr: str | None, member: str, *, revoke: bool, yes: bool) -> None:
     output.confirm(f"remove member {member}?", yes=yes)
-    path = with_query(path_of("cluster", "members", member), {"revoke": revoke or None})
+    path = with_query(build_path("cluster", "members", member), {"revoke": revoke or None})
     with connection.connect(addr) as client:
         result = client.write("DELETE", path, retry=False).body
     output.emit(result, text=lambda: output.line(f"member {member}: removed"))
@@ -106,7 +106,7 @@ def join(address: str) -> None:
     """Join the cluster of the member at `address`. A stopped node joins when it starts."""
     try:
         with connection.connect_here() as client:
-            client.write("POST", path_of("cluster", "join"), {"address": address}, retry=False)
+            client.write("POST", build_path("cluster", "join"), {"address": address}, retry=False)
         text = f"joining the cluster at {address}"
     except Unreachable:
         from heroctl_core.node import offline
@@ -160,7 +160,7 @@ def bootstrap(config_file: Path | None) -> None:
 def _resume_cluster(addr: str | None, *, others_destroyed: bool) -> None:
     with connection.connect(addr) as client:
         body = {"others_destroyed": others_destroyed}
-        status = client.write("POST", path_of("cluster", "resume"), body, retry=False).body
+        status = client.write("POST", build_path("cluster", "resume"), body, retry=False).body
     state = "PAUSED" if status["is_paused"] else status["fencing"]
     text = f"node {status['node']}, generation {status['generation']}: {state}"
     output.emit(status, text=lambda: output.line(text))
@@ -181,7 +181,7 @@ def _yield_generation(
     addr: str | None, node: str, confirm_cluster: str | None, *, yes: bool
 ) -> None:
     with connection.connect(addr) as client:
-        status = client.get(path_of("status")).body
+        status = client.get(build_path("status")).body
         _reject_same_generation(status, node)
         cluster, number = status["cluster"], status["generation"]
         question = (
@@ -190,7 +190,7 @@ def _yield_generation(
         )
         entered = typed_name(question, cluster, yes=yes, confirm_cluster=confirm_cluster)
         body = {"to": node, "confirm_cluster": entered}
-        result = client.write("POST", path_of("cluster", "yield"), body, retry=False).body
+        result = client.write("POST", build_path("cluster", "yield"), body, retry=False).body
     output.emit(result, text=lambda: output.line(result["done"]))
 
 

@@ -16,7 +16,7 @@ from heroctl_core.base.files import faults, write_atomic
 from heroctl_core.base.formatting import counted, in_command
 from heroctl_core.base.secret_files import read_secret
 from heroctl_core.client.dialing import ClientTls
-from heroctl_core.client.http_client import Client, first_reachable
+from heroctl_core.client.http_client import Client, connect_to_first_reachable
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from heroctl_core.errors import Busy, Unreachable
 
@@ -76,7 +76,7 @@ def _connect_to_cluster(cluster: LocalCluster) -> Client:
     """Return a client with all permissions for the first reachable node."""
     addresses = [f"https://{node.api}" for node in cluster.nodes.values()]
     tls = ClientTls(cluster.tls_dir / CA_CERTIFICATE)
-    return first_reachable(addresses, token=read_secret(cluster.token_file), tls=tls)
+    return connect_to_first_reachable(addresses, token=read_secret(cluster.token_file), tls=tls)
 
 
 def _check_not_running(cluster: LocalCluster) -> None:

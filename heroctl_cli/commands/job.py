@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 
 from ..cluster import connection
 from ..cluster.names import name_argument
@@ -22,7 +22,7 @@ from ..terminal import output
 def _set_job_status(addr: str | None, name: str, sources: tuple[str, ...]) -> None:
     status = reading.read_map(sources)
     with connection.connect(addr) as client:
-        response = client.write("PUT", path_of("job-status", name), {"status": status}).body
+        response = client.write("PUT", build_path("job-status", name), {"status": status}).body
     result = {"kind": "job", "name": name, **response}
     output.emit(result, text=lambda: output.line(f"job {name}: status written"))
 

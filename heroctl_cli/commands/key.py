@@ -17,7 +17,7 @@ import click
 
 from heroctl_core import limits
 from heroctl_core.base.formatting import counted
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 from heroctl_core.crypto.keys import BackupKey, generate_key_file, load_key_file, parse_key
 from heroctl_core.errors import NoKey, UsageError
 
@@ -90,7 +90,7 @@ def _confirm_key_copy(addr: str | None, copy: str) -> None:
             f"{copy} is the node's own key file", hint="give the external copy, or type the key"
         )
     with connection.connect(addr) as client:
-        client.write("POST", path_of("backup", "key-copies"), {"key_id": key.key_id})
+        client.write("POST", build_path("backup", "key-copies"), {"key_id": key.key_id})
     output.emit(
         {"key_id": key.key_id},
         text=lambda: output.line(f"{key.key_id}: confirmed as a copy of the backup key"),
@@ -125,7 +125,7 @@ def _describe_rotation_progress(progress: dict[str, Any]) -> str:
 @connection.online
 def _rotate_secrets_key(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        progress = client.write("POST", path_of("keyring", "rotate"), {}).body
+        progress = client.write("POST", build_path("keyring", "rotate"), {}).body
         output.say("the leader continues the rotation even if this command is interrupted")
         last_remaining = None
         while not progress["done"]:
@@ -133,7 +133,7 @@ def _rotate_secrets_key(addr: str | None) -> None:
                 last_remaining = progress["left"]
                 output.say(_describe_rotation_progress(progress))
             time.sleep(_POLL_S)
-            progress = client.get(path_of("keyring")).body
+            progress = client.get(build_path("keyring")).body
     output.emit(
         progress,
         text=lambda: output.line(

@@ -10,11 +10,11 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core.client.http_client import path_of, with_query
+from heroctl_core.client.http_client import build_path, with_query
 from heroctl_core.client.remote_locks import RemoteLocks
 from heroctl_core.errors import CommandRejected, NotApplied, OutcomeUnknown
-from heroctl_core.locks.lock import RENEWALS, Lock
-from heroctl_core.locks.session import Session
+from heroctl_core.locks.lock import RENEWALS_PER_TTL, Lock
+from heroctl_core.locks.session import LockSession
 
 from ..cluster import connection
 from ..cluster.names import name_argument
@@ -73,9 +73,9 @@ def _run_with_lock(
     ttl: float,
     conflict_exit_code: int,
 ) -> int:
-    client = connection.connect(addr, timeout_s=ttl / RENEWALS)
-    locks = RemoteLocks(client.calls, ttl / RENEWALS)
-    session = Session(locks, connection.process_name())
+    client = connection.connect(addr, timeout_s=ttl / RENEWALS_PER_TTL)
+    locks = RemoteLocks(client.calls, ttl / RENEWALS_PER_TTL)
+    session = LockSession(locks, connection.process_name())
     try:
         with _acquire_lock(session, name, ttl, wait) as lock:
             return _run_child_process(lock, command)
@@ -89,16 +89,16 @@ def _run_with_lock(
         client.close()
 
 
-def _acquire_lock(session: Session, name: str, ttl_s: float, wait_s: float | None) -> Lock:
+def _acquire_lock(session: LockSession, name: str, ttl_s: float, wait_s: float | None) -> Lock:
     """Acquire the lock, printing the reason if the caller has to wait."""
     try:
-        return session.take(name, ttl_s=ttl_s, wait_s=0)
+        return session.acquire(name, ttl_s=ttl_s, wait_s=0)
     except (CommandRejected, NotApplied, OutcomeUnknown) as error:
         is_refused = isinstance(error, CommandRejected) and error.reason != "conflict"
         if is_refused or wait_s == 0:
             raise
         output.say(f"waiting: {error.message}")
-    return session.take(name, ttl_s=ttl_s, wait_s=wait_s)
+    return session.acquire(name, ttl_s=ttl_s, wait_s=wait_s)
 
 
 def _run_child_process(lock: Lock, command: Sequence[str]) -> int:
@@ -153,7 +153,7 @@ def _list_locks(addr: str | None, prefix: str) -> None:
 def _break_lock(addr: str | None, name: str, *, now: bool, yes: bool) -> None:
     output.confirm(f"revoke lock {name} from its holder?", yes=yes)
     with connection.connect(addr) as client:
-        path = with_query(path_of("locks", name), {"now": now or None})
+        path = with_query(build_path("locks", name), {"now": now or None})
         response = client.write("DELETE", path).body
     outcome = "released" if now else "will be released when its TTL expires"
     result = {"kind": "lock", "name": name, **response}

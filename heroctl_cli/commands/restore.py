@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 import click
 
 from heroctl_core.base.files import has_unit
-from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client, first_reachable
+from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client, connect_to_first_reachable
 from heroctl_core.config.model import SOCKET_NAME
 from heroctl_core.errors import Busy, NoKey, Unreachable, UsageError, WrongKey
 from heroctl_core.interpreter import without_collections
@@ -252,7 +252,7 @@ def _connect_to_running_node(machine: local.Here) -> Client | None:
     if machine.config is not None and machine.config.node.data_dir == machine.data_dir:
         path = machine.config.socket_path()
     try:
-        return first_reachable([f"unix:{path}"])
+        return connect_to_first_reachable([f"unix:{path}"])
     except Unreachable:
         return None
 

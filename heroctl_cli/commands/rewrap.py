@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from heroctl_core.base.formatting import counted, in_command
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 from heroctl_core.config.retention_policy import Policy
 from heroctl_core.errors import ArchiveError, HeroctlError, StorageDenied, StorageError, UsageError
 from heroctl_core.snapshot.archive import rewrap as rewrap_file
@@ -122,7 +122,7 @@ def _request_archive_rescan() -> None:
     """Ask the cluster to rescan its archives now instead of after the next backup."""
     try:
         with connection.connect(None) as client:
-            warnings = client.write("POST", path_of("backup", "archives"), {}).body["warnings"]
+            warnings = client.write("POST", build_path("backup", "archives"), {}).body["warnings"]
     except HeroctlError as error:
         warnings = [error.message]
     for warning in warnings:

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import ReadOnly
 
 from ..cluster import connection
@@ -36,7 +36,7 @@ _FACTS = (
 @connection.online
 def command(addr: str | None, *, exit_code: bool) -> int:
     with connection.connect(addr) as client:
-        status = client.get(path_of("status")).body
+        status = client.get(build_path("status")).body
     # Print these first, because they may explain a missing quorum, as a full disk does.
     for warning in status["warnings"]:
         output.warn(warning)

@@ -14,13 +14,13 @@ from typing import Any, Final
 import click
 
 from heroctl_core.base.formatting import as_last_argument
-from heroctl_core.client.http_client import Client, path_of
+from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.client.remote_locks import RemoteLocks, RemoteTasks
 from heroctl_core.errors import HeroctlError, Interrupted, NotApplied, OutcomeUnknown
 from heroctl_core.locks.election import Election
-from heroctl_core.locks.session import Session
+from heroctl_core.locks.session import LockSession
 from heroctl_core.tasks.runner import ActiveRun, TaskRunner
-from heroctl_core.tasks.scheduling import Holder, plan_of
+from heroctl_core.tasks.scheduling import TaskHolder, build_plan
 
 from ..cluster import connection
 from ..cluster.names import name_argument
@@ -60,7 +60,7 @@ def _list_tasks(addr: str | None) -> None:
 @connection.online
 def _show_task_history(addr: str | None, name: str) -> None:
     with connection.connect(addr) as client:
-        task = connection.read(client, path_of("tasks", name)).body
+        task = connection.read(client, build_path("tasks", name)).body
     output.warn_of_problem(task)
     runs = task["runs"]
     columns = ["DUE", "STATE", "STARTED", "ENDED", "PROCESS", "BY", "ERROR"]
@@ -95,7 +95,7 @@ def _format_due_times(run: Mapping[str, Any]) -> str:
 def _run_task_now(addr: str | None, name: str) -> None:
     with connection.connect(addr) as client:
         try:
-            requested = client.write("POST", path_of("task-run", name), {}, retry=False).body
+            requested = client.write("POST", build_path("task-run", name), {}, retry=False).body
             run = _wait_for_manual_run(client, name, requested["due_at"])
         except KeyboardInterrupt as interrupt:
             command = f"heroctl task history {as_last_argument(name)}"
@@ -115,7 +115,7 @@ def _wait_for_manual_run(client: Client, name: str, due_at: str) -> dict[str, An
     """Wait for the manual run requested at `due_at` to finish, and return it."""
     deadline_s = time.monotonic() + _START_TIMEOUT_S
     while True:
-        task = client.get(path_of("tasks", name)).body
+        task = client.get(build_path("tasks", name)).body
         run = next((r for r in task["runs"] if r["by"] and r["due_at"] == due_at), None)
         if run is None:
             raise HeroctlError(f"the run requested at {due_at} is no longer in the task's history")
@@ -145,7 +145,7 @@ def _resume_task(addr: str | None, name: str) -> None:
 
 def _set_paused(addr: str | None, name: str, *, is_paused: bool) -> None:
     with connection.connect(addr) as client:
-        client.write("PUT", path_of("task-pause", name), {"paused": is_paused})
+        client.write("PUT", build_path("task-pause", name), {"paused": is_paused})
     state = "paused; use heroctl task resume to resume it" if is_paused else "resumed"
     result = {"kind": "task", "name": name, "paused": is_paused}
     output.emit(result, text=lambda: output.line(f"task {name}: {state}"))
@@ -158,7 +158,7 @@ def _set_paused(addr: str | None, name: str, *, is_paused: bool) -> None:
 def _delete_task(addr: str | None, name: str, *, yes: bool) -> None:
     output.confirm(f"delete task {name} and its history?", yes=yes)
     with connection.connect(addr) as client:
-        client.write("DELETE", path_of("tasks", name))
+        client.write("DELETE", build_path("tasks", name))
     result = {"kind": "task", "name": name}
     output.emit(result, text=lambda: output.line(f"task {name}: deleted"))
 
@@ -202,7 +202,7 @@ def _serve_task(
     HEROCTL_LOCK_FENCE increases with each machine that takes over the task.
     """
     context, process = click.get_current_context(), connection.process_name()
-    plan, calls = plan_of(cron, zone, late, on_lost), connection.connect(addr).calls
+    plan, calls = build_plan(cron, zone, late, on_lost), connection.connect(addr).calls
 
     def execute_run(run: ActiveRun) -> None:
         with context.scope(cleanup=False):
@@ -214,11 +214,11 @@ def _serve_task(
     # These two calls change nothing. They report invalid arguments and missing permissions
     # immediately.
     locks.renew({_NO_LEASE: runner.lock}, ()).result()
-    RemoteTasks(calls).claim(name, plan, Holder(process, _NO_FENCE))
+    RemoteTasks(calls).claim(name, plan, TaskHolder(process, _NO_FENCE))
 
     signal_queue = signals.queue_of(signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-    session = Session(locks, process)
-    election = Election(session, runner.lock, runner.hold)
+    session = LockSession(locks, process)
+    election = Election(session, runner.lock, runner.run_while_held)
     output.say(f"task {name}: {plan.schedule.words()}; press Ctrl-C to stop serving it")
     while signals.next_of(signal_queue, _SIGNAL_WAIT_S) is None:
         pass

@@ -155,7 +155,7 @@ class ConsoleApplication:
         The stream lasts until the node ends the watch. The browser then reconnects on its own.
         """
         with suppress(HeroctlError), self._connect() as client:
-            for event in client.events("/v1/watch", {"prefix": prefix}):
+            for event in client.stream_events("/v1/watch", {"prefix": prefix}):
                 yield b":\n\n" if event.name == "bookmark" else b"data:\n\n"
 
     def _handle_form(self, request: PageRequest, act: FormHandler | None) -> ConsoleResponse:

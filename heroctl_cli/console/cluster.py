@@ -6,7 +6,7 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
-from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client, path_of, with_query
+from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client, build_path, with_query
 from heroctl_core.errors import CommandRejected, NotApplied
 
 
@@ -63,7 +63,7 @@ class ClusterApi:
 
     def can_see_all_rows(self, *parts: str) -> bool:
         """Return whether the user may see every row of a list: only then does the node count it."""
-        return "total" in (self.get_if_permitted(path_of(*parts), {"limit": 1}) or {})
+        return "total" in (self.get_if_permitted(build_path(*parts), {"limit": 1}) or {})
 
     def write(self, method: str, path: str, body: object, *, expect: int | None = None) -> Any:
         """Send a write and return the response body. `expect` is the required revision, if any."""
@@ -71,5 +71,5 @@ class ClusterApi:
 
     def preview_restore(self, backup: str) -> Any:
         """Return the dry-run result of restoring `backup`. The node reads the whole archive."""
-        path = with_query(path_of("backup", "restore", backup), {"dry_run": True})
+        path = with_query(build_path("backup", "restore", backup), {"dry_run": True})
         return self._client.write("POST", path, {}, timeout_s=TRANSFER_TIMEOUT_S).body

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 
 from .cluster import ClusterApi
 from .formatting import build_query_string, format_number
@@ -127,7 +127,7 @@ def fetch_list_page(
         key: parameters[key] for key in ("after", "before") if is_this_list and parameters.get(key)
     }
     # Fetch one extra row to learn whether there is another page.
-    response = cluster.get(path_of(*parts), {**api_query, **page_cursor, "limit": PER_PAGE + 1})
+    response = cluster.get(build_path(*parts), {**api_query, **page_cursor, "limit": PER_PAGE + 1})
     items = tuple(
         response["items"][-PER_PAGE:] if "before" in page_cursor else response["items"][:PER_PAGE]
     )
@@ -170,6 +170,6 @@ def fetch_authors(cluster: ClusterApi, items: tuple[Mapping[str, Any], ...]) -> 
         return {}
     revisions = ",".join(str(item["meta"]["revision"]) for item in items)
     response = cluster.get_if_permitted(
-        path_of("audit", "authors"), {"revisions": revisions}, node_local=True
+        build_path("audit", "authors"), {"revisions": revisions}, node_local=True
     )
     return response["authors"] if response else {}

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any, Final
 
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 
 from .cluster import ClusterApi
 from .page import PageRequest
@@ -68,7 +68,7 @@ class PermittedWriters:
 def fetch_permitted_writers(cluster: ClusterApi, kind: str, name: str) -> PermittedWriters | None:
     """Return the tokens that may write a resource, or None if the user may not read policies."""
     query = {"action": "write", "resource": kind, "name": name}
-    response = cluster.get_if_permitted(path_of("acl", "who"), query)
+    response = cluster.get_if_permitted(build_path("acl", "who"), query)
     if response is None:
         return None
     tokens = [(item["token"], item["why"]) for item in response["items"]]
@@ -82,7 +82,7 @@ def revert_to_version(cluster: ClusterApi, request: PageRequest, kind: str) -> N
     """Revert to the form's version `to`, unless the resource changed after the page loaded."""
     body = {"version": int(request.form["to"])}
     expect = int(request.form["seen"])
-    cluster.write("POST", path_of(f"{kind}-revert", request.name), body, expect=expect)
+    cluster.write("POST", build_path(f"{kind}-revert", request.name), body, expect=expect)
 
 
 def _build_field_changes(changes: Mapping[str, Sequence[Any]]) -> tuple[FieldDiff, ...]:

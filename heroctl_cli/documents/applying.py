@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from heroctl_core import limits
-from heroctl_core.client.http_client import Client, path_of
+from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.errors import ArchiveError, CommandRejected, HeroctlError
 
 from ..cluster.rows import Row, Rows, Told, read_rows, silent
@@ -197,7 +197,7 @@ def _commit_transaction(client: Client, steps: Sequence[Step]) -> dict[str, Any]
     """
     try:
         body = {"operations": [_build_operation(step) for step in steps]}
-        response: dict[str, Any] = client.write("POST", path_of("transaction"), body).body
+        response: dict[str, Any] = client.write("POST", build_path("transaction"), body).body
     except HeroctlError as error:
         match = _OPERATION_PREFIX.match(error.message)
         if len(steps) > 1 and (match is None or error.reason == "too_large"):

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from heroctl_core import limits
 from heroctl_core.base.formatting import counted
-from heroctl_core.client.http_client import Client, path_of
-from heroctl_core.client.wire import error_of
+from heroctl_core.client.http_client import Client, build_path
+from heroctl_core.client.wire import parse_problem
 from heroctl_core.errors import CommandRejected, HeroctlError
 
 from ..cluster.rows import Row, Told, silent
@@ -105,7 +105,9 @@ def _validate_batch(
     placeholders = [] if is_whole_plan else list(_build_placeholders(steps, planned_rows))
     operations = [*placeholders, *map(_build_operation, steps)]
     try:
-        problems = client.write("POST", path_of("check"), {"operations": operations}).body["items"]
+        problems = client.write("POST", build_path("check"), {"operations": operations}).body[
+            "items"
+        ]
     except CommandRejected as error:
         if error.reason != "too_large" or len(steps) < 2:
             raise
@@ -117,7 +119,7 @@ def _validate_batch(
         number = problem["operation"] - len(placeholders) - 1
         # A conflict is meaningful only if the node has seen the whole plan.
         if number >= 0 and (is_whole_plan or problem["reason"] != "conflict"):
-            yield steps[number], error_of(problem)
+            yield steps[number], parse_problem(problem)
 
 
 def _build_operation(step: Step) -> dict[str, Any]:

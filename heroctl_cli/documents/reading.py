@@ -17,7 +17,7 @@ import click
 
 from heroctl_core.base.formatting import counted, did_you_mean, type_of
 from heroctl_core.base.redaction import HIDDEN
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import ConfigError
 
 from ..terminal import output
@@ -109,7 +109,7 @@ def source_option(*, metavar: str) -> Callable[[F], F]:
 
 def collection(kind: str) -> str:
     """Return the API path of the collection of resources of `kind`."""
-    return path_of(*_COLLECTIONS[kind])
+    return build_path(*_COLLECTIONS[kind])
 
 
 def watched(kind: str) -> str:
@@ -119,7 +119,7 @@ def watched(kind: str) -> str:
 
 def place(kind: str, name: str) -> str:
     """Return the API path of one resource."""
-    return path_of(*_COLLECTIONS[kind], name)
+    return build_path(*_COLLECTIONS[kind], name)
 
 
 def read(

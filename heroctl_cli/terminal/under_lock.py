@@ -11,7 +11,7 @@ from typing import Final
 
 from heroctl_core.base.clock import awake_s
 from heroctl_core.errors import LockLost
-from heroctl_core.locks.lock import RENEWALS, Lock
+from heroctl_core.locks.lock import RENEWALS_PER_TTL, Lock
 
 from . import launch, output
 
@@ -55,7 +55,7 @@ def code_of(
     """
     guard = _start_process_group_guard(child)
     # SIGTERM is sent this long before the lease expires.
-    terminate_margin_s, is_terminating = lock.ttl_s / RENEWALS, False
+    terminate_margin_s, is_terminating = lock.ttl_s / RENEWALS_PER_TTL, False
     while (code := child.poll()) is None:
         remaining_s = lock.until_s - awake_s()
         if remaining_s <= _KILL_MARGIN_S:

@@ -8,7 +8,7 @@ from hashlib import sha256
 
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import Acknowledgement
-from ..catalogue.backups import ALERTS, Backups
+from ..catalogue.backups import ALERT_PREFIX, Backups
 from .alert import Alert
 
 
@@ -56,7 +56,9 @@ class Acknowledgements:
 
     def _write_record(self, acknowledgement: Acknowledgement) -> None:
         # The subject may be a path, which is not a valid record name, so it is hashed.
-        name = ALERTS + sha256(repr(self._record_key(acknowledgement)).encode()).hexdigest()[:32]
+        name = (
+            ALERT_PREFIX + sha256(repr(self._record_key(acknowledgement)).encode()).hexdigest()[:32]
+        )
         self._records.change(name, lambda _: acknowledgement)
 
     def _owning_node(self, alert: Alert) -> str:

@@ -22,7 +22,7 @@ from ..backup.rehearsal import refuse_in_rehearsal
 from ..base.clock import Clock
 from ..base.deprecation import warn_renamed
 from ..base.periodic import INTERVAL_S, Duties, Duty
-from ..catalogue.access_control.authorization import OPERATOR, Actor, check_right
+from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..errors import CommandRejected
 from ..raft.interface import RaftStatus, Replicator
 from .acknowledgements import Acknowledgements
@@ -203,7 +203,7 @@ class Alerts:
             NotApplied: The acknowledgement was not committed.
             OutcomeUnknown: The acknowledgement may or may not have been committed.
         """
-        check_right(actor, "write", "operator", "alerts")
+        check_permission(actor, "write", "operator", "alerts")
         alert = next((alert for alert in self.current if alert.key == (name, subject)), None)
         if alert is None:
             subject_text = f" for {subject}" if subject else ""
@@ -250,7 +250,7 @@ class Alerts:
             CommandRejected: Permission is denied.
             RecoveryError: The cluster is a rehearsal.
         """
-        check_right(actor, "write", "operator", "alerts")
+        check_permission(actor, "write", "operator", "alerts")
         refuse_in_rehearsal(self._replicator)
         now_ms = self._replicator.clock_ms()
         deadline_s = self._clock.monotonic_s() + TEST_TIMEOUT_S

@@ -27,7 +27,7 @@ from email.policy import default
 from email.utils import format_datetime
 from typing import Any, Final
 
-from ..client.dialing import words
+from ..client.dialing import describe_error
 from ..config.model import split_address
 from ..errors import ChannelError
 from .message import SILENCE_MAX_S, Message
@@ -117,7 +117,7 @@ def _post(url: str, content: bytes, headers: Mapping[str, str]) -> tuple[int, st
 def _describe_http_error(error: Exception) -> str:
     reason = getattr(error, "reason", error)  # urllib wraps the underlying error.
     if isinstance(reason, OSError):
-        return getattr(reason, "verify_message", "") or words(reason)
+        return getattr(reason, "verify_message", "") or describe_error(reason)
     unusable = isinstance(error, ValueError | http.client.InvalidURL | OSError)
     return "its url cannot be used" if unusable else "the response was not valid HTTP"
 
@@ -150,7 +150,9 @@ class Mail:
         except smtplib.SMTPResponseException as error:
             raise ChannelError(f"{error.smtp_code} {_decode_reply(error.smtp_error)}") from None
         except (smtplib.SMTPException, OSError, ValueError) as error:
-            raise ChannelError(getattr(error, "verify_message", "") or words(error)) from None
+            raise ChannelError(
+                getattr(error, "verify_message", "") or describe_error(error)
+            ) from None
         return _describe_rejections(refused) if refused else None
 
     def _connect(self) -> smtplib.SMTP:

@@ -13,8 +13,8 @@ from ..backup.restore_test_history import filter_readable, find_failures
 from ..base.clock import is_misdated
 from ..base.files import faults, is_unit
 from ..base.isolation import Isolation
-from ..catalogue.backup_records import places_in_use, within_reach
-from ..catalogue.backups import CONFLICT, TROUBLE
+from ..catalogue.backup_records import filter_copies, list_active_locations
+from ..catalogue.backups import CONFLICT, PROBLEM_PREFIX
 from ..catalogue.backups import Backups as Records
 from ..catalogue.tasks import Tasks
 from ..config.model import Backup
@@ -90,7 +90,7 @@ class Observer:
             failing=failing,
             backups=gather("backups", self._gather_backup_facts, None),
             tests=gather("restore tests", self._gather_restore_test_facts, None),
-            tasks=gather("tasks", self.scheduled.here, ()),
+            tasks=gather("tasks", self.scheduled.list_local, ()),
             unheld=gather("task holders", self._measure_unheld_tasks, {}),
             unreadable_records=self.records.unreadable(),
             failures=isolation.failures,
@@ -104,7 +104,7 @@ class Observer:
     def _measure_unheld_tasks(self) -> Mapping[str, float]:
         """Return the seconds for which this node has seen each task without a holder."""
         now_s, machine = self.uptime_s(), self.replicator.machine
-        names = [task.name for task in self.scheduled.here()]
+        names = [task.name for task in self.scheduled.list_local()]
         unheld_names = [name for name in names if machine.get(LOCKS, LOCK + name) is None]
         since = {name: self._unheld_since_s.get(name, now_s) for name in unheld_names}
         self._unheld_since_s.clear()
@@ -125,7 +125,7 @@ class Observer:
             return Backups(max_age_ms=max_age_ms, are_off=True, archives=archives)
         destinations = tuple(storage.name for storage in config.storage)
         members = self.replicator.status().members
-        locations = places_in_use(destinations, (member.name for member in members))
+        locations = list_active_locations(destinations, (member.name for member in members))
         pruned = {name: last for name, last in records.pruned().items() if name in locations}
         return Backups(
             max_age_ms=max_age_ms,
@@ -134,13 +134,14 @@ class Observer:
             unconfirmed_ms=self._unconfirmed_since_ms(),
             uncopied_key=self.uncopied_key(),
             runs=tuple(records.runs()),
-            archives=tuple(within_reach(archives, locations)),
+            archives=tuple(filter_copies(archives, locations)),
             exposed=self.exposed(),
             troubles={
                 name: str(record["text"])
                 for name in destinations
                 # Without continuous backup, nothing would ever clear this record.
-                if config.continuous and (record := records.record(TROUBLE + name)) is not None
+                if config.continuous
+                and (record := records.record(PROBLEM_PREFIX + name)) is not None
             },
             conflict=(records.record(CONFLICT) or {}).get("text"),
             kept={n: last.warning for n, last in pruned.items() if last.warning is not None},

@@ -20,7 +20,7 @@ from .. import limits
 from ..base.clock import rfc3339
 from ..base.files import faults
 from ..base.formatting import counted
-from ..catalogue.backup_records import LOCAL, Archive, Copy, CopyState
+from ..catalogue.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
 from ..catalogue.backups import Backups
 from ..config import model
 from ..crypto.keys import BackupKey
@@ -192,7 +192,7 @@ def without_copy(archive: Archive | None, destination: str) -> Archive | None:
     if archive is None:
         return None
     remaining = {name: copy for name, copy in archive.copies.items() if name != destination}
-    if not any(name.startswith(LOCAL) for name in remaining):
+    if not any(name.startswith(LOCAL_PREFIX) for name in remaining):
         remaining = {
             name: copy for name, copy in remaining.items() if copy.state is not CopyState.PENDING
         }
@@ -322,7 +322,7 @@ def cover(archive: Archive, destinations: Mapping[str, Place]) -> Coverage:
     The nodes' own backup directories count as disks. A destination that is no longer configured
     does not count, because a restore would not look there.
     """
-    local = {name: Place("disk", False) for name in archive.copies if name.startswith(LOCAL)}
+    local = {name: Place("disk", False) for name in archive.copies if name.startswith(LOCAL_PREFIX)}
     known = local | dict(destinations)
     copies = {name: _get_copy_state(archive, name) for name in known}
     good = [known[name] for name, state in copies.items() if state == CopyState.OK]

@@ -24,7 +24,7 @@ from ..base.clock import Clock, is_misdated, rfc3339
 from ..base.files import faults, is_nearly_full
 from ..base.formatting import age, counted, size
 from ..base.schedule import Schedule
-from ..catalogue.backup_records import LOCAL, Archive, Copy, CopyState
+from ..catalogue.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
 from ..config.model import Backup
 from ..config.retention_policy import Policy
 from ..errors import HeroctlError, StorageDenied, StorageError
@@ -314,7 +314,9 @@ def check_schedule(
     else:
         findings.append(ok("retention", text))
     good = Copy(CopyState.OK, now_ms)
-    copies = dict.fromkeys([LOCAL + node, *(storage.name for storage in backup.storage)], good)
+    copies = dict.fromkeys(
+        [LOCAL_PREFIX + node, *(storage.name for storage in backup.storage)], good
+    )
     redundancy = cover(
         Archive("", "", 0, 0, now_ms, 0, "", copies=copies), places_of(backup.storage)
     )

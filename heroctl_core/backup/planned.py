@@ -10,11 +10,11 @@ from typing import Any, Final
 
 from ..base.clock import rfc3339
 from ..base.schedule import Schedule
-from ..catalogue.access_control.authorization import OPERATOR, Actor, check_right
+from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..catalogue.backup_records import Archive, Copy, Run, RunState, to_json
-from ..catalogue.backups import RUNS, Backups
+from ..catalogue.backups import RUN_PREFIX, Backups
 from ..catalogue.reads import check_type
-from ..catalogue.writes import own_id, parse_request_id
+from ..catalogue.writes import parse_request_id, scope_request_id
 from ..config.model import Backup
 from ..errors import Busy, CommandRejected, RecoveryError, UsageError
 from ..raft.interface import RaftStatus, Replicator
@@ -134,7 +134,7 @@ class Planned:
         Raises:
             CommandRejected: Permission is denied.
         """
-        check_right(actor, "read", "backup", "schedule")
+        check_permission(actor, "read", "backup", "schedule")
         config, cluster_id = self._config, self._replicator.status().cluster_id
         schedule = Schedule(config.schedule, config.timezone)
         times = times_ahead(schedule, cluster_id, config.jitter_s, self._replicator.clock_ms())
@@ -197,7 +197,7 @@ class Planned:
         now_ms = self._replicator.clock_ms()
         if request_id is not None:
             request_id = parse_request_id(request_id)
-            first = self._replicator.machine.first_outcome(own_id(request_id, actor))
+            first = self._replicator.machine.first_outcome(scope_request_id(request_id, actor))
             if isinstance(first, Applied) and (run := self._backups.run_created_at(first.revision)):
                 return Progress(run)
             now_ms = request_stamp_ms(request_id, now_ms)
@@ -221,7 +221,7 @@ class Planned:
             UsageError: Backups are disabled on this node.
             RecoveryError: The cluster is a rehearsal.
         """
-        check_right(actor, "write", "backup", RUNS)
+        check_permission(actor, "write", "backup", RUN_PREFIX)
         refuse_in_rehearsal(self._replicator)
         if not self._config.enabled:
             raise UsageError(
@@ -272,7 +272,7 @@ class Planned:
         Raises:
             CommandRejected: Permission is denied.
         """
-        check_right(actor, "list", "backup", RUNS)
+        check_permission(actor, "list", "backup", RUN_PREFIX)
         return self._list_runs()
 
     def _list_runs(self) -> list[Progress]:
@@ -307,7 +307,7 @@ class Planned:
             CommandRejected: Permission is denied, or there is no such run.
         """
         check_type("name", name, str)
-        check_right(actor, "read", "backup", RUNS + name)
+        check_permission(actor, "read", "backup", RUN_PREFIX + name)
         if (latest := self._find_latest_attempt(name)) is None:
             self._replicator.read_barrier().result()  # Another node may have just recorded the run.
             latest = self._find_latest_attempt(name)

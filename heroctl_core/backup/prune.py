@@ -16,8 +16,16 @@ from typing import Any, Final
 from ..base.clock import is_misdated, rfc3339
 from ..base.formatting import counted
 from ..catalogue.access_control.authorization import LEADER, Actor
-from ..catalogue.backup_records import LOCAL, Archive, CopyState, Pruned, RetentionHold, Run
-from ..catalogue.backups import ARCHIVES, CONFLICT, HOLD, RETENTION, RUNS, TESTS, Backups
+from ..catalogue.backup_records import LOCAL_PREFIX, Archive, CopyState, Pruned, RetentionHold, Run
+from ..catalogue.backups import (
+    ARCHIVE_PREFIX,
+    CONFLICT,
+    HOLD,
+    RETENTION_PREFIX,
+    RUN_PREFIX,
+    TEST_PREFIX,
+    Backups,
+)
 from ..config.retention_policy import Policy
 from ..crypto.keys import BackupKey
 from ..errors import ObjectMissing, StorageDenied
@@ -79,7 +87,7 @@ class Retention:
         self._backups = backups
         self.storage = storage
         self._policy = policy
-        self._own = LOCAL + node
+        self._own = LOCAL_PREFIX + node
         self._keys = keys
         self._changes = changes
         self._old_pieces = deque[str]()  # are still to be deleted
@@ -147,13 +155,13 @@ class Retention:
         return replace(plan, ends_hold=manual and hold is not None and not plan.blocked)
 
     def _find_unreadable_records(self) -> list[str]:
-        sorts = (ARCHIVES, RUNS, TESTS)
+        sorts = (ARCHIVE_PREFIX, RUN_PREFIX, TEST_PREFIX)
         return [name for name in self._backups.unreadable() if name.startswith(sorts)]
 
     def _stored_elsewhere(self) -> set[str]:
         """Return the archives in a node's own directory that a destination also has. Keeping these
         after a failed restore test would fill the disk that the Raft log needs."""
-        if not self.name.startswith(LOCAL):
+        if not self.name.startswith(LOCAL_PREFIX):
             return set()
         return {
             archive.name
@@ -278,7 +286,7 @@ class Retention:
             log.warning("retention at %s: %s", self.name, pruned.warning)
         elif pruned.deleted:
             log.info("retention at %s: %d old backups deleted", self.name, pruned.deleted)
-        self._backups.change(RETENTION + self.name, lambda _: pruned)
+        self._backups.change(RETENTION_PREFIX + self.name, lambda _: pruned)
 
     def _delete(self, name: str, actor: Actor, now_ms: int) -> str | None:
         """None when the object is gone, else why it is still there."""
@@ -315,7 +323,7 @@ class Retention:
 
     def _verified(self) -> dict[str, Archive]:
         """The archives with a verified copy here, or for a node's folder anywhere, by name."""
-        anywhere = self.name.startswith(LOCAL)
+        anywhere = self.name.startswith(LOCAL_PREFIX)
         return {
             archive.name: archive
             for archive in self._backups.archives()

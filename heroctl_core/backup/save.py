@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from ..base.codec import pack, unpack
-from ..catalogue.access_control.authorization import OPERATOR, Actor, check_right
+from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..catalogue.backups import REPLACES
-from ..catalogue.reads import between_entries
-from ..catalogue.writes import Writer
+from ..catalogue.reads import call_between_entries
+from ..catalogue.writes import CommandWriter
 from ..config.retention_policy import Policy
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
@@ -75,7 +75,7 @@ class Snapshots:
     def __init__(
         self,
         replicator: Replicator,
-        writer: Writer,
+        writer: CommandWriter,
         keyring_at: Callable[[View], Keyring | None],
         wrappers: Sequence[Wrapper],
         spool_dir: Path,
@@ -117,11 +117,11 @@ class Snapshots:
         Raises CommandRejected (denied), NoKey, FileFault, or NotApplied if the `before_save` hook
         of an extension fails.
         """
-        check_right(actor, "save", "snapshot", "*")
+        check_permission(actor, "save", "snapshot", "*")
         if not (isinstance(target, str | Path) or hasattr(target, "write")):
             raise UsageError(f"target is {target!r}, neither a path nor a file")
         if not encrypted:  # Anyone who obtains the file can read every row.
-            check_right(actor, "read", "snapshot", "*")
+            check_permission(actor, "read", "snapshot", "*")
         if encrypted and not self._wrappers:
             raise NoKey(
                 "this node was started without a backup key",
@@ -144,8 +144,8 @@ class Snapshots:
                 ) from error
         stale = not self._is_up_to_date()
         if not stale:
-            self._writer.note(SaveSnapshot(self._node), actor)
-        view, audit, status = between_entries(
+            self._writer.record_in_audit_log(SaveSnapshot(self._node), actor)
+        view, audit, status = call_between_entries(
             self._replicator, self._capture_state, _CALL_TIMEOUT_S
         )
         keyring, now_ms = self._keyring_at(view), self._replicator.clock_ms()

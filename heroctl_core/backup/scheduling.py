@@ -20,7 +20,7 @@ from .. import limits
 from ..base.clock import is_misdated
 from ..base.schedule import Schedule, jitter_ms
 from ..catalogue.backup_records import (
-    LOCAL,
+    LOCAL_PREFIX,
     Archive,
     Copy,
     CopyState,
@@ -128,7 +128,7 @@ def to_store(
     be a week away. A destination in `pruned`, where retention has run, is not new: its snapshots
     were deleted.
     """
-    local = [archive for archive in archives if LOCAL + node in archive.copies]
+    local = [archive for archive in archives if LOCAL_PREFIX + node in archive.copies]
     if destination not in pruned and not any(destination in a.copies for a in archives):
         pending = {destination: Copy(CopyState.PENDING, 0)}
         newest = [archive for archive in local if archive is archives[0] and archive.run]
@@ -143,7 +143,9 @@ def to_store(
 
 def stranded(archive: Archive, nodes: Container[str]) -> list[str]:
     """Return the destinations with a pending copy if none of `nodes` has the snapshot file."""
-    holders = [name.removeprefix(LOCAL) for name in archive.copies if name.startswith(LOCAL)]
+    holders = [
+        name.removeprefix(LOCAL_PREFIX) for name in archive.copies if name.startswith(LOCAL_PREFIX)
+    ]
     if any(holder in nodes for holder in holders):
         return []
     return [name for name, copy in archive.copies.items() if copy.state is CopyState.PENDING]

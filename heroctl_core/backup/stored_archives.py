@@ -16,15 +16,15 @@ from typing import Any, Final, TypeVar
 
 from ..base.clock import rfc3339
 from ..base.deprecation import warn_renamed
-from ..catalogue.access_control.authorization import OPERATOR, Actor, check_actor, check_right
+from ..catalogue.access_control.authorization import OPERATOR, Actor, check_actor, check_permission
 from ..catalogue.backup_records import (
-    LOCAL,
+    LOCAL_PREFIX,
     CopyState,
     Pruned,
     RestoreTest,
     Run,
-    places_in_use,
-    within_reach,
+    filter_copies,
+    list_active_locations,
 )
 from ..catalogue.backups import Backups
 from ..catalogue.reads import check_type
@@ -353,7 +353,7 @@ class StoredBackups:
         return {
             location: Deleted((), {name: reason})
             for location in copies
-            if location.startswith(LOCAL) and location not in self._retentions
+            if location.startswith(LOCAL_PREFIX) and location not in self._retentions
         }
 
     def fetch(self, name: str, folder: Path) -> Path:
@@ -376,10 +376,10 @@ class StoredBackups:
         Raises:
             CommandRejected: Permission is denied.
         """
-        check_right(actor, "list", "backup", "*")
+        check_permission(actor, "list", "backup", "*")
         members = self._replicator.status().members
-        places = places_in_use(self._destinations, (member.name for member in members))
-        archives = within_reach(self._backups.archives(), places)
+        places = list_active_locations(self._destinations, (member.name for member in members))
+        archives = filter_copies(self._backups.archives(), places)
         return Overview(
             [cover(snapshot, self._destinations) for snapshot in snapshots_of(archives)],
             next(iter(self._backups.runs()), None),
@@ -404,7 +404,7 @@ class StoredBackups:
         for name in names:
             if not actor.may(action, "backup", name):
                 is_known = place is not None or actor.may_see("backup", name)
-                raise actor.denied(
+                raise actor.build_denial(
                     f"{action} backup {name if is_known else 'at every destination'}"
                 )
         if action == "delete":

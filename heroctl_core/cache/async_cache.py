@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from typing import Self, TypeVar
 
-from .follower import Source
-from .mapping import CopiedRows
+from .follower import CacheSource
+from .mapping import CachedRows
 
 T = TypeVar("T")
 
 
-class AsyncLocalCopy(CopiedRows[T]):
+class AsyncLocalCopy(CachedRows[T]):
     """A LocalCopy for asyncio, whose `wait` is a coroutine.
 
     A background thread keeps it up to date, even while the event loop is busy, so a change can
@@ -28,7 +28,7 @@ class AsyncLocalCopy(CopiedRows[T]):
         Raises:
             NotApplied: The cache did not reach the revision in time.
         """
-        for seconds in self._follower.reach(revision, timeout_s):
+        for seconds in self._follower.wait_for_revision(revision, timeout_s):
             await asyncio.sleep(seconds)
 
     async def __aenter__(self) -> Self:
@@ -38,11 +38,11 @@ class AsyncLocalCopy(CopiedRows[T]):
         self.close()
 
 
-async def begin(noun: str, source: Source[T]) -> AsyncLocalCopy[T]:
+async def open_cache(noun: str, source: CacheSource[T]) -> AsyncLocalCopy[T]:
     """Create a cache and wait for its initial rows, or raise the error that prevented that."""
     copy = AsyncLocalCopy(noun, source)
     try:
-        for seconds in copy._follower.begin():
+        for seconds in copy._follower.load_initial_rows():
             await asyncio.sleep(seconds)
     except BaseException:
         copy.close()

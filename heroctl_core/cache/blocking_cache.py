@@ -5,13 +5,13 @@ from __future__ import annotations
 from types import TracebackType
 from typing import Self, TypeVar
 
-from .follower import Source
-from .mapping import CopiedRows
+from .follower import CacheSource
+from .mapping import CachedRows
 
 T = TypeVar("T")
 
 
-class LocalCopy(CopiedRows[T]):
+class LocalCopy(CachedRows[T]):
     """An in-process cache of all rows of one type by name, kept in sync with the cluster.
 
     A read takes less than a microsecond and keeps working when nodes fail; `age_s` then says how
@@ -32,7 +32,7 @@ class LocalCopy(CopiedRows[T]):
         Raises:
             NotApplied: The cache did not reach the revision in time.
         """
-        for seconds in self._follower.reach(revision, timeout_s):
+        for seconds in self._follower.wait_for_revision(revision, timeout_s):
             self._follower.pause(seconds)
 
     def __enter__(self) -> Self:
@@ -47,11 +47,11 @@ class LocalCopy(CopiedRows[T]):
         self.close()
 
 
-def begin(noun: str, source: Source[T]) -> LocalCopy[T]:
+def open_cache(noun: str, source: CacheSource[T]) -> LocalCopy[T]:
     """Create a cache and wait for its initial rows, or raise the error that prevented that."""
     copy = LocalCopy(noun, source)
     try:
-        for seconds in copy._follower.begin():
+        for seconds in copy._follower.load_initial_rows():
             copy._follower.pause(seconds)
     except BaseException:
         copy.close()

@@ -15,7 +15,7 @@ from ..errors import HeroctlError
 T = TypeVar("T")
 
 
-class Contents(Generic[T]):
+class CacheContents(Generic[T]):
     """All rows of one type by name, complete up to `cursor`.
 
     Readers see all changes of a revision or none. A single change is one atomic dict operation;
@@ -38,7 +38,7 @@ class Contents(Generic[T]):
         return 0 if self.cursor is None else _parse_revision(self.cursor)
 
     @property
-    def coming(self) -> int:
+    def reloaded_count(self) -> int:
         """The number of rows received so far in the current full reload."""
         return len(self._reloading or ())
 
@@ -47,7 +47,7 @@ class Contents(Generic[T]):
         """The maximum staleness: every write older than this many seconds is in `rows`."""
         return max(0.0, awake_s() - self._as_of_s)
 
-    def refuse(self, error: HeroctlError) -> None:
+    def deny_reads(self, error: HeroctlError) -> None:
         """Deny reads with `error` until the next full reload.
 
         The rows are kept for readers that have just passed the check. An empty cache would wrongly
@@ -61,11 +61,11 @@ class Contents(Generic[T]):
         self._pending.clear()
         self.is_current = False
 
-    def begin_rows(self) -> None:
+    def begin_reload(self) -> None:
         """Start a full reload. Each row follows as a change, and `advance_to` completes it."""
         self._reloading = {}
 
-    def change(self, cursor: str, revision: int, name: str, value: T | None) -> None:
+    def apply_change(self, cursor: str, revision: int, name: str, value: T | None) -> None:
         """Apply a change to the row `name`, or delete the row if `value` is None.
 
         A revision becomes visible with its last change, which is the one whose cursor has reached
@@ -79,7 +79,7 @@ class Contents(Generic[T]):
         self._pending_revision = revision
         self._commit_pending(cursor)
 
-    def reach(self, cursor: str, age_s: float) -> None:
+    def advance_to(self, cursor: str, age_s: float) -> None:
         """Record that everything up to `cursor` has been received.
 
         The rows are then at most `age_s` behind the cluster. It is infinite if the lag is unknown,

@@ -11,11 +11,11 @@ from typing import Final, Generic, Protocol, TypeVar
 from ..base.clock import awake_s
 from ..base.files import tell_of_forks
 from ..errors import CommandRejected, HeroctlError, NodeFault, NotApplied, UsageError
-from .contents import Contents
+from .contents import CacheContents
 
 T = TypeVar("T")
 
-FIRST_S: Final = 15.0  # The initial load fails if no rows arrive for this long.
+INITIAL_LOAD_TIMEOUT_S: Final = 15.0  # The initial load fails if no rows arrive for this long.
 # The first read after a fork waits this long to catch up, then uses the rows that it has.
 _FORK_CATCH_UP_S: Final = 2.0
 # Retry delays are random up to a bound, which doubles from the first value to the second.
@@ -28,10 +28,10 @@ _POLL_INTERVALS_S: Final = (
 log = logging.getLogger("heroctl.copies")
 
 
-class Source(Protocol[T]):
+class CacheSource(Protocol[T]):
     """The source of a cache's rows and changes."""
 
-    def tell(self, contents: Contents[T], updated: threading.Event) -> None:
+    def stream_into(self, contents: CacheContents[T], updated: threading.Event) -> None:
         """Stream changes into `contents` from its cursor, reloading all rows first if needed.
 
         `updated` is set after each `advance_to`. A broken stream raises a HeroctlError and is
@@ -46,45 +46,46 @@ class Source(Protocol[T]):
         """Make `stream_into` end soon. Thread-safe."""
 
 
-class Follower(Generic[T]):
+class CacheUpdater(Generic[T]):
     """Streams a source into a cache, and reconnects whenever the stream breaks. Thread-safe.
 
     Threads and asyncio tasks sleep differently, so the waiting methods are generators that yield
     the number of seconds for the caller to sleep.
     """
 
-    def __init__(self, noun: str, source: Source[T]) -> None:
+    def __init__(self, noun: str, source: CacheSource[T]) -> None:
         self._noun = noun
         self._source = source
-        self._contents: Contents[T] = Contents()
+        self._contents: CacheContents[T] = CacheContents()
         self._fatal_error: HeroctlError | None = None  # Why the cache can no longer be read.
         self._stream_error: HeroctlError | None = None  # Why the stream last broke.
         self.leave_to_parent()
         tell_of_forks(self)
 
-    def begin(self) -> Iterator[float]:
+    def load_initial_rows(self) -> Iterator[float]:
         """Start the stream and yield delays until the initial load succeeds or fails."""
         contents = self._contents
         self._start_thread()
         self._is_started = True
         received = -1
-        while received < contents.coming:  # Keep waiting for as long as rows keep arriving.
-            received = contents.coming
+        while received < contents.reloaded_count:  # Keep waiting for as long as rows keep arriving.
+            received = contents.reloaded_count
             yield from self._poll_until(
-                lambda: contents.cursor or contents.refused or self._fatal_error, FIRST_S
+                lambda: contents.cursor or contents.refused or self._fatal_error,
+                INITIAL_LOAD_TIMEOUT_S,
             )
         if contents.cursor is None:
-            message = f"no {self._noun} rows were received within {FIRST_S:g} s"
+            message = f"no {self._noun} rows were received within {INITIAL_LOAD_TIMEOUT_S:g} s"
             raise contents.refused or self._fatal_error or self._stream_error or NotApplied(message)
 
-    def reach(self, revision: int, timeout_s: float) -> Iterator[float]:
+    def wait_for_revision(self, revision: int, timeout_s: float) -> Iterator[float]:
         """Yield delays until the cache reaches `revision`. Raise NotApplied after `timeout_s`."""
         if type(revision) is not int or revision < 0:
             raise UsageError(f"revision is {revision!r}, not a non-negative integer")
         if type(timeout_s) not in (int, float) or not timeout_s >= 0:
             raise UsageError(f"timeout_s is {timeout_s!r}, not a number of seconds")
-        yield from self._poll_until(lambda: self.now().revision >= revision, timeout_s)
-        if (reached := self.now().revision) < revision:
+        yield from self._poll_until(lambda: self.get_contents().revision >= revision, timeout_s)
+        if (reached := self.get_contents().revision) < revision:
             raise NotApplied(
                 f"the {self._noun} cache is at revision {reached}, not yet at {revision}, "
                 f"after {timeout_s:g} s",
@@ -95,7 +96,7 @@ class Follower(Generic[T]):
         """Block the calling thread for `seconds`, or until the cache is updated."""
         self._updated.wait(seconds)
 
-    def now(self) -> Contents[T]:
+    def get_contents(self) -> CacheContents[T]:
         """Return the contents of the cache, or raise the error that prevents reading them."""
         if not self._is_started:  # After a fork, the rows may be hours behind the parent's.
             with self._start_lock:
@@ -143,7 +144,7 @@ class Follower(Generic[T]):
             cursor = self._contents.cursor
             self._contents.begin_stream()
             try:
-                self._source.tell(self._contents, self._updated)
+                self._source.stream_into(self._contents, self._updated)
                 return
             except HeroctlError as error:
                 self._handle_stream_error(error)
@@ -164,7 +165,7 @@ class Follower(Generic[T]):
         """Handle a broken stream: deny reads, end the cache or allow a retry."""
         self._stream_error = error
         if error.reason == "denied":  # The permission may be restored.
-            self._contents.refuse(error)
+            self._contents.deny_reads(error)
             self._updated.set()
         elif isinstance(error, CommandRejected | UsageError):
             self.end(error)

@@ -6,22 +6,22 @@ from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
 from typing import TypeVar
 
 from ..errors import UsageError
-from .follower import Follower, Source
+from .follower import CacheSource, CacheUpdater
 
 T = TypeVar("T")
 
 
-class CopiedRows(Mapping[str, T]):
+class CachedRows(Mapping[str, T]):
     """A read-only mapping of names to cached rows.
 
     `items()`, `values()` and iteration each use a snapshot that later changes do not affect. Use
     `dict(copy.items())` to keep one.
     """
 
-    def __init__(self, noun: str, source: Source[T]) -> None:
+    def __init__(self, noun: str, source: CacheSource[T]) -> None:
         self._noun = noun
-        self._follower = Follower(noun, source)
-        self._get_contents = self._follower.now
+        self._follower = CacheUpdater(noun, source)
+        self._get_contents = self._follower.get_contents
 
     def close(self) -> None:
         """Stop updating the cache. Later reads raise UsageError. Idempotent."""

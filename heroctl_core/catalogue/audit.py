@@ -10,10 +10,10 @@ from typing import Any, Final
 from ..base.clock import rfc3339
 from ..errors import Damaged, UsageError
 from ..state.audit import Audit, words_of
-from .access_control.authorization import OPERATOR, Actor, check_actor, check_right
-from .reads import Consistency, Reader, check_limit, check_type, reading
+from .access_control.authorization import OPERATOR, Actor, check_actor, check_permission
+from .reads import Consistency, StateReader, check_limit, check_type, document_read
 
-NEWEST: Final = 100
+DEFAULT_LIMIT: Final = 100
 _DAMAGE_HINT: Final = (
     "compare with other nodes (--addr), and keep this node's data directory as evidence"
 )
@@ -62,14 +62,14 @@ class AuditRecord:
 class AuditLog:
     """Read access to the audit log. Requires read permission on `operator/audit`. Thread-safe."""
 
-    def __init__(self, reader: Reader) -> None:
+    def __init__(self, reader: StateReader) -> None:
         self._reader = reader
 
-    @reading
+    @document_read
     def list(
         self,
         *,
-        limit: int = NEWEST,
+        limit: int = DEFAULT_LIMIT,
         after: int | None = None,
         rights: bool = False,
         contains: str = "",
@@ -120,14 +120,16 @@ class AuditLog:
         if not wanted or not actor.may("read", "operator", "audit"):
             return authors
         oldest = min(wanted)
-        for _, _, revision, author, _, _, _, reason in self._reader.audit("stale").newest():
+        for _, _, revision, author, _, _, _, reason in self._reader.read_audit_log(
+            "stale"
+        ).newest():
             if revision < oldest or len(authors) == len(wanted):
                 break
             if reason is None and revision in wanted:
                 authors[revision] = author
         return authors
 
-    @reading
+    @document_read
     def chain(self, *, consistency: Consistency = "linearizable", actor: Actor = OPERATOR) -> bytes:
         """Export the audit log as the hash chain that `heroctl audit verify` checks.
 
@@ -141,11 +143,11 @@ class AuditLog:
         return self._read_log(consistency, actor).to_bytes()
 
     def _read_log(self, consistency: Consistency, actor: Actor) -> Audit:
-        check_right(actor, "read", "operator", "audit")
-        return self._reader.audit(consistency)
+        check_permission(actor, "read", "operator", "audit")
+        return self._reader.read_audit_log(consistency)
 
 
-def verify(chain: bytes, head: bytes = b"") -> int:
+def verify_chain(chain: bytes, head: bytes = b"") -> int:
     """Verify an audit hash chain and return the number of its newest record.
 
     Args:

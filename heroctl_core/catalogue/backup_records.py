@@ -17,7 +17,8 @@ from ..base.quoting import escape_surrogates
 from ..config.retention_policy import Policy
 from ..values.value import record_of
 
-LOCAL = "local@"  # Followed by the name of the node that has the archive in its data directory.
+# Followed by the name of the node that has the archive in its data directory.
+LOCAL_PREFIX = "local@"
 
 
 class RunState(StrEnum):
@@ -185,7 +186,7 @@ class RetentionHold:
 
 
 @dataclass(frozen=True, slots=True)
-class Sent:
+class UploadedChanges:
     """The range of changes that continuous backup has uploaded to one destination.
 
     The destination has every change after revision `after` up to `revision`, when the state's time
@@ -301,15 +302,15 @@ def with_copy(location: str, copy: Copy, archive: Archive | None) -> Archive | N
     return None if archive is None else replace(archive, copies={**archive.copies, location: copy})
 
 
-def places_in_use(destinations: Iterable[str], nodes: Iterable[str]) -> frozenset[str]:
+def list_active_locations(destinations: Iterable[str], nodes: Iterable[str]) -> frozenset[str]:
     """Return the locations where copies are still looked for.
 
     These are the configured `destinations` and the data directories of the member `nodes`.
     """
-    return frozenset({*destinations, *(LOCAL + node for node in nodes)})
+    return frozenset({*destinations, *(LOCAL_PREFIX + node for node in nodes)})
 
 
-def within_reach(archives: Iterable[Archive], locations: Container[str]) -> Iterator[Archive]:
+def filter_copies(archives: Iterable[Archive], locations: Container[str]) -> Iterator[Archive]:
     """Yield each archive with only its copies at `locations`.
 
     The records of other locations, such as a renamed destination, are never updated again.
@@ -334,12 +335,12 @@ def to_json(value: object) -> Any:
     return value
 
 
-def run_of(record: Mapping[str, Any]) -> Run:
+def parse_run(record: Mapping[str, Any]) -> Run:
     """Parse a stored backup run. Raise KeyError, TypeError or ValueError if it is malformed."""
     return record_of(Run, {**record, "state": RunState(record["state"])})
 
 
-def archive_of(record: Mapping[str, Any]) -> Archive:
+def parse_archive(record: Mapping[str, Any]) -> Archive:
     """Parse a stored archive record. Raise KeyError, TypeError or ValueError if malformed."""
     copies = {
         destination: record_of(Copy, {**copy, "state": CopyState(copy["state"])})
@@ -348,7 +349,7 @@ def archive_of(record: Mapping[str, Any]) -> Archive:
     return record_of(Archive, {**record, "copies": copies})
 
 
-def pruned_of(record: Mapping[str, Any]) -> Pruned:
+def parse_pruned(record: Mapping[str, Any]) -> Pruned:
     """Parse a stored retention result. Raise KeyError, TypeError or ValueError if malformed."""
     return record_of(Pruned, record)
 
@@ -360,17 +361,17 @@ def parse_hold(record: Mapping[str, Any]) -> RetentionHold:
     return record_of(RetentionHold, {**record, "policy": policy, "ended_at": ended_at})
 
 
-def sent_of(record: Mapping[str, Any]) -> Sent:
+def parse_uploaded_changes(record: Mapping[str, Any]) -> UploadedChanges:
     """Parse a stored upload range. Raise KeyError, TypeError or ValueError if it is malformed."""
-    return record_of(Sent, record)
+    return record_of(UploadedChanges, record)
 
 
-def acknowledgement_of(record: Mapping[str, Any]) -> Acknowledgement:
+def parse_acknowledgement(record: Mapping[str, Any]) -> Acknowledgement:
     """Parse a stored acknowledgement. Raise KeyError, TypeError or ValueError if malformed."""
     return record_of(Acknowledgement, record)
 
 
-def restore_test_of(record: Mapping[str, Any]) -> RestoreTest:
+def parse_restore_test(record: Mapping[str, Any]) -> RestoreTest:
     """Parse a stored restore test. Raise KeyError, TypeError or ValueError if it is malformed."""
     checks = tuple(record_of(Check, check) for check in record.get("checks", ()))
     return record_of(

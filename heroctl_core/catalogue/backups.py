@@ -23,34 +23,34 @@ from .backup_records import (
     RetentionHold,
     Run,
     Verdict,
-    acknowledgement_of,
-    archive_of,
+    parse_acknowledgement,
+    parse_archive,
     parse_hold,
-    pruned_of,
-    restore_test_of,
-    run_of,
+    parse_pruned,
+    parse_restore_test,
+    parse_run,
     to_json,
 )
-from .reads import Reader
-from .writes import Writer
+from .reads import StateReader
+from .writes import CommandWriter
 
 T = TypeVar("T")
 
 # The names of records, and the prefixes of names.
-RUNS: Final = "run/"
-ARCHIVES: Final = "archive/"
-TESTS: Final = "test/"
-RETENTION: Final = "retention/"
+RUN_PREFIX: Final = "run/"
+ARCHIVE_PREFIX: Final = "archive/"
+TEST_PREFIX: Final = "test/"
+RETENTION_PREFIX: Final = "retention/"
 HOLD: Final = "hold"  # See RetentionHold.
-CHANGES: Final = "changes/"  # Per destination: the progress of continuous backup.
+CHANGES_PREFIX: Final = "changes/"  # Per destination: the progress of continuous backup.
 FLUSH: Final = "flush"  # See backup/continuous/flush.py.
 ORIGIN: Final = "origin"  # The restore that started `epoch`: `forced`, or the `source` cluster id.
 REPLACES: Final = "replaces"  # The abandoned timelines; see backup/timeline_monitor.py.
 CONFLICT: Final = "conflict"  # Exists while `restore --latest` would not select this cluster.
-TROUBLE: Final = "trouble/"  # Per destination: a problem with its change segments.
-KEYS: Final = "key/"  # Per backup key id: an operator has confirmed having a copy of the key.
-ALERTS: Final = "alert/"  # Acknowledgements of alerts.
-TESTED: Final = "drill"  # The member that is hosting a restore test for another cluster.
+PROBLEM_PREFIX: Final = "trouble/"  # Per destination: a problem with its change segments.
+KEY_PREFIX: Final = "key/"  # Per backup key id: an operator has confirmed having a copy of the key.
+ALERT_PREFIX: Final = "alert/"  # Acknowledgements of alerts.
+TEST_HOST_RECORD: Final = "drill"  # The member that is hosting a restore test for another cluster.
 _MAX_ATTEMPTS: Final = 5  # Concurrent writers may update the same record.
 
 
@@ -60,7 +60,7 @@ class Backups:
     Reads do not wait for a quorum, so they also work without one. Thread-safe.
     """
 
-    def __init__(self, writer: Writer, reader: Reader) -> None:
+    def __init__(self, writer: CommandWriter, reader: StateReader) -> None:
         self._writer = writer
         self._reader = reader
         # The table's fingerprint and the parsed records, by prefix. Alerts and metrics poll every
@@ -70,7 +70,7 @@ class Backups:
 
     def runs(self) -> list[Run]:
         """Return all backup runs, newest first by order of creation, not by timestamp."""
-        return [*reversed(self._load_records(RUNS, run_of).values())]
+        return [*reversed(self._load_records(RUN_PREFIX, parse_run).values())]
 
     def archives(self) -> list[Archive]:
         """Return the archives with their copies, newest first.
@@ -82,12 +82,12 @@ class Backups:
         def sort_key(archive: Archive) -> tuple[bool, int]:
             return is_misdated(archive.created_ms, now_ms), -archive.created_ms
 
-        return sorted(self._load_records(ARCHIVES, archive_of).values(), key=sort_key)
+        return sorted(self._load_records(ARCHIVE_PREFIX, parse_archive).values(), key=sort_key)
 
     def pruned(self) -> dict[str, Pruned]:
         """Return the result of the latest retention pass, by destination."""
-        results = self._load_records(RETENTION, pruned_of).items()
-        return {name.removeprefix(RETENTION): pruned for name, pruned in results}
+        results = self._load_records(RETENTION_PREFIX, parse_pruned).items()
+        return {name.removeprefix(RETENTION_PREFIX): pruned for name, pruned in results}
 
     def retention_hold(self) -> RetentionHold | None:
         """Return the hold on backups from before a restore, or None if there is none."""
@@ -96,7 +96,7 @@ class Backups:
 
     def restore_tests(self) -> list[RestoreTest]:
         """Return the finished restore tests, newest first."""
-        return [*reversed(self._load_records(TESTS, restore_test_of).values())]
+        return [*reversed(self._load_records(TEST_PREFIX, parse_restore_test).values())]
 
     def tested_ms(self) -> int:
         """Return when a restore test last passed, in Unix milliseconds, or 0 if none has."""
@@ -105,14 +105,14 @@ class Backups:
 
     def acknowledgements(self) -> list[Acknowledgement]:
         """Return the acknowledgements of all alerts, including resolved ones."""
-        return [*self._load_records(ALERTS, acknowledgement_of).values()]
+        return [*self._load_records(ALERT_PREFIX, parse_acknowledgement).values()]
 
     def run_created_at(self, revision: int) -> Run | None:
         """Return the run whose record was created at `revision`, or None."""
-        for _, row in self._reader.view("stale").by_name(BACKUPS, RUNS):
+        for _, row in self._reader.view("stale").by_name(BACKUPS, RUN_PREFIX):
             fields = unpack(row)
             if fields["created_revision"] == revision:
-                return run_of(unpack(fields["record"]))
+                return parse_run(unpack(fields["record"]))
         return None
 
     def put_run(
@@ -136,11 +136,11 @@ class Backups:
         """
 
         def replace_if_unchanged(stored: Mapping[str, Any] | None) -> Run:
-            if (None if stored is None else run_of(stored)) != before:
+            if (None if stored is None else parse_run(stored)) != before:
                 raise CommandRejected("conflict", f"backup run {run.name} was changed concurrently")
             return run
 
-        self.change(RUNS + run.name, replace_if_unchanged, actor, request_id=request_id)
+        self.change(RUN_PREFIX + run.name, replace_if_unchanged, actor, request_id=request_id)
 
     def change_archive(
         self, name: str, change: Callable[[Archive | None], Archive | None], actor: Actor = LEADER
@@ -154,8 +154,8 @@ class Backups:
             actor: The caller whose permissions are checked.
         """
         self.change(
-            ARCHIVES + name,
-            lambda stored: change(None if stored is None else archive_of(stored)),
+            ARCHIVE_PREFIX + name,
+            lambda stored: change(None if stored is None else parse_archive(stored)),
             actor,
         )
 

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 from ..crypto.sealed import Keyring
-from ..locks.lock import Fenced, Lock
+from ..locks.lock import FencedLock, Lock
 from ..raft.interface import WRITE_TIMEOUT_S, Replicator
 from ..state.command_kinds import operation
 from ..state.commands import AppendMetrics, Command, Transaction
@@ -19,7 +19,7 @@ from ..state.outcome import Outcome
 from ..values.rows import Written
 from .access_control.acl import Acl
 from .access_control.authorization import OPERATOR, Actor, check_actor
-from .access_control.grants import ABOUT_RIGHTS
+from .access_control.grants import ACL_COMMANDS
 from .audit import AuditLog
 from .backups import Backups
 from .extensions import ExtensionTable
@@ -27,7 +27,7 @@ from .lock_shares import LockShares
 from .locks import Leases, Locks
 from .members import Members
 from .metrics import Metrics, SeriesShares
-from .reads import Consistency, Reader, check_type, reading
+from .reads import Consistency, StateReader, check_type, document_read
 from .resources.ingress import Ingress
 from .resources.jobs import Jobs
 from .resources.nodes import Nodes
@@ -35,10 +35,10 @@ from .resources.secrets import Secrets
 from .resources.settings import Settings
 from .restores import Restores
 from .tasks import Tasks
-from .values import invalid
-from .watching.cache_source import Followed, Followers
+from .values import invalid_input
+from .watching.cache_source import CacheableResource, LocalCacheFactory
 from .watching.registry import Watches
-from .writes import Writer, writing
+from .writes import CommandWriter, document_write
 
 if TYPE_CHECKING:
     from ..state.machine import View
@@ -60,8 +60,8 @@ class Catalogue:
         deadline_s: float = WRITE_TIMEOUT_S,
         extensions: Iterable[Extension] = (),
     ) -> None:
-        self.writer = Writer(replicator, entropy, deadline_s)
-        self.reader = Reader(replicator, deadline_s)
+        self.writer = CommandWriter(replicator, entropy, deadline_s)
+        self.reader = StateReader(replicator, deadline_s)
         self.jobs = Jobs(self.writer, self.reader)
         self.secrets = Secrets(self.writer, self.reader, seals)
         self.settings = Settings(self.writer, self.reader)
@@ -88,17 +88,17 @@ class Catalogue:
             extension.name: ExtensionTable(extension, replicator, self.writer, self.reader)
             for extension in extensions
         }
-        kinds: list[Followed] = [
+        kinds: list[CacheableResource] = [
             *(self.jobs, self.secrets, self.settings, self.ingress, self.nodes),
             *(self.acl.policies, self.acl.roles, self.acl.tokens, self.locks, self.tasks),
             *self.extensions.values(),
         ]
         self.watches = Watches(replicator, kinds, self.acl.time_ms)
-        followers = Followers(replicator, self.watches)
+        followers = LocalCacheFactory(replicator, self.watches)
         for kind in kinds:
             kind.followers = followers
 
-    @writing
+    @document_write
     def transaction(
         self,
         parts: Iterable[Any],
@@ -125,18 +125,18 @@ class Catalogue:
             CommandRejected: An expectation failed, or the lock has another holder (`conflict`).
         """
         if under is not None:
-            check_type("under", under, Fenced)
+            check_type("under", under, FencedLock)
             under.check()
             parts = [*parts, self.locks.expectation(under.name, under.fence)]
         try:
             command = Transaction([operation(part) for part in parts])
         except TypeError as error:
-            raise invalid(
+            raise invalid_input(
                 f"a transaction consists of commands and expectations: {error}"
             ) from error
         return self.writer.write(command, actor, request_id)
 
-    @reading
+    @document_read
     def view(self, *, consistency: Consistency = "linearizable") -> View:
         """Return a consistent view of all stored rows at one revision, for bulk reads.
 
@@ -153,12 +153,14 @@ class Catalogue:
     ) -> Future[Outcome]:
         """Submit a command without waiting for its outcome; see `CatalogueParts.submit`."""
         check_actor(actor)
-        if not actor.operator and isinstance(command, ABOUT_RIGHTS):
-            self.reader.barrier("linearizable")  # The permission check uses this node's rows.
+        if not actor.operator and isinstance(command, ACL_COMMANDS):
+            self.reader.wait_for_barrier(
+                "linearizable"
+            )  # The permission check uses this node's rows.
         if isinstance(command, AppendMetrics):
-            share = self._series_shares.counted(command, actor)
+            share = self._series_shares.reserve_share(command, actor)
         elif isinstance(command, TakeLock):
-            share = self._lock_shares.counted(command, actor)
+            share = self._lock_shares.reserve_share(command, actor)
         else:
             return self.writer.submit(command, actor, request_id)
         with ExitStack() as until_outcome:

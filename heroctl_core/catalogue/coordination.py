@@ -18,17 +18,17 @@ from ..errors import UsageError
 if TYPE_CHECKING:
     from ..locks.election import Election
     from ..locks.lock import Lock
-    from ..locks.session import Service, Session
-    from ..tasks.runner import ActiveRun, Desk
+    from ..locks.session import LockService, LockSession
+    from ..tasks.runner import ActiveRun, TaskService
 
 W = TypeVar("W", bound="Callable[[ActiveRun], object]")
 
 
-class Coordinated:
+class CoordinationMixin:
     """A mixin that provides `lock`, `elect` and `task`. It starts nothing until it is used."""
 
-    _get_lock_service: Callable[[], Service]
-    _get_task_service: Callable[[], Desk]
+    _get_lock_service: Callable[[], LockService]
+    _get_task_service: Callable[[], TaskService]
 
     @cached_property
     def _holder_name(self) -> str:
@@ -39,10 +39,10 @@ class Coordinated:
         return f"{getpass.getuser()}@{socket.gethostname()}, pid {os.getpid()}"
 
     @cached_property
-    def _lock_session(self) -> Session:
-        from ..locks.session import Session
+    def _lock_session(self) -> LockSession:
+        from ..locks.session import LockSession
 
-        return Session(self._get_lock_service(), self._holder_name)
+        return LockSession(self._get_lock_service(), self._holder_name)
 
     @cached_property
     def _elections(self) -> list[Election]:
@@ -75,7 +75,7 @@ class Coordinated:
                 the holder.
             NotApplied: The cluster still had no quorum after `wait_s`.
         """
-        return self._lock_session.take(name, ttl_s=ttl_s, wait_s=wait_s, note=note)
+        return self._lock_session.acquire(name, ttl_s=ttl_s, wait_s=wait_s, note=note)
 
     def elect(self, name: str, work: Callable[[Lock], object]) -> Election:
         """Join a leader election, and run `work` whenever this process is the leader.
@@ -141,11 +141,11 @@ class Coordinated:
                 has already registered the task.
         """
         from ..tasks.runner import TaskRunner
-        from ..tasks.scheduling import plan_of  # Imported late: it loads croniter.
+        from ..tasks.scheduling import build_plan  # Imported late: it loads croniter.
         from .values import check_new_name
 
         check_new_name("task", name)
-        plan = plan_of(cron, zone, late_s, on_lost)
+        plan = build_plan(cron, zone, late_s, on_lost)
         if max_s is not None and not (is_seconds(max_s) and max_s > 0):
             raise UsageError(f"max_s is {quote(max_s)}, not a number of seconds")
 
@@ -161,7 +161,7 @@ class Coordinated:
             runner = TaskRunner(
                 name, work, plan, max_s, self._get_task_service(), self._holder_name
             )
-            self.elect(runner.lock, runner.hold)
+            self.elect(runner.lock, runner.run_while_held)
             return work
 
         return register

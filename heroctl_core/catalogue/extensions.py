@@ -7,6 +7,7 @@ import operator
 from collections.abc import Callable
 from typing import Final
 
+from ..base.deprecation import DeprecatedAlias
 from ..base.quoting import quote
 from ..cache.blocking_cache import LocalCopy
 from ..errors import UsageError
@@ -16,11 +17,11 @@ from ..state.extensions import CallStamp, Extension, answer_of
 from ..state.table_view import TableView
 from ..values.rows import ExtensionRow as ExtensionRow
 from ..values.rows import Written
-from .access_control.authorization import OPERATOR, Actor, check_actor, check_right
-from .reads import Consistency, Reader, check_page, reading
-from .values import invalid
-from .watching.cache_source import Followers
-from .writes import Writer, writing
+from .access_control.authorization import OPERATOR, Actor, check_actor, check_permission
+from .reads import Consistency, StateReader, check_page, document_read
+from .values import invalid_input
+from .watching.cache_source import LocalCacheFactory
+from .writes import CommandWriter, document_write
 
 _FAILURE_CHARACTERS: Final = 200
 _RESERVED_FRAMES: Final = 50  # More than the engine has on its stack when it applies a command.
@@ -32,10 +33,14 @@ class ExtensionTable:
     right = "extension"
     prefix = ""
     keyed_by_name = True
-    followers: Followers  # Set by the catalogue.
+    followers: LocalCacheFactory  # Set by the catalogue.
 
     def __init__(
-        self, extension: Extension, replicator: Replicator, writer: Writer, reader: Reader
+        self,
+        extension: Extension,
+        replicator: Replicator,
+        writer: CommandWriter,
+        reader: StateReader,
     ) -> None:
         self._extension = extension
         self.noun = self.table = self.collection = extension.section
@@ -43,7 +48,7 @@ class ExtensionTable:
         self._writer = writer
         self._reader = reader
 
-    @writing
+    @document_write
     def call(
         self, payload: bytes, *, request_id: bytes | str | None = None, actor: Actor = OPERATOR
     ) -> Written:
@@ -61,7 +66,9 @@ class ExtensionTable:
             CommandRejected: The extension returned a Refusal, or it fails on the payload.
             NotApplied: A voter has not registered the extension.
         """
-        check_right(actor, "write", self.right, self._extension.name)  # Before `apply` is tried.
+        check_permission(
+            actor, "write", self.right, self._extension.name
+        )  # Before `apply` is tried.
         return self._writer.write(self.call_command(payload), actor, request_id)
 
     def call_command(self, payload: bytes) -> Command:
@@ -80,19 +87,19 @@ class ExtensionTable:
         """
         extension = self._extension
         if type(payload) is not bytes:
-            raise invalid(f"a payload of extension {extension.name} must be bytes")
+            raise invalid_input(f"a payload of extension {extension.name} must be bytes")
         if self._try_apply(self._rows, payload) is not None:
             # This node may be behind, and concurrent writes may change the rows. Only a failure on
             # a consistent, current view counts.
             current_rows = self._reader.view("linearizable").tables[self.table]
             if (failure := self._try_apply(current_rows, payload)) is not None:
                 cause = quote(failure, _FAILURE_CHARACTERS)
-                raise invalid(
+                raise invalid_input(
                     f"extension {extension.name} cannot apply this payload: {cause}"
                 ) from failure
         return CallExtension(extension.name, extension.version, payload)
 
-    @reading
+    @document_read
     def get(
         self, key: str, *, consistency: Consistency = "linearizable", actor: Actor = OPERATOR
     ) -> bytes | None:
@@ -106,14 +113,14 @@ class ExtensionTable:
         Returns:
             The row, or None if it does not exist.
         """
-        check_right(actor, "read", self.right, self._extension.name)
-        self._reader.barrier(consistency)
+        check_permission(actor, "read", self.right, self._extension.name)
+        self._reader.wait_for_barrier(consistency)
         try:
             return self._replicator.machine.get(self.table, key)
         except (AttributeError, UnicodeEncodeError) as error:
             raise UsageError(f"key is {quote(key)}, not text") from error
 
-    @reading
+    @document_read
     def list(
         self,
         prefix: str = "",
@@ -134,9 +141,11 @@ class ExtensionTable:
         """
         check_actor(actor)
         if not actor.may_see(self.right, self._extension.name):
-            raise actor.denied(f"list {self.right} {self._extension.name}")
+            raise actor.build_denial(f"list {self.right} {self._extension.name}")
         check_page(prefix, after, limit)
-        return self._reader.page(self.table, prefix, after, limit, consistency, self.of_bytes)
+        return self._reader.read_page(
+            self.table, prefix, after, limit, consistency, self.decode_row
+        )
 
     def follow(self) -> LocalCopy[bytes]:
         """Return a local cache of all rows by key, which is updated in the background.
@@ -149,7 +158,7 @@ class ExtensionTable:
         """Return whether `actor` may watch the extension. This covers all of its rows."""
         return actor.may_see(self.right, self._extension.name)
 
-    def of_bytes(self, key: str, row: bytes) -> ExtensionRow:
+    def decode_row(self, key: str, row: bytes) -> ExtensionRow:
         """Wrap the stored `row` and its `key` in the value that watchers receive."""
         return ExtensionRow(self.table, key, row)
 
@@ -166,6 +175,8 @@ class ExtensionTable:
         except Exception as error:  # noqa: BLE001 – user code; the caller receives the error
             return error
         return None
+
+    of_bytes = DeprecatedAlias("decode_row")
 
 
 def _call_deeper(frames: int, function: Callable[[], object]) -> None:

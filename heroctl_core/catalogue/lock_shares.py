@@ -37,7 +37,7 @@ class LockShares:
         self._pruned_at: tuple[int, int] | None = None
 
     @contextmanager
-    def counted(self, command: TakeLock, actor: Actor) -> Iterator[None]:
+    def reserve_share(self, command: TakeLock, actor: Actor) -> Iterator[None]:
         """Count the lock for the actor. The block must last until the command has an outcome.
 
         Raises:

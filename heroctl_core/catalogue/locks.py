@@ -8,6 +8,7 @@ from concurrent.futures import Future
 from dataclasses import replace
 from typing import Final
 
+from ..base.deprecation import DeprecatedAlias
 from ..base.quoting import as_text, quote
 from ..errors import NoLeader
 from ..raft.interface import READ_TIMEOUT_S, Renewal, Replicator, Waiter
@@ -19,27 +20,27 @@ from ..state.rows import LOCKS
 from ..values.rows import HeldLock as HeldLock
 from ..values.rows import Written
 from ..values.value import value_of
-from .access_control.authorization import OPERATOR, Actor, check_actor, check_right
-from .reads import Consistency, Fields, Reader
-from .resources.base import Listed
-from .values import check_name, check_new_name, invalid
-from .writes import Writer, writing
+from .access_control.authorization import OPERATOR, Actor, check_actor, check_permission
+from .reads import Consistency, Fields, StateReader
+from .resources.base import ReadOnlyResource
+from .values import check_name, check_new_name, invalid_input
+from .writes import CommandWriter, document_write
 
 _GRACE_S: Final = 1.0
 
 
-class Locks(Listed[HeldLock]):
+class Locks(ReadOnlyResource[HeldLock]):
     """The locks that are currently held: get, list and break them. Thread-safe."""
 
     noun = right = "lock"
     table, value = LOCKS, HeldLock
     collection = "locks"
 
-    def __init__(self, writer: Writer, reader: Reader, replicator: Replicator) -> None:
+    def __init__(self, writer: CommandWriter, reader: StateReader, replicator: Replicator) -> None:
         super().__init__(writer, reader)
         self._replicator = replicator
 
-    @writing
+    @document_write
     def drop(
         self,
         name: str,
@@ -62,7 +63,7 @@ class Locks(Listed[HeldLock]):
         Returns:
             The revision of the write.
         """
-        check_right(actor, "write", self.right, as_text(name))
+        check_permission(actor, "write", self.right, as_text(name))
         return self._writer.write(self.drop_command(name, now=now), actor, request_id)
 
     @staticmethod
@@ -83,7 +84,7 @@ class Locks(Listed[HeldLock]):
         check_name("lock", name)
         return BreakLock(name, now)
 
-    def of_row(self, name: str, fields: Fields) -> HeldLock:
+    def build_value(self, name: str, fields: Fields) -> HeldLock:
         """Build the lock called `name` from the decoded `fields` of its row."""
         ttl_s, is_broken = fields["ttl_ms"] / 1000, "broken_ms" in fields
         return value_of(HeldLock, {**fields, "name": name, "ttl_s": ttl_s, "is_broken": is_broken})
@@ -107,9 +108,9 @@ class Locks(Listed[HeldLock]):
 class Leases:
     """The lease operations behind local locks and the HTTP API; implements `LockService`."""
 
-    look_s = 0.05
+    poll_interval_s = 0.05
 
-    def __init__(self, writer: Writer, reader: Reader, replicator: Replicator) -> None:
+    def __init__(self, writer: CommandWriter, reader: StateReader, replicator: Replicator) -> None:
         self._writer = writer
         self._reader = reader
         self._replicator = replicator
@@ -135,7 +136,9 @@ class Leases:
         check_new_name("lock", name)
         min_s, max_s = (ms / 1000 for ms in TTL_MS)
         if type(ttl_s) not in (int, float) or not min_s <= ttl_s <= max_s:
-            raise invalid(f"lock {name}: ttl_s is {quote(ttl_s)}; allowed: {min_s:g} to {max_s:g}")
+            raise invalid_input(
+                f"lock {name}: ttl_s is {quote(ttl_s)}; allowed: {min_s:g} to {max_s:g}"
+            )
         return TakeLock(name, lease, holder, int(ttl_s * 1000), note)
 
     def take(
@@ -199,12 +202,14 @@ class Leases:
         The leader renews by lease alone, so the lock names that the caller gave prove nothing.
         """
         if any(lease not in self._replicator.machine.leases for lease in leases):
-            self._reader.barrier("linearizable")  # This node may not have applied the lock yet.
+            self._reader.wait_for_barrier(
+                "linearizable"
+            )  # This node may not have applied the lock yet.
         held, permitted = self._replicator.machine.leases, []
         for lease in leases:
             if (lock := held.get(lease)) is not None:
                 if not actor.may("write", "lock", lock[0]):
-                    raise actor.denied("write the lock of a lease in this renewal")
+                    raise actor.build_denial("write the lock of a lease in this renewal")
                 permitted.append(lease)
         return permitted
 
@@ -212,6 +217,9 @@ class Leases:
         """Release the lock `name` that `lease` holds, and return a future for the outcome."""
         return self._writer.submit(DropLocks([[name, lease]]), OPERATOR)
 
-    def changes(self) -> int:
+    def count_changes(self) -> int:
         """Return a counter that changes whenever a lock is acquired or released."""
         return self._replicator.machine.lock_changes
+
+    look_s = DeprecatedAlias("poll_interval_s")
+    changes = DeprecatedAlias("count_changes")

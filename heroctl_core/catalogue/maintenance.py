@@ -25,8 +25,8 @@ from ..state.rows import KINDS
 from ..state.validation import INT_MAX
 from .access_control.authorization import LEADER
 from .catalogue import Catalogue
-from .metrics import window_start_ms
-from .resources.nodes import ask_leader
+from .metrics import compute_window_start_ms
+from .resources.nodes import exchange_heartbeats
 
 _TOKEN_EXPIRY_INTERVAL_MS: Final = 3600 * 1000
 _TOKEN_RETENTION_MS: Final = 24 * 3600 * 1000  # Expired tokens stay in the list for this long.
@@ -35,7 +35,7 @@ _MINUTE_MS: Final = 60_000
 log = logging.getLogger("heroctl.nodes")
 
 
-class Upkeep:
+class CatalogueMaintenance:
     """The periodic maintenance steps. Not thread-safe.
 
     They write only on the leader, and only if something has to change. A machine is marked lost
@@ -54,7 +54,7 @@ class Upkeep:
 
     def expire_metrics(self) -> None:
         """Delete old samples once a whole block has left the retention window."""
-        before_ms = window_start_ms(self._replicator.time_ms()) // BLOCK_MS * BLOCK_MS
+        before_ms = compute_window_start_ms(self._replicator.time_ms()) // BLOCK_MS * BLOCK_MS
         if before_ms == self._expired_ms or self._replicator.status().role != "leader":
             return
         if self._replicator.machine.count("metrics"):
@@ -78,7 +78,7 @@ class Upkeep:
             monitored := self._read_monitored_nodes()
         ):
             return
-        heartbeats = ask_leader(self._replicator)
+        heartbeats = exchange_heartbeats(self._replicator)
         # The leader may have just been elected. Every machine then gets a full timeout again.
         if heartbeats.listens_s >= self._silence_s:
             for name, row in monitored.items():

@@ -14,13 +14,12 @@ from ..raft.interface import SYNC_TIME, Member, Order, Replicator
 from ..raft.members.membership import CERTIFICATE
 from ..state.cluster_commands import RemoveMember, TransferLeader
 from ..state.lock_commands import DropLocks
-from .access_control.authorization import OPERATOR, Actor, check_right
+from .access_control.authorization import OPERATOR, Actor, check_permission
 from .reads import Consistency, check_type
-from .writes import Writer
+from .writes import CommandWriter
 
-_TIMEOUT_S: Final = (
-    12.0  # The engine times out admin requests after 10 s, with a more precise error.
-)
+# The engine times out admin requests after 10 s, with a more precise error.
+_TIMEOUT_S: Final = 12.0
 
 log = logging.getLogger("heroctl.raft")
 
@@ -28,7 +27,7 @@ log = logging.getLogger("heroctl.raft")
 class Members:
     """The Raft members of the cluster. Requests are forwarded to the leader. Thread-safe."""
 
-    def __init__(self, replicator: Replicator, writer: Writer) -> None:
+    def __init__(self, replicator: Replicator, writer: CommandWriter) -> None:
         self._replicator = replicator
         self._writer = writer
 
@@ -65,10 +64,10 @@ class Members:
             OutcomeUnknown: The member may have been removed. Check with `list`.
         """
         check_type("member", member, str)
-        check_right(actor, "delete", "operator", member)  # The audit record may add more text.
+        check_permission(actor, "delete", "operator", member)  # The audit record may add more text.
         description = f"{member} and revoke its certificates" if revoke else member
         # Write the audit record first, because this node may be the one that is removed.
-        self._writer.note(RemoveMember(description), replace(actor, operator=True))
+        self._writer.record_in_audit_log(RemoveMember(description), replace(actor, operator=True))
         self._send_to_leader(Order.REMOVE, CERTIFICATE + member if revoke else member)
 
     def transfer_leader(self, to: str = "", *, actor: Actor = OPERATOR) -> Member:
@@ -88,7 +87,7 @@ class Members:
             NotApplied: The member did not take over in time.
         """
         check_type("to", to, str)
-        self._writer.note(TransferLeader(to or "*"), actor)
+        self._writer.record_in_audit_log(TransferLeader(to or "*"), actor)
         [leader] = self._send_to_leader(Order.TRANSFER, to)
         return leader
 
@@ -109,7 +108,7 @@ class Members:
             NotApplied: There is no leader, or it did not move the time.
             OutcomeUnknown: No answer came in time; it is safe to repeat the call.
         """
-        check_right(actor, "write", "operator", "*")
+        check_permission(actor, "write", "operator", "*")
         lag_ms = self._measure_time_lag_ms()
         self._send_to_leader(Order.MEMBERS, SYNC_TIME)
         # Only a log entry carries time. This command changes nothing else, and is always refused.
@@ -136,7 +135,7 @@ class Members:
             ) from error
 
 
-def shown(members: Iterable[Member], actor: Actor) -> list[dict[str, Any]]:
+def serialize_members(members: Iterable[Member], actor: Actor) -> list[dict[str, Any]]:
     """Convert members to the JSON form of the API, sorted by name.
 
     `lag` is the number of log entries by which a member trails the leader. Addresses are included

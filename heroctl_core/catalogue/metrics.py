@@ -23,12 +23,20 @@ from ..state.metrics import BLOCK_MS, block_start_ms, samples_of, series_key, se
 from ..state.points import Sample, first_time_ms
 from ..values.rows import MetricSeries as MetricSeries
 from ..values.rows import Written
-from .access_control.authorization import OPERATOR, Actor, check_actor, check_right
+from .access_control.authorization import OPERATOR, Actor, check_actor, check_permission
 from .access_control.command_permissions import check_command
-from .reads import Consistency, Fields, Reader, check_page, check_type, may_list, reading
-from .resources.selectors import terms_of
-from .values import invalid, text_map
-from .writes import Writer, writing
+from .reads import (
+    Consistency,
+    Fields,
+    StateReader,
+    check_list_permission,
+    check_page,
+    check_type,
+    document_read,
+)
+from .resources.selectors import parse_selector
+from .values import invalid_input, validate_text_map
+from .writes import CommandWriter, document_write
 
 if TYPE_CHECKING:
     from ..state.machine import View
@@ -37,12 +45,12 @@ if TYPE_CHECKING:
 class Metrics:
     """The metric history: append, query, list, delete and expire time series. Thread-safe."""
 
-    def __init__(self, writer: Writer, reader: Reader, shares: SeriesShares) -> None:
+    def __init__(self, writer: CommandWriter, reader: StateReader, shares: SeriesShares) -> None:
         self._writer = writer
         self._reader = reader
         self._shares = shares
 
-    @writing
+    @document_write
     def append(
         self,
         series: str,
@@ -66,7 +74,7 @@ class Metrics:
         """
         return self.append_all([(series, labels, samples)], request_id=request_id, actor=actor)
 
-    @writing
+    @document_write
     def append_all(
         self,
         batch: Iterable[tuple[str, Mapping[str, str] | None, Sequence[Sample]]],
@@ -85,7 +93,7 @@ class Metrics:
             The revision of the write.
         """
         command = self.append_command(batch)
-        with self._shares.counted(command, actor):
+        with self._shares.reserve_share(command, actor):
             return self._writer.write(command, actor, request_id)
 
     @staticmethod
@@ -107,18 +115,20 @@ class Metrics:
         try:
             items = [(series, labels, samples) for series, labels, samples in batch]
         except (TypeError, ValueError) as error:
-            raise invalid("batch must consist of (series, labels, samples) tuples") from error
+            raise invalid_input("batch must consist of (series, labels, samples) tuples") from error
         for series, labels, samples in items:
             try:
                 pairs = [[time_ms, value] for time_ms, value in samples]
             except (TypeError, ValueError) as error:
-                raise invalid(
+                raise invalid_input(
                     f"samples of {as_text(series)} must be pairs of time and value"
                 ) from error
-            entries.append([series, text_map(f"labels of {as_text(series)}", labels), pairs])
+            entries.append(
+                [series, validate_text_map(f"labels of {as_text(series)}", labels), pairs]
+            )
         return AppendMetrics(entries)
 
-    @reading
+    @document_read
     def get(
         self,
         series: str,
@@ -150,22 +160,22 @@ class Metrics:
         Raises:
             CommandRejected: The result would have too many samples (`too_large`).
         """
-        check_right(actor, "read", "metrics", as_text(series))
+        check_permission(actor, "read", "metrics", as_text(series))
         check_type("series", series, str)
         check_type("start_ms", start_ms, int)
         check_type("end_ms", end_ms, int | None)
         check_steps(step_ms, aggregate)
-        terms = terms_of(labels)
+        terms = parse_selector(labels)
         view, results, count = self._reader.view(consistency), [], 0
         for blocks in while_awaited(_find_series(view, f"{series}/")):
             series_labels = blocks.labels
-            if not all(term.fits(series_labels) for term in terms):
+            if not all(term.matches(series_labels) for term in terms):
                 continue
             samples = blocks.read_samples(start_ms, end_ms)
             if not samples:
                 continue
             values = [value for _, value in samples]
-            points = tuple(samples if step_ms is None else in_steps(samples, step_ms, aggregate))
+            points = tuple(samples if step_ms is None else downsample(samples, step_ms, aggregate))
             (first_ms, _), (last_ms, last) = points[0], points[-1]
             results.append(
                 MetricSeries(
@@ -181,7 +191,7 @@ class Metrics:
                 )
         return sorted(results, key=lambda result: sorted(result.labels.items()))
 
-    @reading
+    @document_read
     def list(
         self,
         prefix: str = "",
@@ -200,7 +210,7 @@ class Metrics:
             consistency: "linearizable", or "stale" to read the node's local state.
             actor: The caller whose permissions are checked.
         """
-        may_list(actor, "metrics")
+        check_list_permission(actor, "metrics")
         check_page(prefix, after, limit)
         view, summaries = self._reader.view(consistency), []
         for blocks in while_awaited(_find_series(view, prefix)):
@@ -225,9 +235,9 @@ class Metrics:
             CommandRejected: An argument is not valid (`invalid`).
         """
         check_type("series", series, str)
-        return DeleteMetrics(series, text_map(f"labels of {series}", labels))
+        return DeleteMetrics(series, validate_text_map(f"labels of {series}", labels))
 
-    @writing
+    @document_write
     def delete(
         self,
         series: str,
@@ -250,7 +260,7 @@ class Metrics:
         Raises:
             CommandRejected: No series matches (`not_found`).
         """
-        check_right(actor, "delete", "metrics", as_text(series))
+        check_permission(actor, "delete", "metrics", as_text(series))
         return self._writer.write(self.delete_command(series, labels=labels), actor, request_id)
 
     def expire(
@@ -273,7 +283,7 @@ class Metrics:
         return self._writer.write(ExpireMetrics(before_ms), actor, request_id)
 
 
-def window_start_ms(now_ms: int) -> int:
+def compute_window_start_ms(now_ms: int) -> int:
     """Return the start of the seven-day retention window that ends at `now_ms`."""
     return max(0, now_ms - limits.METRIC_WINDOW_MS)
 
@@ -359,15 +369,15 @@ AGGREGATES: Final[dict[str, Callable[[list[float]], float]]] = {
 def check_steps(step_ms: object, aggregate: str) -> None:
     """Raise CommandRejected if the step or the aggregate is invalid. None means no step."""
     if step_ms is not None and (type(step_ms) is not int or step_ms < 1):
-        raise invalid(f"step_ms is {quote(step_ms)}, not a positive integer")
+        raise invalid_input(f"step_ms is {quote(step_ms)}, not a positive integer")
     if aggregate not in list(AGGREGATES):
-        raise invalid(f"aggregate is {quote(aggregate)}; allowed: {', '.join(AGGREGATES)}")
+        raise invalid_input(f"aggregate is {quote(aggregate)}; allowed: {', '.join(AGGREGATES)}")
 
 
 _get_time_ms: Final = itemgetter(0)
 
 
-def in_steps(samples: Sequence[Sample], step_ms: int, aggregate: str) -> Iterator[Sample]:
+def downsample(samples: Sequence[Sample], step_ms: int, aggregate: str) -> Iterator[Sample]:
     """Yield one aggregated sample at the start of each step that contains samples.
 
     Steps are aligned to the Unix epoch. `samples` must be sorted by time.
@@ -390,7 +400,7 @@ class SeriesShares:
         self._pending: list[tuple[str, int]] = []
 
     @contextmanager
-    def counted(self, command: AppendMetrics, actor: Actor) -> Iterator[None]:
+    def reserve_share(self, command: AppendMetrics, actor: Actor) -> Iterator[None]:
         """Count the command's new series against the actor's share while the block runs.
 
         An actor that may write all series has no limit of its own.

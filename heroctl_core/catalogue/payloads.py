@@ -18,25 +18,25 @@ from ..state.cluster_commands import PutBackupRecord, StageRows
 from ..state.extensions import OWN
 from ..state.invariants import has_required_fields
 from ..state.rows import KINDS
-from ..tasks.records import Record
+from ..tasks.records import TaskRecord
 from .backup_records import (
-    acknowledgement_of,
-    archive_of,
-    pruned_of,
-    restore_test_of,
-    run_of,
-    sent_of,
+    parse_acknowledgement,
+    parse_archive,
+    parse_pruned,
+    parse_restore_test,
+    parse_run,
+    parse_uploaded_changes,
 )
 from .values import was_just_encoded
 
 # By the first segment of a record's name.
 _BACKUP_PARSERS: Final[dict[str, Callable[[Mapping[str, Any]], object]]] = {
-    "alert": acknowledgement_of,
-    "archive": archive_of,
-    "changes": sent_of,
-    "retention": pruned_of,
-    "run": run_of,
-    "test": restore_test_of,
+    "alert": parse_acknowledgement,
+    "archive": parse_archive,
+    "changes": parse_uploaded_changes,
+    "retention": parse_pruned,
+    "run": parse_run,
+    "test": parse_restore_test,
 }
 _MAP_HEADERS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})  # First bytes in msgpack.
 _PARSE_ERRORS: Final = (AttributeError, KeyError, TypeError, ValueError)
@@ -77,7 +77,7 @@ def _check_record(noun: str, body: list[Any], parse: Callable[[dict[str, Any]], 
 
 
 def _check_task(body: list[Any]) -> None:
-    _check_record("record of task", body, lambda _: Record.of_bytes(body[1]))
+    _check_record("record of task", body, lambda _: TaskRecord.from_bytes(body[1]))
 
 
 def _check_backup_record(body: list[Any]) -> None:

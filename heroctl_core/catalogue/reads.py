@@ -28,7 +28,7 @@ F = TypeVar("F", bound=Callable[..., object])
 _GRACE_S: Final = 1.0
 
 
-PROMISE: Final = f"""\
+READ_GUARANTEES: Final = f"""\
 By default the call waits at most {READ_TIMEOUT_S:g} s for a quorum to confirm that the result
 includes every write acknowledged before the call. With consistency="stale" it reads this node's
 local state immediately.
@@ -38,25 +38,25 @@ It raises CommandRejected if the actor lacks permission (`denied`) or a requeste
 retry, or use a stale read."""
 
 
-def promising(text: str, function: F) -> F:
+def append_to_docstring(text: str, function: F) -> F:
     """Append `text` to the docstring of `function`, and return the function."""
     function.__doc__ = f"{inspect.cleandoc(function.__doc__ or '')}\n\n{text}"
     return function
 
 
-def reading(function: F) -> F:
+def document_read(function: F) -> F:
     """Decorate a public read method, adding the common read guarantees to its docstring."""
-    return promising(PROMISE, function)
+    return append_to_docstring(READ_GUARANTEES, function)
 
 
-class Reader:
+class StateReader:
     """Read access to the replicated state at a chosen consistency level. Thread-safe."""
 
     def __init__(self, replicator: Replicator, deadline_s: float = READ_TIMEOUT_S) -> None:
         self._replicator = replicator
         self._deadline_s = deadline_s
 
-    def barrier(self, consistency: Consistency) -> None:
+    def wait_for_barrier(self, consistency: Consistency) -> None:
         """Block until this node has applied every write acknowledged before the call.
 
         For "stale" this returns immediately.
@@ -86,7 +86,7 @@ class Reader:
     def find(self, kind: str, key: str, consistency: Consistency) -> Fields | None:
         """Return the decoded row with this key, or None if it does not exist."""
         if consistency != "stale":  # Stale reads are a hot path, so skip the call.
-            self.barrier(consistency)
+            self.wait_for_barrier(consistency)
         row = self._replicator.machine.get(kind, key)
         return None if row is None else unpack(row)
 
@@ -96,17 +96,17 @@ class Reader:
 
     def view(self, consistency: Consistency) -> View:
         """Return a consistent view of all tables at one revision."""
-        self.barrier(consistency)
+        self.wait_for_barrier(consistency)
         view = self._replicator.machine.view
-        return between_entries(self._replicator, view, self._deadline_s)
+        return call_between_entries(self._replicator, view, self._deadline_s)
 
-    def audit(self, consistency: Consistency) -> Audit:
+    def read_audit_log(self, consistency: Consistency) -> Audit:
         """Return a copy of the audit log."""
-        self.barrier(consistency)
+        self.wait_for_barrier(consistency)
         copy = self._replicator.machine.audit.copy
-        return between_entries(self._replicator, copy, self._deadline_s)
+        return call_between_entries(self._replicator, copy, self._deadline_s)
 
-    def page(
+    def read_page(
         self,
         kind: str,
         prefix: str,
@@ -131,7 +131,7 @@ class Reader:
         return values if before is None else values[::-1]
 
 
-def between_entries(replicator: Replicator, function: Callable[[], T], deadline_s: float) -> T:
+def call_between_entries(replicator: Replicator, function: Callable[[], T], deadline_s: float) -> T:
     """Call `function` on the engine's thread, between log entries, and return its result.
 
     Raises:
@@ -171,8 +171,8 @@ def may_see_table(actor: Actor, collection: str) -> bool:
     return name == collection or actor.may_see("extension", name)
 
 
-def may_list(actor: Actor, resource: str) -> None:
+def check_list_permission(actor: Actor, resource: str) -> None:
     """Raise CommandRejected unless the actor may see at least some names of a resource type."""
     if may_list_any(actor, resource):
         return
-    raise actor.denied(f"list {resource}")
+    raise actor.build_denial(f"list {resource}")

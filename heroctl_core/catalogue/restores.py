@@ -17,7 +17,7 @@ from ..raft.interface import Member, RaftStatus, Replicator
 from ..state.cluster_commands import AbortRestore, StageRows
 from ..state.staging import ABANDONED_MS
 from .access_control.authorization import LEADER, Actor
-from .writes import Writer
+from .writes import CommandWriter
 
 log = logging.getLogger("heroctl.restore")
 
@@ -27,7 +27,7 @@ _LOST_AFTER_S: Final = 5.0  # By then, even the writes of a merely partitioned n
 class Restores:
     """Starts and ends online restores, and aborts abandoned ones. Thread-safe."""
 
-    def __init__(self, replicator: Replicator, writer: Writer) -> None:
+    def __init__(self, replicator: Replicator, writer: CommandWriter) -> None:
         self._replicator = replicator
         self._writer = writer
         self._sending: set[str] = set()  # The restores that this process is sending.

@@ -23,9 +23,9 @@ from ..raft.interface import WRITE_TIMEOUT_S, Replicator
 from ..state.commands import CloseKeyring, PutKeyring, ResealSecret
 from ..state.machine import View
 from ..state.secrets import KEYRING_KEY, data_key_of, sealed_texts
-from .access_control.authorization import OPERATOR, Actor, check_right
-from .reads import Fields, Reader
-from .writes import Writer
+from .access_control.authorization import OPERATOR, Actor, check_permission
+from .reads import Fields, StateReader
+from .writes import CommandWriter
 
 _BATCH_SIZE: Final = 50  # Secrets can be large.
 # After this long, every write encrypted with an old key has completed or will be rejected.
@@ -41,26 +41,28 @@ class KeyringSource:
     unwrapped again only if it has changed.
     """
 
-    def __init__(self, replicator: Replicator, writer: Writer, keys: Sequence[BackupKey]) -> None:
+    def __init__(
+        self, replicator: Replicator, writer: CommandWriter, keys: Sequence[BackupKey]
+    ) -> None:
         """Use the first of `keys` to wrap the keyring, and any of them to unwrap it."""
         self._replicator = replicator
         self._writer = writer
         self._keys = keys
         self._cached: tuple[bytes, Keyring] | None = None
 
-    def stored(self) -> Keyring | None:
+    def get_stored(self) -> Keyring | None:
         """Return the cluster's keyring, or None before the first secret. May raise WrongKey."""
-        return self.opened(self._replicator.machine.get("keyring", KEYRING_KEY))
+        return self.unwrap_row(self._replicator.machine.get("keyring", KEYRING_KEY))
 
-    def of(self, view: View) -> Keyring | None:
+    def get_from_view(self, view: View) -> Keyring | None:
         """Return the keyring stored in `view`. A later keyring may lack the keys of its secrets."""
-        return self.opened(view.get("keyring", KEYRING_KEY))
+        return self.unwrap_row(view.get("keyring", KEYRING_KEY))
 
     def wrap(self, keyring: Keyring) -> bytes:
         """Encrypt the keyring for storage in its row."""
         return keyring.wrap(self._keys[0])
 
-    def opened(self, row: bytes | None) -> Keyring | None:
+    def unwrap_row(self, row: bytes | None) -> Keyring | None:
         """Unwrap the keyring in `row`, or return None if there is no row.
 
         Raises:
@@ -75,9 +77,9 @@ class KeyringSource:
         self._cached = (row, keyring)
         return keyring
 
-    def current(self) -> Keyring:
+    def get_or_create(self) -> Keyring:
         """Return the cluster's keyring, creating it if it does not exist yet."""
-        keyring = self.stored()
+        keyring = self.get_stored()
         if keyring is not None:
             return keyring
         wrapped = self.wrap(Keyring.create())
@@ -88,7 +90,7 @@ class KeyringSource:
             if error.reason != "conflict":
                 raise
         self._replicator.read_barrier().result()
-        keyring = self.stored()
+        keyring = self.get_stored()
         assert keyring is not None
         return keyring
 
@@ -119,7 +121,11 @@ class Rotation:
     """
 
     def __init__(
-        self, replicator: Replicator, writer: Writer, reader: Reader, keyring: KeyringSource
+        self,
+        replicator: Replicator,
+        writer: CommandWriter,
+        reader: StateReader,
+        keyring: KeyringSource,
     ) -> None:
         self._replicator = replicator
         self._writer = writer
@@ -143,8 +149,8 @@ class Rotation:
             Damaged: A secret is corrupt.
             WrongKey: A secret cannot be decrypted with the available keys.
         """
-        check_right(actor, "write", "operator", "*")
-        self._keyring.current()
+        check_permission(actor, "write", "operator", "*")
+        self._keyring.get_or_create()
         view = self._reader.view("linearizable")
         keyring, row = self._read_keyring(view)
         if not keyring.has_old_keys:
@@ -163,9 +169,9 @@ class Rotation:
         Args:
             actor: The caller whose permissions are checked.
         """
-        check_right(actor, "write", "operator", "*")
+        check_permission(actor, "write", "operator", "*")
         view = self._reader.view("linearizable")
-        keyring = self._keyring.of(view)
+        keyring = self._keyring.get_from_view(view)
         if keyring is None or not keyring.has_old_keys:
             return Progress(view.count("secrets"), 0, is_done=True)
         return Progress(
@@ -176,7 +182,7 @@ class Rotation:
 
     def advance(self) -> None:
         """Perform the next step of a rotation, if this node is the leader. Not thread-safe."""
-        keyring = self._keyring.stored()
+        keyring = self._keyring.get_stored()
         if keyring is None or not keyring.has_old_keys:
             return
         if self._replicator.status().role != "leader":
@@ -224,7 +230,7 @@ class Rotation:
 
     def _read_keyring(self, view: View) -> tuple[Keyring, Fields]:
         """Return the keyring in `view` and its decoded row."""
-        keyring, row = self._keyring.of(view), view.get("keyring", KEYRING_KEY)
+        keyring, row = self._keyring.get_from_view(view), view.get("keyring", KEYRING_KEY)
         assert keyring is not None and row is not None
         return keyring, unpack(row)
 

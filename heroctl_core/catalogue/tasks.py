@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from .. import limits
 from ..base.codec import NotCanonical, unpack
+from ..base.deprecation import DeprecatedAlias
 from ..base.formatting import as_last_argument
 from ..errors import CommandRejected, OutcomeUnknown, RecoveryError
 from ..raft.interface import Replicator
@@ -21,19 +22,25 @@ from ..state.commands import DeleteTask, NoteTask, PutTask
 from ..state.extensions import TASKS
 from ..state.rows import LOCKS
 from ..state.tasks import LOCK
-from ..tasks.records import Record
+from ..tasks.records import TaskRecord
 from ..values.rows import Written
 from ..values.tasks import Task as Task
 from ..values.tasks import TaskRun, TaskRunState
 from ..values.value import value_of
 from .access_control.authorization import OPERATOR, Actor, check_actor
-from .reads import Consistency, Fields, Reader
+from .reads import Consistency, Fields, StateReader
 from .resources.base import Resource
-from .values import check_new_name, invalid
-from .writes import Writer, new_request_id, own_id, parse_request_id, writing
+from .values import check_new_name, invalid_input
+from .writes import (
+    CommandWriter,
+    document_write,
+    new_request_id,
+    parse_request_id,
+    scope_request_id,
+)
 
 if TYPE_CHECKING:
-    from ..tasks.scheduling import Holder, Plan
+    from ..tasks.scheduling import TaskHolder, TaskPlan
 
 ERROR_CHARACTERS: Final = 500
 _UNREADABLE: Final[str | None] = "its record cannot be decoded by this release"
@@ -47,13 +54,13 @@ class Tasks(Resource[Task]):
     table, deletion, value = TASKS, DeleteTask, Task
     collection = "tasks"
 
-    def __init__(self, writer: Writer, reader: Reader, replicator: Replicator) -> None:
+    def __init__(self, writer: CommandWriter, reader: StateReader, replicator: Replicator) -> None:
         super().__init__(writer, reader)
         self._replicator = replicator
         # The table's fingerprint, and the task that each (name, row) was decoded to.
         self._cache: tuple[int, dict[tuple[str, bytes], Task]] = (0, {})
 
-    def here(self) -> tuple[Task, ...]:
+    def list_local(self) -> tuple[Task, ...]:
         """Return all tasks from this node's local state, without their `process` field.
 
         Alerts and metrics call this every few seconds, so only changed rows are decoded again.
@@ -61,11 +68,11 @@ class Tasks(Resource[Task]):
         fingerprint, (known_fingerprint, tasks) = self._reader.fingerprint(self.table), self._cache
         if fingerprint != known_fingerprint:
             rows = self._reader.view("stale").by_name(self.table)
-            tasks = {row: tasks.get(row) or self.of_bytes(*row) for row in rows}
+            tasks = {row: tasks.get(row) or self.decode_row(*row) for row in rows}
             self._cache = fingerprint, tasks
         return tuple(tasks.values())
 
-    @writing
+    @document_write
     def run(
         self, name: str, *, request_id: bytes | str | None = None, actor: Actor = OPERATOR
     ) -> TaskRun:
@@ -86,7 +93,7 @@ class Tasks(Resource[Task]):
         Raises:
             RecoveryError: The cluster is paused after a restore.
         """
-        from ..tasks.scheduling import requested  # Loads croniter.
+        from ..tasks.scheduling import request_manual_run  # Loads croniter.
 
         check_actor(actor)
         if self._replicator.machine.is_paused:
@@ -95,20 +102,20 @@ class Tasks(Resource[Task]):
                 hint="after checking the restored state, run: heroctl cluster resume",
             )
         request_id = new_request_id() if request_id is None else parse_request_id(request_id)
-        now_ms, known_id = self._reader.clock_ms(), own_id(request_id, actor)
+        now_ms, known_id = self._reader.clock_ms(), scope_request_id(request_id, actor)
         try:
             record = self._update_record(
-                name, lambda record: requested(record, actor.name, now_ms, known_id), actor
+                name, lambda record: request_manual_run(record, actor.name, now_ms, known_id), actor
             )
         except OutcomeUnknown as error:
             error.request_id = request_id  # Report the caller's id, not that of the internal write.
             raise
-        if (run := record.asked_by(known_id)) is None:
+        if (run := record.find_requested_run(known_id)) is None:
             message = f"task {name} ran, but ten later runs have displaced the result"
             raise CommandRejected("request_expired", message)
         return run
 
-    @writing
+    @document_write
     def pause(self, name: str, *, actor: Actor = OPERATOR) -> None:
         """Stop starting scheduled runs of a task until `resume`. A run in progress continues.
 
@@ -118,7 +125,7 @@ class Tasks(Resource[Task]):
         """
         self._update_record(name, lambda record: replace(record, paused_by=actor.name), actor)
 
-    @writing
+    @document_write
     def resume(self, name: str, *, actor: Actor = OPERATOR) -> None:
         """Resume a paused task. Runs that were due during the pause are skipped.
 
@@ -126,15 +133,15 @@ class Tasks(Resource[Task]):
             name: The name of the task.
             actor: The caller whose permissions are checked.
         """
-        from ..tasks.scheduling import resumed  # Loads croniter.
+        from ..tasks.scheduling import resume_schedule  # Loads croniter.
 
-        def resume_if_paused(record: Record) -> Record:
+        def resume_if_paused(record: TaskRecord) -> TaskRecord:
             is_paused = record.paused_by is not None
-            return resumed(record, self._reader.clock_ms()) if is_paused else record
+            return resume_schedule(record, self._reader.clock_ms()) if is_paused else record
 
         self._update_record(name, resume_if_paused, actor)
 
-    @writing
+    @document_write
     def delete(
         self,
         name: str,
@@ -169,7 +176,7 @@ class Tasks(Resource[Task]):
         return super().delete(name, expect=expect, request_id=request_id, actor=actor)
 
     def claim(
-        self, name: str, plan: Plan, holder: Holder, *, actor: Actor = OPERATOR
+        self, name: str, plan: TaskPlan, holder: TaskHolder, *, actor: Actor = OPERATOR
     ) -> TaskRun | None:
         """Claim the next due run for the process that holds the task's lock.
 
@@ -185,7 +192,7 @@ class Tasks(Resource[Task]):
         Returns:
             The run to start now, or None if none is due.
         """
-        from ..tasks.scheduling import decided  # Loads croniter.
+        from ..tasks.scheduling import claim_next_run  # Loads croniter.
 
         self._check_write("write", name, None, actor)
         status, machine = self._replicator.status(), self._replicator.machine
@@ -193,7 +200,7 @@ class Tasks(Resource[Task]):
             return None
         row = self._reader.find(self.table, name, "stale")
         before = None if row is None else _decode_record(name, row)
-        record = decided(before, plan, holder, self._reader.clock_ms(), machine.epoch)
+        record = claim_next_run(before, plan, holder, self._reader.clock_ms(), machine.epoch)
         if record != before:
             if row is None:
                 check_new_name(self.noun, name)
@@ -206,18 +213,18 @@ class Tasks(Resource[Task]):
                 if error.reason != "conflict":
                     raise
                 # This node was behind, or another process holds the lock.
-                self._reader.barrier("linearizable")
+                self._reader.wait_for_barrier("linearizable")
                 return None
-        elif record.begun_by(holder.fence) is not None:
+        elif record.find_active_run(holder.fence) is not None:
             # Either the response to an earlier claim was lost, or the run has ended and this node
             # is behind.
             row = self._reader.find(self.table, name, "linearizable")
             if row is None:
                 return None
             record = _decode_record(name, row)
-        return record.begun_by(holder.fence)
+        return record.find_active_run(holder.fence)
 
-    def note_end(
+    def record_end(
         self,
         name: str,
         run: TaskRun,
@@ -237,22 +244,24 @@ class Tasks(Resource[Task]):
             error: Why the run failed, or None. Long text is truncated.
             actor: The caller whose permissions are checked.
         """
-        from ..tasks.scheduling import ended  # Loads croniter.
+        from ..tasks.scheduling import record_run_result  # Loads croniter.
 
         now_ms, short_error = (
             self._reader.clock_ms(),
             error and error[:ERROR_CHARACTERS],
         )
         finished = replace(run, state=state, ended_ms=now_ms, error=short_error)
-        self._update_record(name, lambda record: ended(record, finished), actor, NoteTask)
+        self._update_record(
+            name, lambda record: record_run_result(record, finished), actor, NoteTask
+        )
 
     def _update_record(
         self,
         name: str,
-        change: Callable[[Record], Record],
+        change: Callable[[TaskRecord], TaskRecord],
         actor: Actor,
         command: type[PutTask | NoteTask] = PutTask,
-    ) -> Record:
+    ) -> TaskRecord:
         """Update a task's record with `change`, retrying after concurrent writes.
 
         Raises:
@@ -284,27 +293,30 @@ class Tasks(Resource[Task]):
         row = self._replicator.machine.get(LOCKS, LOCK + name)
         return None if row is None else str(unpack(row)["holder"])
 
-    def of_row(self, name: str, fields: Fields) -> Task:
+    def build_value(self, name: str, fields: Fields) -> Task:
         """Build the task called `name` from the decoded `fields` of its row."""
-        from ..tasks.scheduling import find_problem, next_ms  # Loads croniter.
+        from ..tasks.scheduling import find_problem, get_next_due_ms  # Loads croniter.
 
         try:
             record = _decode_record(name, fields)
         except CommandRejected:
-            record, problem = Record("", "", 0, 0), _UNREADABLE
+            record, problem = TaskRecord("", "", 0, 0), _UNREADABLE
         else:
             problem = find_problem(record)
         stored = {
             field: getattr(record, field)
             for field in ("cron", "zone", "paused_by", "done_ms", "runs")
         }
-        due = {"next_ms": None if problem else next_ms(record), "problem": problem}
+        due = {"next_ms": None if problem else get_next_due_ms(record), "problem": problem}
         return value_of(Task, {**fields, **stored, **due, "name": name, "process": None})
 
+    here = DeprecatedAlias("list_local")
+    note_end = DeprecatedAlias("record_end")
 
-def _decode_record(name: str, row: Fields) -> Record:
+
+def _decode_record(name: str, row: Fields) -> TaskRecord:
     try:
-        return Record.of_bytes(row["record"])
+        return TaskRecord.from_bytes(row["record"])
     except (AttributeError, KeyError, TypeError, ValueError) as error:
         raise CommandRejected(
             "invalid",
@@ -322,8 +334,8 @@ def _check_task_limit(count: int) -> None:
         )
 
 
-def _encode_record(name: str, record: Record) -> bytes:
+def _encode_record(name: str, record: TaskRecord) -> bytes:
     try:
         return record.to_bytes()
     except NotCanonical as error:
-        raise invalid(f"task {name}: {error}") from error
+        raise invalid_input(f"task {name}: {error}") from error

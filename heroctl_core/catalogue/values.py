@@ -19,7 +19,7 @@ _DOCUMENT_TYPES: Final[tuple[type, ...]] = (bool, int, float, list, dict, NoneTy
 _last_encoded: Final = [pack(None)]
 
 
-def invalid(message: str) -> CommandRejected:
+def invalid_input(message: str) -> CommandRejected:
     """Return the CommandRejected error for invalid input."""
     return CommandRejected("invalid", message)
 
@@ -30,7 +30,7 @@ def check_type(name: str, value: object, kind: type | UnionType) -> None:
         raise UsageError(f"{name} is {quote(value)}, not of type {getattr(kind, '__name__', kind)}")
 
 
-def check_typed(field: str, text: object) -> None:
+def check_unambiguous(field: str, text: object) -> None:
     """Raise CommandRejected if a name, label, host or pattern has misleading characters.
 
     Otherwise two rows could appear to have the same name, or a deny rule could match nothing.
@@ -38,14 +38,14 @@ def check_typed(field: str, text: object) -> None:
     """
     problem = typed_fault(text) if isinstance(text, str) else None
     if problem is not None:
-        raise invalid(f"{field} {as_text(text)[:40]!r} {problem}")
+        raise invalid_input(f"{field} {as_text(text)[:40]!r} {problem}")
 
 
 def check_new_name(noun: str, name: object) -> None:
     """Raise CommandRejected if `name` is not allowed for a new row."""
     if isinstance(name, str) and name.isascii() and name_fault(name) is None:
         return  # This is the common case.
-    check_typed(f"{noun} name", name)
+    check_unambiguous(f"{noun} name", name)
     check_name(noun, name)
 
 
@@ -53,26 +53,26 @@ def check_name(noun: str, name: object) -> str:
     """Return `name` if an existing row could have it; otherwise raise CommandRejected."""
     problem = name_fault(name)
     if noun == "secret" and not isinstance(name, str):  # Name and value may have been swapped.
-        raise invalid(f"secret name {problem}")
+        raise invalid_input(f"secret name {problem}")
     if problem is not None or not isinstance(name, str):
-        check_typed(f"{noun} name", name)  # Its message names the offending character.
-        raise invalid(f"{noun} name {as_text(name)[:40]!r} {problem}")
+        check_unambiguous(f"{noun} name", name)  # Its message names the offending character.
+        raise invalid_input(f"{noun} name {as_text(name)[:40]!r} {problem}")
     return name
 
 
-def json_map_bytes(field: str, value: object) -> bytes:
+def encode_json_map(field: str, value: object) -> bytes:
     """Encode a JSON-compatible mapping canonically, enforcing the row size limit."""
     if type(value) is not dict and not isinstance(value, Mapping):  # The Mapping check is slow.
-        raise invalid(f"{field} is {type_of(value)}, not a map")
-    return json_bytes(field, value)
+        raise invalid_input(f"{field} is {type_of(value)}, not a map")
+    return encode_json(field, value)
 
 
-def json_bytes(field: str, value: object) -> bytes:
+def encode_json(field: str, value: object) -> bytes:
     """Encode a JSON-compatible value canonically, enforcing the row size limit."""
     try:
         data = pack(canonical(value, place=field, binary=False))
     except NotCanonical as error:
-        raise invalid(str(error)) from error
+        raise invalid_input(str(error)) from error
     if len(data) > limits.ROW_BYTES:
         raise CommandRejected(
             "too_large", f"{field} has {len(data)} bytes, the limit is {limits.ROW_BYTES}"
@@ -82,7 +82,7 @@ def json_bytes(field: str, value: object) -> bytes:
 
 
 def was_just_encoded(data: bytes) -> bool:
-    """Return whether `data` is the very object that `json_bytes` returned last, in any thread.
+    """Return whether `data` is the very object that `encode_json` returned last, in any thread.
 
     A command is usually submitted right after it is built, and its document then needs no second
     check.
@@ -105,35 +105,37 @@ def decode_stored(fields: dict[str, Any], name: str, *, is_map: bool) -> None:
     fields[name] = value
 
 
-def text_map(field: str, value: Mapping[str, str] | None) -> dict[str, str]:
+def validate_text_map(field: str, value: Mapping[str, str] | None) -> dict[str, str]:
     """Return `value` as a dict of strings, or raise CommandRejected naming `field`."""
     if value is None:
         return {}
     if not isinstance(value, Mapping):
-        raise invalid(f"{field} is {type_of(value)}, not a map of text to text")
+        raise invalid_input(f"{field} is {type_of(value)}, not a map of text to text")
     for key, text in value.items():
         if type(key) is not str:
-            raise invalid(f"{field} has the key {quote(key)}, which is not text: {advice(key)}")
+            raise invalid_input(
+                f"{field} has the key {quote(key)}, which is not text: {advice(key)}"
+            )
         if not key:
-            raise invalid(f"{field} has an empty key")
+            raise invalid_input(f"{field} has an empty key")
         if type(text) is not str:
             remedy = "quote this" if type(text) in _DOCUMENT_TYPES else advice(text)
-            raise invalid(f"{field}.{key} is {type_of(text)}, not text: {remedy}")
+            raise invalid_input(f"{field}.{key} is {type_of(text)}, not text: {remedy}")
     return dict(value)
 
 
-def labels_of(noun: str, given: Mapping[str, str] | None) -> dict[str, str]:
+def validate_labels(noun: str, given: Mapping[str, str] | None) -> dict[str, str]:
     """Return validated labels for a row that is being written, or raise CommandRejected."""
     if given is None:
         return {}
-    labels = text_map(f"labels of {noun}", given)
+    labels = validate_text_map(f"labels of {noun}", given)
     for key, text in labels.items():
-        check_typed(f"labels of {noun}: key", key)
-        check_typed(f"labels of {noun}: {key}", text)
+        check_unambiguous(f"labels of {noun}: key", key)
+        check_unambiguous(f"labels of {noun}: {key}", text)
     return labels
 
 
 def check_expect(expect: object) -> None:
     """Raise CommandRejected unless `expect` is None or a valid revision number."""
     if expect is not None and (type(expect) is not int or not 0 <= expect < 1 << 63):
-        raise invalid(f"expect is {quote(expect)}, not a revision")
+        raise invalid_input(f"expect is {quote(expect)}, not a revision")

@@ -27,16 +27,16 @@ from ..values.rows import Written as Written
 from .access_control.authorization import Actor, check_actor
 from .access_control.command_permissions import check_command
 from .access_control.conflict_redaction import MAY_NAME_OTHERS, redact_future, redact_outcome
-from .access_control.grants import checked
+from .access_control.grants import check_escalation
 from .payloads import validate_payloads
-from .reads import F, check_type, promising
+from .reads import F, append_to_docstring, check_type
 
 # The engine times out every write itself, with a more precise error than ours.
 _GRACE_S: Final = 1.0
 _IDS_PER_BATCH: Final = 256
 
 
-PROMISE: Final = f"""\
+WRITE_GUARANTEES: Final = f"""\
 The call returns once a quorum has the write on disk, and waits at most {WRITE_TIMEOUT_S:g} s.
 
 It raises CommandRejected if the write was refused; do not retry it unchanged. The `reason` is
@@ -47,9 +47,9 @@ effect only once.
 A `request_id` is 16 bytes, or text of up to 255 ASCII characters such as `str(uuid.uuid4())`."""
 
 
-def writing(function: F) -> F:
+def document_write(function: F) -> F:
     """Decorate a public write method, adding the common write guarantees to its docstring."""
-    return promising(PROMISE, function)
+    return append_to_docstring(WRITE_GUARANTEES, function)
 
 
 def new_request_id() -> bytes:
@@ -61,14 +61,14 @@ def new_request_id() -> bytes:
     return envelopes.new_request_id(SystemClock().time_ms(), os.urandom(REQUEST_ID_BYTES))
 
 
-def written(outcome: Outcome) -> Written:
+def unwrap_outcome(outcome: Outcome) -> Written:
     """Convert an outcome to Written, or raise CommandRejected if the command was rejected."""
     if isinstance(outcome, Rejected):
         raise CommandRejected(outcome.reason, outcome.message)
     return Written(outcome.revision)
 
 
-class Writer:
+class CommandWriter:
     """Validates, authorizes and proposes commands on behalf of actors. Thread-safe."""
 
     def __init__(
@@ -126,7 +126,7 @@ class Writer:
         kind, body = _validate_fields(command, actor)  # The permission checks rely on the types.
         if not actor.operator:
             check_command(actor, command, self._find_token_name(command))
-            if (bound := checked(actor, command, self._read_acl_row)) is not command:
+            if (bound := check_escalation(actor, command, self._read_acl_row)) is not command:
                 kind, body = operation(bound)
         validate_payloads(kind, body)
         now_ms = self._replicator.time_ms()
@@ -138,7 +138,7 @@ class Writer:
         else:
             request_id = parse_request_id(request_id)
             stamp_ms = request_stamp_ms(request_id, now_ms)
-        scoped_id = own_id(request_id, actor)
+        scoped_id = scope_request_id(request_id, actor)
         machine = self._replicator.machine
         is_full = machine.size_bytes >= limits.STATE_BYTES
         if is_full and fills(command) and not machine.has_answered(scoped_id):
@@ -165,9 +165,9 @@ class Writer:
         except OutcomeUnknown as error:
             error.request_id = request_id
             raise
-        return written(redact_outcome(outcome, actor))
+        return unwrap_outcome(redact_outcome(outcome, actor))
 
-    def note(self, command: Command, actor: Actor) -> None:
+    def record_in_audit_log(self, command: Command, actor: Actor) -> None:
         """Record in the audit log what the actor is about to do, if the cluster accepts writes.
 
         The action may be what repairs a cluster that cannot write, so it may proceed without a
@@ -209,7 +209,7 @@ def _build_state_full_error(size_bytes: int) -> CommandRejected:
     )
 
 
-def own_id(request_id: bytes, actor: Actor) -> bytes:
+def scope_request_id(request_id: bytes, actor: Actor) -> bytes:
     """Derive a request id that is private to the actor and keeps the original timestamp.
 
     Otherwise, a caller who knew the id of another caller's next write could use it first. That

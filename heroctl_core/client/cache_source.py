@@ -12,14 +12,14 @@ from collections.abc import Callable, Sequence
 from time import monotonic
 from typing import Any, Final, Generic, TypeVar
 
-from ..cache.contents import Contents
+from ..cache.contents import CacheContents
 from ..errors import NodeFault, NotApplied, Unreachable, UsageError
-from .blocking.backend import home
-from .blocking.calls import Calls, EventStream
-from .credentials import Credentials
-from .dialing import Target
+from .blocking.backend import get_connection_owner
+from .blocking.calls import ClientTransport, EventStream
+from .credentials import ClientCredentials
+from .dialing import NodeAddress
 from .documents import Document
-from .wire import Event, Lost, call_of
+from .wire import ResponseLost, ServerSentEvent, build_call
 
 T = TypeVar("T")
 
@@ -28,21 +28,23 @@ _IDLE_TIMEOUT_S: Final = 6.0  # A node sends an event at least every two seconds
 _MAX_LAG_S: Final = 10.0  # Switch to another node if this one is further behind the cluster.
 
 
-class Copying:
+class CacheSourceFactory:
     """The factory for one client's cache sources. It owns a blocking connection pool."""
 
-    def __init__(self, targets: Sequence[Target], credentials: Credentials) -> None:
-        self.calls = Calls(targets, credentials)
+    def __init__(self, targets: Sequence[NodeAddress], credentials: ClientCredentials) -> None:
+        self.calls = ClientTransport(targets, credentials)
 
-    def source(self, path: str, parse: Callable[[Document], T]) -> CopiedOverHttp[T]:
+    def create_source(self, path: str, parse: Callable[[Document], T]) -> HttpCacheSource[T]:
         """Return a source for the collection at the API `path`, decoding documents with `parse`."""
-        return CopiedOverHttp(self.calls, path.rpartition("/")[2], parse)
+        return HttpCacheSource(self.calls, path.rpartition("/")[2], parse)
 
 
-class CopiedOverHttp(Generic[T]):
+class HttpCacheSource(Generic[T]):
     """The `CacheSource` that reads one collection from the watch endpoint."""
 
-    def __init__(self, calls: Calls, collection: str, parse: Callable[[Document], T]) -> None:
+    def __init__(
+        self, calls: ClientTransport, collection: str, parse: Callable[[Document], T]
+    ) -> None:
         self._calls = calls
         self._collection = collection
         self._parse = parse
@@ -51,17 +53,17 @@ class CopiedOverHttp(Generic[T]):
         self._has_new_changes = True
         self._is_closed = False
 
-    def tell(self, contents: Contents[T], updated: threading.Event) -> None:
+    def stream_into(self, contents: CacheContents[T], updated: threading.Event) -> None:
         """Stream changes into `contents`. The node decides whether to resume or send all rows."""
         stream = self._open_stream(contents.cursor)
-        self._active_stream, self._has_new_changes = (home(), stream), True
+        self._active_stream, self._has_new_changes = (get_connection_owner(), stream), True
         try:
             while not self._is_closed:
-                for event in stream.take(_IDLE_TIMEOUT_S):
+                for event in stream.read_events(_IDLE_TIMEOUT_S):
                     self._apply_event(contents, event)
                 updated.set()
-        except (Lost, NodeFault) as error:
-            self._calls.nodes.leave(stream.node, monotonic())
+        except (ResponseLost, NodeFault) as error:
+            self._calls.nodes.mark_failed(stream.node, monotonic())
             raise Unreachable(f"{stream.node.text}: {error}", hint=error.hint) from error
         finally:
             self._active_stream = None
@@ -71,9 +73,11 @@ class CopiedOverHttp(Generic[T]):
         query = {"prefix": f"{self._collection}/", "rows": 1, "since": cursor}
         nodes = self._calls.nodes
         try:
-            return self._calls.events(call_of("GET", "/v1/watch", query=query), _OPEN_TIMEOUT_S)
+            return self._calls.open_event_stream(
+                build_call("GET", "/v1/watch", query=query), _OPEN_TIMEOUT_S
+            )
         except UsageError as error:  # During a rolling upgrade, the next node may support `rows`.
-            nodes.leave(nodes.choose(monotonic()), monotonic())
+            nodes.mark_failed(nodes.choose(monotonic()), monotonic())
             message = (
                 f"the node runs an earlier release that does not support local copies: {error}"
             )
@@ -87,20 +91,20 @@ class CopiedOverHttp(Generic[T]):
         self._is_closed = True
         if self._active_stream is not None:
             owner, stream = self._active_stream
-            if owner == home():  # Otherwise the parent process is still using it.
-                stream.hang_up()
+            if owner == get_connection_owner():  # Otherwise the parent process is still using it.
+                stream.abort()
 
-    def _apply_event(self, contents: Contents[T], event: Event) -> None:
+    def _apply_event(self, contents: CacheContents[T], event: ServerSentEvent) -> None:
         body: Any = event.body
         if event.name == "rows":
-            contents.begin_rows()
+            contents.begin_reload()
         elif event.name == "bookmark":
             age_s = math.inf if body["age_s"] is None else body["age_s"]
-            contents.reach(event.cursor, age_s)
+            contents.advance_to(event.cursor, age_s)
             if age_s > _MAX_LAG_S and not self._has_new_changes:
-                raise Lost("the node is behind the cluster")
+                raise ResponseLost("the node is behind the cluster")
             self._has_new_changes = False
         elif event.name in ("put", "delete"):
             value = None if event.name == "delete" else self._parse(body["value"])
-            contents.change(event.cursor, body["revision"], body["name"], value)
+            contents.apply_change(event.cursor, body["revision"], body["name"], value)
             self._has_new_changes = True

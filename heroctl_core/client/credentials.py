@@ -5,42 +5,42 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ..errors import HeroctlError, UsageError
-from .dialing import Target, fault_of
-from .discovery import Found, token_in
-from .local_socket import LOGIN_HEADER, login_name
+from .dialing import NodeAddress, convert_connect_error
+from .discovery import ConnectionSettings, read_token_file
+from .local_socket import LOGIN_HEADER, get_login_name
 
 if TYPE_CHECKING:
     from ssl import SSLContext
 
 
-class Credentials:
+class ClientCredentials:
     """The credentials of one client.
 
     The token is sent only over the network. On a unix socket, the kernel identifies the caller.
     """
 
-    def __init__(self, settings: Found) -> None:
+    def __init__(self, settings: ConnectionSettings) -> None:
         self._token_file = None if settings.token else settings.token_file
         self._tls = settings.tls
         self.token = _validate_token(settings.token)
-        self._header_cache: dict[Target, str] = {}
+        self._header_cache: dict[NodeAddress, str] = {}
         if self._token_file is not None:
             self._reload_token()
         self._context: SSLContext | None = None
 
-    def lines(self, node: Target) -> str:
+    def build_headers(self, node: NodeAddress) -> str:
         """Return the header lines that every request to `node` carries."""
         cache = self._header_cache  # Read this first, because a new token replaces the dict.
         if (lines := cache.get(node)) is None:
             if node.is_local:
-                lines = f"Host: localhost\r\n{LOGIN_HEADER}: {login_name()}\r\n"
+                lines = f"Host: localhost\r\n{LOGIN_HEADER}: {get_login_name()}\r\n"
             else:
                 lines = f"Host: {node.url.authority}\r\n"
                 lines += f"Authorization: Bearer {self.token}\r\n" if self.token else ""
             cache[node] = lines = f"{lines}Accept: application/json\r\n"
         return lines
 
-    def has_other(self, token: str | None) -> bool:
+    def refresh_token(self, token: str | None) -> bool:
         """Reload the token file after `token` was rejected, and return whether the token changed.
 
         Another thread may already have loaded the new token.
@@ -52,27 +52,27 @@ class Credentials:
     def _reload_token(self) -> None:
         assert self._token_file is not None
         self.token, self._header_cache = (
-            _validate_token(token_in(self._token_file, "token_file")),
+            _validate_token(read_token_file(self._token_file, "token_file")),
             {},
         )
 
-    def context(self, node: Target) -> SSLContext | None:
+    def get_tls_context(self, node: NodeAddress) -> SSLContext | None:
         """Return the TLS context for `node`, or None without TLS. May raise ConfigError."""
         if not node.has_tls:
             return None
         # Read this only once: another thread may reset it, and returning None would disable TLS.
         context = self._context
         if context is None:
-            context = self._context = self._tls.context()
+            context = self._context = self._tls.build_context()
         return context
 
-    def fault_of(self, error: OSError, node: Target) -> HeroctlError:
+    def handle_connect_error(self, error: OSError, node: NodeAddress) -> HeroctlError:
         """Convert a connection failure to a HeroctlError, and discard the TLS context.
 
         The next connection reads the certificate files again, since they may have been renewed.
         """
         self._context = None
-        return fault_of(error, node, self._tls)
+        return convert_connect_error(error, node, self._tls)
 
 
 def _validate_token(token: str | None) -> str | None:

@@ -51,7 +51,7 @@ class ClientTls:
     key_file: Path | None = None
     named_in: str = "HEROCTL_CACERT"
 
-    def context(self) -> ssl.SSLContext:
+    def build_context(self) -> ssl.SSLContext:
         """Build the SSL context, or raise ConfigError if a file cannot be used."""
         import ssl  # The import takes 15 ms, and unix socket clients do not need it.
 
@@ -73,12 +73,12 @@ class ClientTls:
         except OSError as error:
             files = " or ".join(str(f) for f in (self.ca_file, self.cert_file, self.key_file) if f)
             source = f"{self.named_in} {files}" if self.cert_file is None else files
-            raise ConfigError(f"{source}: {words(error)}") from error
+            raise ConfigError(f"{source}: {describe_error(error)}") from error
         return context
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class NodeAddress:
     """The address of a node.
 
     The forms are `https://HOST[:PORT][/PATH]`, `unix:PATH` and, for loopback only,
@@ -138,13 +138,13 @@ class Target:
         return split_address(self.address)
 
 
-def is_lasting(error: OSError) -> bool:
+def is_permanent_failure(error: OSError) -> bool:
     """Return whether a retry would fail too, because of a bad certificate or a non-TLS peer."""
     is_untrusted = "certificate verify failed" in str(error)
     return is_untrusted or getattr(error, "reason", None) in _PLAINTEXT_REASONS
 
 
-def fault_of(error: OSError, target: Target, tls: ClientTls) -> HeroctlError:
+def convert_connect_error(error: OSError, target: NodeAddress, tls: ClientTls) -> HeroctlError:
     """Convert a connection failure to Unreachable, or to CommandRejected for a denied socket."""
     import ssl  # The import takes 15 ms, and unix socket clients do not need it.
 
@@ -170,7 +170,7 @@ def fault_of(error: OSError, target: Target, tls: ClientTls) -> HeroctlError:
     hint = _build_missing_socket_hint(Path(target.socket_path)) if target.is_local else None
     if not target.is_local and target.address != target.url.authority:
         hint = f"without a port this is {target.address}; a node itself listens on {API_PORT}"
-    return Unreachable(f"no node answers at {target.text}: {words(error)}", hint=hint)
+    return Unreachable(f"no node answers at {target.text}: {describe_error(error)}", hint=hint)
 
 
 def _build_missing_socket_hint(path: Path) -> str | None:
@@ -182,7 +182,7 @@ def _build_missing_socket_hint(path: Path) -> str | None:
     return f"{process} runs the node without a socket; use ControlPlane.open(..., socket=True)"
 
 
-def words(error: BaseException) -> str:
+def describe_error(error: BaseException) -> str:
     """Return a short, lower-case description of a connection error."""
     bare = "timed out" if isinstance(error, TimeoutError) else type(error).__name__
     text = getattr(error, "strerror", None) or str(error) or bare

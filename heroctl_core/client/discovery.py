@@ -33,7 +33,7 @@ _PROBE_TIMEOUT_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Context:
+class ClusterContext:
     """The connection settings of one named cluster. Paths are relative to the config file."""
 
     addr: str
@@ -48,22 +48,22 @@ class Context:
         return ClientTls(self.ca_file, self.cert_file, self.key_file)
 
 
-def config_file() -> Path:
+def get_config_path() -> Path:
     """Return the path of the user's config file, which defines the contexts."""
     directory = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
     return Path(directory) / "heroctl" / "config.yaml"
 
 
-def chosen(name: str) -> Context:
+def load_context(name: str) -> ClusterContext:
     """Load the context called `name`, or raise a UsageError that lists the available ones."""
-    known = contexts(config_file())
+    known = load_contexts(get_config_path())
     if name not in known:
         allowed = f"allowed: {', '.join(known)}" if known else "no contexts are defined"
-        raise UsageError(f"context {name!r} is not in {config_file()}; {allowed}")
+        raise UsageError(f"context {name!r} is not in {get_config_path()}; {allowed}")
     return known[name]
 
 
-def contexts(path: Path) -> dict[str, Context]:
+def load_contexts(path: Path) -> dict[str, ClusterContext]:
     """Load all contexts by name; a missing file has none. Raise ConfigError if it is invalid."""
     from ..config.documents import text_of, values_of
 
@@ -95,8 +95,8 @@ def _find_line_number(text: str, keys: tuple[str, ...]) -> int:
     return read_documents(text, name="")[0].place(keys)[0]
 
 
-def _parse_context(name: str, settings: object) -> Context:
-    allowed = [field.name for field in fields(Context)]
+def _parse_context(name: str, settings: object) -> ClusterContext:
+    allowed = [field.name for field in fields(ClusterContext)]
     if not isinstance(settings, dict) or not isinstance(settings.get("addr"), str):
         raise _InvalidContext(" needs addr, as in https://HOST:7100", name)
     for key, value in settings.items():
@@ -107,13 +107,13 @@ def _parse_context(name: str, settings: object) -> Context:
             )
         if not isinstance(value, str):
             raise _InvalidContext(f": {key} must be text", name, key)
-    directory = config_file().parent
+    directory = get_config_path().parent
     paths = {k: directory / Path(str(v)).expanduser() for k, v in settings.items() if k != "addr"}
-    return Context(str(settings["addr"]), **paths)
+    return ClusterContext(str(settings["addr"]), **paths)
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class ConnectionSettings:
     """The addresses of a cluster, and the credentials to present to it."""
 
     addresses: Sequence[str]
@@ -122,39 +122,48 @@ class Found:
     tls: ClientTls = field(default_factory=ClientTls)
 
 
-def found() -> Found:
+def discover_settings() -> ConnectionSettings:
     """Return the settings for the cluster in the environment, or else for the local node."""
     if addr := os.environ.get("HEROCTL_ADDR"):
         token_value = os.environ.get("HEROCTL_TOKEN")
-        return Found(
-            parts(addr), token_value and token(), _read_path_variable("HEROCTL_TOKEN_FILE"), tls()
+        return ConnectionSettings(
+            split_addresses(addr),
+            token_value and read_env_token(),
+            _read_path_variable("HEROCTL_TOKEN_FILE"),
+            read_env_tls(),
         )
     if name := os.environ.get("HEROCTL_CONTEXT"):
-        context = chosen(name)
-        return Found(parts(context.addr), None, context.token_file, context.tls)
+        context = load_context(name)
+        return ConnectionSettings(
+            split_addresses(context.addr), None, context.token_file, context.tls
+        )
     tried: list[str] = []
     # Iterate lazily, because later candidates require loading a config file.
-    for path in sockets():
+    for path in find_socket_paths():
         tried.append(f"unix:{path}")
         with suppress(OSError):
             local_socket.connect(path, _PROBE_TIMEOUT_S).close()
-            return Found(tried[-1:])
-    return Found(tried)
+            return ConnectionSettings(tried[-1:])
+    return ConnectionSettings(tried)
 
 
-def named(
+def resolve_settings(
     addresses: str | Iterable[str] | None,
     token: str | None,
     token_file: str | Path | None,
     tls_files: tuple[str | Path | None, str | Path | None, str | Path | None],
-) -> Found:
+) -> ConnectionSettings:
     """Combine a program's explicit arguments with the environment.
 
     Omitted credentials come from the environment only if the addresses do too, because that token
     may belong to another cluster.
     """
     default_tls = ClientTls(named_in="ca_file")
-    settings = found() if addresses is None else Found(parts(addresses), tls=default_tls)
+    settings = (
+        discover_settings()
+        if addresses is None
+        else ConnectionSettings(split_addresses(addresses), tls=default_tls)
+    )
     if token is not None or token_file is not None:
         file = None if token_file is None else Path(token_file)
         settings = replace(settings, token=token, token_file=file)
@@ -164,13 +173,13 @@ def named(
     return settings
 
 
-def parts(addr: str | Iterable[str]) -> list[str]:
+def split_addresses(addr: str | Iterable[str]) -> list[str]:
     """Return the addresses in a comma-separated string or a list, without blanks."""
     addresses = addr.split(",") if isinstance(addr, str) else addr
     return [part.strip() for part in addresses if part.strip()]
 
 
-def sockets(data_dir: Path | None = None) -> Iterator[Path]:
+def find_socket_paths(data_dir: Path | None = None) -> Iterator[Path]:
     """Yield the paths where the unix socket of a local node may be.
 
     An explicit data directory or config file selects only that node. A command must never reach a
@@ -192,7 +201,7 @@ def sockets(data_dir: Path | None = None) -> Iterator[Path]:
         yield DEFAULT_DATA_DIR / SOCKET_NAME
 
 
-def token() -> str | None:
+def read_env_token() -> str | None:
     """Return the token from HEROCTL_TOKEN or HEROCTL_TOKEN_FILE, or None."""
     from ..base.secret_files import secret_in
 
@@ -203,10 +212,10 @@ def token() -> str | None:
             return secret_in(os.fsencode(value), "HEROCTL_TOKEN")
         except FileFault as error:
             raise ConfigError(error.message, hint=error.hint) from error
-    return token_in(Path(path), "HEROCTL_TOKEN_FILE") if path else None
+    return read_token_file(Path(path), "HEROCTL_TOKEN_FILE") if path else None
 
 
-def token_in(path: Path, name: str) -> str:
+def read_token_file(path: Path, name: str) -> str:
     """Read a token file, or raise a ConfigError that mentions the setting `name`."""
     from ..base.secret_files import read_secret
 
@@ -216,7 +225,7 @@ def token_in(path: Path, name: str) -> str:
         raise ConfigError(f"{name} {error.message}", hint=error.hint) from error
 
 
-def tls() -> ClientTls:
+def read_env_tls() -> ClientTls:
     """Return the TLS files that the environment variables specify."""
     names = ("HEROCTL_CACERT", "HEROCTL_CLIENT_CERT", "HEROCTL_CLIENT_KEY")
     ca_file, cert_file, key_file = map(_read_path_variable, names)

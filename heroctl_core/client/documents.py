@@ -12,7 +12,7 @@ from ..base.codec import NotCanonical, canonical
 from ..base.formatting import type_of
 from ..base.quoting import quote
 from ..errors import CommandRejected
-from ..tasks.records import run_of
+from ..tasks.records import parse_task_run
 from ..values.permissions import Policy, Role, Token, rules_of
 from ..values.rows import (
     Change,
@@ -50,7 +50,7 @@ class Part:
     expect: int | None = None
 
 
-def operation(part: object) -> dict[str, Any]:
+def serialize_part(part: object) -> dict[str, Any]:
     """Convert a Part to an operation of POST /v1/transaction, or raise CommandRejected."""
     if not isinstance(part, Part):
         message = f"a transaction consists of commands and expectations, not {type_of(part)}"
@@ -59,7 +59,7 @@ def operation(part: object) -> dict[str, Any]:
     return document if part.expect is None else {**document, "expect": part.expect}
 
 
-def plain(field: str, value: object) -> Any:
+def to_plain_json(field: str, value: object) -> Any:
     """Return `value` as plain JSON data, or raise a CommandRejected that names `field`."""
     try:
         return canonical(value, place=field, binary=False)
@@ -67,7 +67,7 @@ def plain(field: str, value: object) -> Any:
         raise CommandRejected("invalid", str(error)) from error
 
 
-def value_in(kind: type[V], document: Document) -> V:
+def parse_value(kind: type[V], document: Document) -> V:
     """Convert an API document to a value of type `kind`, flattening `meta` and parsing times."""
     row = _convert_times({**document, **document.get("meta", {})})
     if kind in _FIELD_CONVERTERS:
@@ -75,7 +75,7 @@ def value_in(kind: type[V], document: Document) -> V:
     return value_of(kind, row)
 
 
-def time_ms(text: str | None) -> int | None:
+def parse_time_ms(text: str | None) -> int | None:
     """Parse an ISO 8601 time into Unix milliseconds. None stays None."""
     if text is None:
         return None
@@ -85,7 +85,7 @@ def time_ms(text: str | None) -> int | None:
     return (delta.days * 86_400 + delta.seconds) * 1000 + delta.microseconds // 1000
 
 
-def time_text(time_ms: int) -> str:
+def format_time_ms(time_ms: int) -> str:
     """Format Unix milliseconds as ISO 8601, or raise CommandRejected if out of range."""
     try:
         return (_UNIX_EPOCH + timedelta(milliseconds=time_ms)).isoformat(timespec="milliseconds")
@@ -111,28 +111,30 @@ _UNIX_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 def _convert_times(document: Document) -> dict[str, Any]:
     """Replace each `*_at` time string with a `*_ms` field in Unix milliseconds."""
     return dict(
-        (f"{name[:-3]}_ms", time_ms(value)) if name.endswith("_at") else (name, value)
+        (f"{name[:-3]}_ms", parse_time_ms(value)) if name.endswith("_at") else (name, value)
         for name, value in document.items()
     )
 
 
-def run_in(document: Document) -> TaskRun:
+def parse_run_document(document: Document) -> TaskRun:
     """Convert an API document to a task run."""
-    return run_of(_convert_times(document))
+    return parse_task_run(_convert_times(document))
 
 
-def change_in(event: Document) -> Change:
+def parse_change(event: Document) -> Change:
     """Convert the body of a watch event to a Change."""
     kind, header = event["kind"], (event["cursor"], event["revision"], event["action"])
-    value = value_in(_KINDS.get(kind, ExtensionRow), event["value"])
+    value = parse_value(_KINDS.get(kind, ExtensionRow), event["value"])
     return Change(*header, kind, event["name"], value)
 
 
-def series_in(document: Document) -> MetricSeries:
+def parse_series(document: Document) -> MetricSeries:
     """Convert an API document to a metric series, with any samples that it contains."""
     meta = document["meta"]
-    samples = tuple((time_ms(time) or 0, value) for time, value in document.get("samples", ()))
-    first_ms, last_ms = (time_ms(meta[name]) or 0 for name in ("first", "last"))
+    samples = tuple(
+        (parse_time_ms(time) or 0, value) for time, value in document.get("samples", ())
+    )
+    first_ms, last_ms = (parse_time_ms(meta[name]) or 0 for name in ("first", "last"))
     labels = dict(document["labels"])
     return MetricSeries(
         document["series"],
@@ -153,7 +155,7 @@ def _convert_secret_fields(row: Document) -> Document:
 
 
 def _convert_task_fields(row: Document) -> Document:
-    return {"done_ms": row["done_ms"] or 0, "runs": tuple(map(run_in, row["runs"]))}
+    return {"done_ms": row["done_ms"] or 0, "runs": tuple(map(parse_run_document, row["runs"]))}
 
 
 # Converters for the fields whose JSON form differs from that of the value type.
@@ -164,7 +166,7 @@ _FIELD_CONVERTERS: Final[Mapping[type[Any], Callable[[Document], Document]]] = {
     Token: lambda row: {
         "policies": tuple(row["policies"]),
         "roles": tuple(row["roles"]),
-        "expires_ms": time_ms(row["expires"]),
+        "expires_ms": parse_time_ms(row["expires"]),
     },
     HeldLock: lambda row: {"waiting": tuple(row["waiting"])},
     Task: _convert_task_fields,

@@ -7,7 +7,7 @@ import os
 _forks = 0
 
 
-def count() -> int:
+def get_fork_count() -> int:
     """Return the number of forks between the original process and this one."""
     return _forks
 

@@ -17,16 +17,24 @@ from .. import limits
 from ..base.files import faults
 from ..errors import Damaged, HeroctlError, OutcomeUnknown, RightsChanged, Unreachable
 from . import wire
-from .blocking.calls import Calls, Connection
-from .credentials import Credentials
-from .dialing import ClientTls, Target
-from .discovery import Found
-from .intermediaries import media_type
-from .response_parser import Head
+from .blocking.calls import ClientTransport, HttpConnection
+from .credentials import ClientCredentials
+from .dialing import ClientTls, NodeAddress
+from .discovery import ConnectionSettings
+from .intermediaries import parse_media_type
+from .response_parser import ResponseHead
 from .wire import Answer as Answer
-from .wire import Call, ForeignResponse, Lost, answer_of, call_of, problem_of, repr_digest
-from .wire import Event as Event
-from .wire import path_of as path_of
+from .wire import (
+    ApiCall,
+    ForeignResponse,
+    ResponseLost,
+    build_call,
+    format_repr_digest,
+    parse_error_response,
+    parse_response,
+)
+from .wire import ServerSentEvent as ServerSentEvent
+from .wire import build_path as build_path
 from .wire import with_query as with_query
 
 TIMEOUT_S: Final = 30.0
@@ -37,7 +45,7 @@ OVERLOAD_RETRIES: Final = 5  # How often the command line retries after a 429.
 
 
 @dataclass(frozen=True, slots=True)
-class Received:
+class Download:
     """A finished download. `summary` is the node's description of the snapshot."""
 
     size_bytes: int
@@ -45,13 +53,13 @@ class Received:
     summary: Mapping[str, Any]
 
 
-class Source(Protocol):
+class UploadSource(Protocol):
     """A readable binary stream to upload."""
 
     def read(self, size: int, /) -> bytes: ...
 
 
-class Sink(Protocol):
+class DownloadSink(Protocol):
     """A writable binary stream that receives a download."""
 
     def write(self, data: bytes, /) -> object: ...
@@ -81,13 +89,13 @@ class Client:
         timeout_s: float = TIMEOUT_S,
         overload_retries: int = 0,
     ) -> None:
-        settings = Found(targets, token, None, tls or ClientTls())
-        nodes = [Target(target) for target in targets]
-        self.calls = Calls(
-            nodes, Credentials(settings), is_patient=False, overload_retries=overload_retries
+        settings = ConnectionSettings(targets, token, None, tls or ClientTls())
+        nodes = [NodeAddress(target) for target in targets]
+        self.calls = ClientTransport(
+            nodes, ClientCredentials(settings), is_patient=False, overload_retries=overload_retries
         )
         self._timeout_s = timeout_s
-        self._connection: Connection | None = None  # The active transfer or event stream.
+        self._connection: HttpConnection | None = None  # The active transfer or event stream.
 
     @property
     def target(self) -> str:
@@ -96,9 +104,9 @@ class Client:
 
     def get(self, path: str, query: Mapping[str, object] | None = None) -> Answer:
         """Send a GET request and return the response."""
-        return self.calls.ask(call_of("GET", path, query=query), self._timeout_s)
+        return self.calls.request(build_call("GET", path, query=query), self._timeout_s)
 
-    def text(self, path: str) -> str:
+    def get_text(self, path: str) -> str:
         """Send a GET request and return a body that is not JSON, such as that of /metrics."""
         return str(self.get(path).body)
 
@@ -122,18 +130,18 @@ class Client:
         Raises:
             OutcomeUnknown: The response was lost. The error carries the request id.
         """
-        call = call_of(method, path, body=body, expect=expect, request_id=request_id)
+        call = build_call(method, path, body=body, expect=expect, request_id=request_id)
         if not retry:
             call = replace(call, may_repeat=False)
-        return self.calls.ask(call, timeout_s or self._timeout_s)
+        return self.calls.request(call, timeout_s or self._timeout_s)
 
     def download(
         self,
         path: str,
         query: Mapping[str, object] | None,
-        sink: Sink,
+        sink: DownloadSink,
         expect: Callable[[int], None] = lambda _: None,
-    ) -> Received:
+    ) -> Download:
         """Stream a response into `sink`. `expect` is called with the size before the first byte.
 
         Raises:
@@ -144,21 +152,25 @@ class Client:
         digest, count, size = hashlib.sha256(), 0, ""
         connection = self._begin_transfer()
         try:
-            connection, head = self._request_transfer(connection, call_of("GET", path, query=query))
+            connection, head = self._request_transfer(
+                connection, build_call("GET", path, query=query)
+            )
             assert head is not None
             if head.status >= 300:
-                raise problem_of(head, connection.rest(monotonic() + self._timeout_s))
-            if media_type(head).startswith(("text/", "application/json")):
+                raise parse_error_response(
+                    head, connection.read_body(monotonic() + self._timeout_s)
+                )
+            if parse_media_type(head).startswith(("text/", "application/json")):
                 raise ForeignResponse(head)
             size = head.headers.get("content-length", "")
             expect(int(size or 0))
-            while chunk := connection.more(TRANSFER_TIMEOUT_S):
+            while chunk := connection.read_chunk(TRANSFER_TIMEOUT_S):
                 digest.update(chunk)
                 count += len(chunk)
                 sink.write(chunk)
         except ForeignResponse as error:
             raise error.to_error(connection.node.text) from error
-        except Lost as error:
+        except ResponseLost as error:
             if size:
                 raise Damaged(
                     f"the download was interrupted after {count} of {size} bytes"
@@ -168,19 +180,19 @@ class Client:
             ) from error
         finally:
             self._end_transfer()
-        expected, actual = head.headers.get("repr-digest", ""), repr_digest(digest.digest())
+        expected, actual = head.headers.get("repr-digest", ""), format_repr_digest(digest.digest())
         if expected != actual:
             raise Damaged(
                 f"the download has the digest {actual}, but the node reported {expected or 'none'}"
             )
         summary = json.loads(head.headers.get("x-heroctl-snapshot", "{}"))
-        return Received(count, digest.hexdigest(), summary)
+        return Download(count, digest.hexdigest(), summary)
 
     def upload(
         self,
         path: str,
         query: Mapping[str, object],
-        source: Source,
+        source: UploadSource,
         size_bytes: int,
         headers: Mapping[str, str] | None = None,
     ) -> Answer:
@@ -190,16 +202,16 @@ class Client:
         does not receive a large archive.
         """
         defaults = {"Content-Type": "application/octet-stream", "Expect": "100-continue"}
-        call = call_of("POST", path, query=query, headers={**defaults, **(headers or {})})
+        call = build_call("POST", path, query=query, headers={**defaults, **(headers or {})})
         connection = self._begin_transfer()
         try:
             connection, early_response = self._request_transfer(connection, call, size_bytes)
             if early_response is None:
                 while chunk := _read_chunk(source):
-                    connection.push(chunk, TRANSFER_TIMEOUT_S)
+                    connection.send_bytes(chunk, TRANSFER_TIMEOUT_S)
             until_s = monotonic() + TRANSFER_TIMEOUT_S
-            return answer_of(connection.head(until_s), connection.rest(until_s))
-        except Lost as error:
+            return parse_response(connection.read_head(until_s), connection.read_body(until_s))
+        except ResponseLost as error:
             if isinstance(error, ForeignResponse) and not error.may_have_reached_node:
                 raise error.to_error(connection.node.text) from error
             message = f"lost the connection to {connection.node.text}: {error}"
@@ -207,7 +219,9 @@ class Client:
         finally:
             self._end_transfer()
 
-    def events(self, path: str, query: Mapping[str, object] | None = None) -> Iterator[Event]:
+    def stream_events(
+        self, path: str, query: Mapping[str, object] | None = None
+    ) -> Iterator[ServerSentEvent]:
         """Yield server-sent events as they arrive. To resume, pass the last cursor in `query`.
 
         Raises:
@@ -215,12 +229,12 @@ class Client:
             Unreachable: The connection was lost.
         """
         self._select_ready_node()
-        stream = self.calls.events(call_of("GET", path, query=query), self._timeout_s)
+        stream = self.calls.open_event_stream(build_call("GET", path, query=query), self._timeout_s)
         self._connection = stream.connection
         try:
             while True:
-                yield from stream.take()
-        except Lost as error:
+                yield from stream.read_events()
+        except ResponseLost as error:
             raise Unreachable(f"lost the connection to {stream.node.text}: {error}") from error
         # If the token is no longer valid, a new stream would fail too, so report the cause.
         except RightsChanged as error:
@@ -230,17 +244,17 @@ class Client:
 
     def open(self) -> Self:
         """Connect now rather than on the first request. Raise Unreachable if no node responds."""
-        self.calls.keep(self.calls.connection(self._timeout_s))
+        self.calls.add_to_pool(self.calls.open_connection(self._timeout_s))
         return self
 
     def close(self) -> None:
         """Close all connections. A later request opens new ones."""
         self.calls.close()
 
-    def hang_up(self) -> None:
+    def abort(self) -> None:
         """Abort the transfer or stream on which another thread is waiting. Thread-safe."""
         if (connection := self._connection) is not None:
-            connection.hang_up()
+            connection.abort()
 
     def __enter__(self) -> Self:
         return self
@@ -252,34 +266,34 @@ class Client:
         """Switch to a node that accepts writes, because a stream cannot fail over once started."""
         if len(self.calls.nodes.order) > 1:
             with suppress(HeroctlError):  # The real request will report the problem.
-                ready = replace(call_of("GET", "/readyz"), is_bound=False)
-                self.calls.ask(ready, self._timeout_s)
+                ready = replace(build_call("GET", "/readyz"), is_bound=False)
+                self.calls.request(ready, self._timeout_s)
 
-    def _begin_transfer(self) -> Connection:
+    def _begin_transfer(self) -> HttpConnection:
         self._select_ready_node()
-        self._connection = self.calls.connection(self._timeout_s)
+        self._connection = self.calls.open_connection(self._timeout_s)
         return self._connection
 
     def _request_transfer(
-        self, connection: Connection, call: Call, upload_bytes: int | None = None
-    ) -> tuple[Connection, Head | None]:
+        self, connection: HttpConnection, call: ApiCall, upload_bytes: int | None = None
+    ) -> tuple[HttpConnection, ResponseHead | None]:
         """Send the head of a transfer, and repeat it on a new connection after a 429.
 
         Returns:
             The connection, and the response head, or None if the upload's body may follow.
         """
-        tries = self.calls.begin_tries(call, self._timeout_s)
+        tries = self.calls.create_retry_state(call, self._timeout_s)
         while True:
             connection.send(call, TRANSFER_TIMEOUT_S, b"", upload_bytes)
-            if upload_bytes is not None and connection.is_invited(CONTINUE_TIMEOUT_S):
+            if upload_bytes is not None and connection.wait_for_continue(CONTINUE_TIMEOUT_S):
                 return connection, None
-            head = connection.head(monotonic() + TRANSFER_TIMEOUT_S)
+            head = connection.read_head(monotonic() + TRANSFER_TIMEOUT_S)
             if head.status != 429:
                 return connection, head
-            error = problem_of(head, connection.rest(monotonic() + self._timeout_s))
+            error = parse_error_response(head, connection.read_body(monotonic() + self._timeout_s))
             self._end_transfer()
-            sleep(tries.refused(connection.node, error, monotonic()))
-            connection = self._connection = self.calls.connection(self._timeout_s)
+            sleep(tries.handle_error_response(connection.node, error, monotonic()))
+            connection = self._connection = self.calls.open_connection(self._timeout_s)
 
     def _end_transfer(self) -> None:
         connection, self._connection = self._connection, None
@@ -287,7 +301,7 @@ class Client:
             connection.close()
 
 
-def first_reachable(
+def connect_to_first_reachable(
     targets: Sequence[str],
     *,
     token: str | None = None,
@@ -311,7 +325,7 @@ def first_reachable(
         raise
 
 
-def _read_chunk(source: Source) -> bytes:
+def _read_chunk(source: UploadSource) -> bytes:
     """Read the next chunk to upload, reporting a disk error as a file error, not a network one."""
     with faults(getattr(source, "name", "the archive")):
         return source.read(limits.MIB)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from .response_parser import Head
+from .response_parser import ResponseHead
 
 _NODE_HEADER: Final = "x-heroctl-revision"
 # Keys of write results, pages and resources. They identify a node behind a gateway that drops the
@@ -21,31 +21,31 @@ _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,30}/[\w.+-]{1,60}", re.ASCII)
 _SECONDS: Final = re.compile(r"[0-9]{1,9}")
 
 
-def is_from_node(head: Head, document: object, target: str) -> bool:
+def is_from_node(head: ResponseHead, document: object, target: str) -> bool:
     """Return whether a successful response to a request for `target` was produced by a node."""
     if _NODE_HEADER in head.headers:
         return True
     if not isinstance(document, dict):
-        return target.startswith("/metrics") and media_type(head) in ("text/plain", "")
+        return target.startswith("/metrics") and parse_media_type(head) in ("text/plain", "")
     return target.startswith(_OTHER_ROUTES) or not _NODE_KEYS.isdisjoint(document)
 
 
-def media_type(head: Head) -> str:
+def parse_media_type(head: ResponseHead) -> str:
     """Return the content type without parameters, or "" if it is missing or malformed."""
     match = _MEDIA_TYPE.match(head.headers.get("content-type", ""))
     return match[0].lower() if match else ""
 
 
-def describe_response(head: Head) -> str:
+def describe_response(head: ResponseHead) -> str:
     """Return the status and content type, but no text that the other server chose freely."""
     from http import HTTPStatus  # Importing it takes longer than the rest of the client.
 
     phrases = {status.value: status.phrase for status in HTTPStatus}
     status = f"{head.status} {phrases.get(head.status, '')}".rstrip()
-    return f"{status} ({kind})" if (kind := media_type(head)) else status
+    return f"{status} ({kind})" if (kind := parse_media_type(head)) else status
 
 
-def parse_retry_after(head: Head) -> int:
+def parse_retry_after(head: ResponseHead) -> int:
     """Return the seconds that Retry-After asks for, or 0 if it is missing or malformed.
 
     A date is compared with the response's own Date header, so the local clock does not matter.

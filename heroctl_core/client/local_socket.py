@@ -56,7 +56,7 @@ def listen(path: Path) -> socket.socket:
     return listener
 
 
-def peer_uid(connection: socket.socket) -> int:
+def get_peer_uid(connection: socket.socket) -> int:
     """Return the peer's user id, as the kernel recorded it at connect(2)."""
     layout = "3i"
     data = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize(layout))
@@ -64,7 +64,7 @@ def peer_uid(connection: socket.socket) -> int:
     return int(uid)
 
 
-def login_name() -> str:
+def get_login_name() -> str:
     """Return `local:<uid>` for the user who logged in, which sudo does not change.
 
     This is the loginuid of proc(5). If there is none, as in a container, it is the process's uid.

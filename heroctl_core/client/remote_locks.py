@@ -9,24 +9,24 @@ from typing import Any, Final, TypeVar
 from ..base.files import tell_of_forks
 from ..errors import UsageError
 from ..raft.interface import Renewal, Waiter
-from ..tasks.records import run_of
-from ..tasks.scheduling import Holder, Plan
+from ..tasks.records import parse_task_run
+from ..tasks.scheduling import TaskHolder, TaskPlan
 from ..values.tasks import TaskRun, TaskRunState
-from .blocking.calls import Calls
-from .wire import call_of, new_request_id, path_of
+from .blocking.calls import ClientTransport
+from .wire import build_call, build_path, new_request_id
 
 T = TypeVar("T")
 
-CALL_S: Final = 5.0
+REQUEST_TIMEOUT_S: Final = 5.0
 _THREADS: Final = 4  # A renewal that hangs must not delay the next one.
 
 
 class RemoteLocks:
     """Acquires, renews and releases locks through any available node. Thread-safe."""
 
-    look_s = 1.0  # `count_changes` is constant, so frequent polling is pointless.
+    poll_interval_s = 1.0  # `count_changes` is constant, so frequent polling is pointless.
 
-    def __init__(self, calls: Calls, within_s: float = CALL_S) -> None:
+    def __init__(self, calls: ClientTransport, within_s: float = REQUEST_TIMEOUT_S) -> None:
         self._calls, self._timeout_s = calls, within_s
         self.leave_to_parent()
         tell_of_forks(self)
@@ -36,14 +36,16 @@ class RemoteLocks:
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="heroctl-locks")
 
     def _send_write(self, method: str, path: str, body: object = None, **options: Any) -> Any:
-        return self._calls.ask(call_of(method, path, body=body, **options), self._timeout_s).body
+        return self._calls.request(
+            build_call(method, path, body=body, **options), self._timeout_s
+        ).body
 
     def take(
         self, name: str, lease: bytes, holder: str, ttl_s: float, note: str, request_id: bytes
     ) -> int:
         """Try once to acquire a lock, and return its fencing token."""
         body = {"lease": lease.hex(), "holder": holder, "ttl_s": ttl_s, "note": note}
-        path = path_of("locks", name)
+        path = build_path("locks", name)
         return int(self._send_write("PUT", path, body, request_id=request_id)["revision"])
 
     def renew(self, leases: Mapping[bytes, str], waiting: Collection[Waiter]) -> Future[Renewal]:
@@ -56,13 +58,13 @@ class RemoteLocks:
         return self._submit(self._send_renewal, body)
 
     def _send_renewal(self, body: dict[str, Any]) -> Renewal:
-        response = self._send_write("POST", path_of("lock-renewals"), body)
+        response = self._send_write("POST", build_path("lock-renewals"), body)
         alive, may_try = (map(bytes.fromhex, response[field]) for field in ("alive", "may_try"))
         return Renewal(frozenset(alive), frozenset(may_try))
 
     def release(self, name: str, lease: bytes) -> Future[Any]:
         """Release a lock in the background, and return a future for the response."""
-        path, query = path_of("lock-leases", name), {"lease": lease.hex()}
+        path, query = build_path("lock-leases", name), {"lease": lease.hex()}
         return self._submit(self._send_write, "DELETE", path, query=query)
 
     def _submit(self, function: Callable[..., T], *args: Any, **options: Any) -> Future[T]:
@@ -75,7 +77,7 @@ class RemoteLocks:
         """Return a new idempotency key."""
         return new_request_id()
 
-    def changes(self) -> int:
+    def count_changes(self) -> int:
         """Return a constant. A remote client sees no lock changes, so waiters poll every second."""
         return 0
 
@@ -87,13 +89,13 @@ class RemoteLocks:
 class RemoteTasks:
     """Claims task runs and records their results through any available node. Thread-safe."""
 
-    def __init__(self, calls: Calls) -> None:
+    def __init__(self, calls: ClientTransport) -> None:
         self._calls = calls
 
     def _send_write(self, path: str, body: object) -> Any:
-        return self._calls.ask(call_of("POST", path, body=body), CALL_S).body
+        return self._calls.request(build_call("POST", path, body=body), REQUEST_TIMEOUT_S).body
 
-    def claim(self, name: str, plan: Plan, holder: Holder) -> TaskRun | None:
+    def claim(self, name: str, plan: TaskPlan, holder: TaskHolder) -> TaskRun | None:
         """Claim the task's next due run, or return None if none is due."""
         body = {
             "cron": plan.schedule.line,
@@ -103,10 +105,10 @@ class RemoteTasks:
             "runner": holder.runner,
             "fence": holder.fence,
         }
-        run = self._send_write(path_of("task-claim", name), body)["run"]
-        return None if run is None else run_of(run)
+        run = self._send_write(build_path("task-claim", name), body)["run"]
+        return None if run is None else parse_task_run(run)
 
-    def note_end(self, name: str, run: TaskRun, state: TaskRunState, error: str | None) -> None:
+    def record_end(self, name: str, run: TaskRun, state: TaskRunState, error: str | None) -> None:
         """Record the result of a claimed run."""
         body = {
             "due_ms": run.due_ms,
@@ -115,4 +117,4 @@ class RemoteTasks:
             "state": state.value,
             "error": error,
         }
-        self._send_write(path_of("task-end", name), body)
+        self._send_write(build_path("task-end", name), body)

@@ -13,31 +13,31 @@ import httptools
 
 
 @dataclass(slots=True)
-class Head:
+class ResponseHead:
     """The status of a response, and its headers by lower-case name."""
 
     status: int
     headers: Mapping[str, str]
 
 
-class BadAnswer(Exception):
+class MalformedResponse(Exception):
     """The received bytes are not a valid, complete HTTP response."""
 
 
-class Reader:
+class ResponseParser:
     """An incremental parser for the successive responses on one connection."""
 
     def __init__(self) -> None:
         self._parser = httptools.HttpResponseParser(self)
         self._chunks: list[bytes] = []
         self._headers: dict[str, str] = {}
-        self.begin()
+        self.reset()
 
-    def begin(self) -> None:
+    def reset(self) -> None:
         """Reset the parser for the next response."""
         self._headers = {}
-        self.head: Head | None = None  # None until all headers have arrived.
-        self.is_whole = False
+        self.head: ResponseHead | None = None  # None until all headers have arrived.
+        self.is_complete = False
         self.is_continued = False  # Whether a 100 Continue has arrived (RFC 9110, 10.1.1).
         self.keeps_alive = False
 
@@ -49,9 +49,9 @@ class Reader:
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserError as error:
-            raise BadAnswer(f"the response is not valid HTTP: {error}") from error
+            raise MalformedResponse(f"the response is not valid HTTP: {error}") from error
 
-    def take(self) -> bytes:
+    def take_body(self) -> bytes:
         """Return the body bytes that have arrived since the last call."""
         if len(self._chunks) == 1:
             return self._chunks.pop()
@@ -63,8 +63,8 @@ class Reader:
         """Handle end-of-file, which completes only a body without a declared length."""
         head = self.head
         if head is None or not {"content-length", "transfer-encoding"}.isdisjoint(head.headers):
-            raise BadAnswer("the connection was closed unexpectedly")
-        self.is_whole = True
+            raise MalformedResponse("the connection was closed unexpectedly")
+        self.is_complete = True
 
     # Callbacks for httptools.
 
@@ -74,7 +74,7 @@ class Reader:
     def on_headers_complete(self) -> None:
         status = self._parser.get_status_code()
         if status >= 200:
-            self.head = Head(status, self._headers)
+            self.head = ResponseHead(status, self._headers)
             self.keeps_alive = self._parser.should_keep_alive()
         else:
             self.is_continued = True
@@ -84,4 +84,4 @@ class Reader:
         self._chunks.append(body)
 
     def on_message_complete(self) -> None:
-        self.is_whole = self.head is not None
+        self.is_complete = self.head is not None

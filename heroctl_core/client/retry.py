@@ -13,57 +13,58 @@ from typing import Final, NoReturn
 
 from ..base.addresses import API_PORT
 from ..errors import HeroctlError, NodeFault, NotApplied, OutcomeUnknown, Overloaded, Unreachable
-from .dialing import Target
-from .response_parser import BadAnswer
-from .wire import Call, ForeignResponse, Lost, Undialled
+from .dialing import NodeAddress
+from .response_parser import MalformedResponse
+from .wire import ApiCall, ConnectFailed, ForeignResponse, ResponseLost
 
-CALL_S: Final = 15.0
-FIRST_BYTE_S: Final = 1.0
-LAST_DIAL_S: Final = 5.0  # How long an interactive user waits for the last remaining node.
+REQUEST_TIMEOUT_S: Final = 15.0
+FIRST_BYTE_TIMEOUT_S: Final = 1.0
+# How long an interactive user waits for the last remaining node.
+LAST_NODE_CONNECT_TIMEOUT_S: Final = 5.0
 _COOLDOWN_S: Final = 1.0
-_DISCONNECT_ERRORS: Final = (BadAnswer, ConnectionError)
+_DISCONNECT_ERRORS: Final = (MalformedResponse, ConnectionError)
 _UNREACHABLE_HINT: Final = 'check that a node runs there, or set other addresses: HEROCTL_ADDR, Client("https://HOST:7100")'
 _CHECK_OUTCOME_HINT: Final = "check whether it took effect before you repeat it"
 _PAUSE_MIN_S: Final = 0.05
 _PAUSE_MAX_S: Final = 1.0
 
 
-class Nodes:
+class NodeSelector:
     """The nodes of a cluster in order of preference. Thread-safe.
 
     The order is random, to spread the clients. A client uses its first node until that one fails.
     """
 
-    def __init__(self, targets: Iterable[Target], *, is_shuffled: bool = True) -> None:
+    def __init__(self, targets: Iterable[NodeAddress], *, is_shuffled: bool = True) -> None:
         self.order = list(dict.fromkeys(targets))
         if is_shuffled:
             random.shuffle(self.order)
-        self.alone_until_s = dict.fromkeys(self.order, 0.0)
+        self.avoid_until_s = dict.fromkeys(self.order, 0.0)
 
-    def leave(self, node: Target, now_s: float) -> None:
+    def mark_failed(self, node: NodeAddress, now_s: float) -> None:
         """Avoid a failed node for about a second, if there are others, and move it to the end."""
-        self.alone_until_s[node] = now_s + _COOLDOWN_S * random.uniform(0.8, 1.2)
+        self.avoid_until_s[node] = now_s + _COOLDOWN_S * random.uniform(0.8, 1.2)
         first, *others = self.order
         if first == node:
             self.order = [*others, node]
 
-    def prefer(self, node: Target) -> None:
+    def prefer(self, node: NodeAddress) -> None:
         """Make `node` the first choice for the next request."""
-        self.alone_until_s[node] = 0.0
+        self.avoid_until_s[node] = 0.0
         self.order = [node, *(other for other in self.order if other != node)]
 
-    def have_rested(self, now_s: float, candidates: Iterable[Target]) -> bool:
+    def has_available(self, now_s: float, candidates: Iterable[NodeAddress]) -> bool:
         """Return whether any of the `candidates` has not failed recently."""
-        return any(self.alone_until_s[node] <= now_s for node in candidates)
+        return any(self.avoid_until_s[node] <= now_s for node in candidates)
 
-    def choose(self, now_s: float, candidates: Sequence[Target] | None = None) -> Target:
+    def choose(self, now_s: float, candidates: Sequence[NodeAddress] | None = None) -> NodeAddress:
         """Return the first candidate that has not failed recently, or else the first of all."""
         candidates = candidates or self.order
-        available = (node for node in candidates if self.alone_until_s[node] <= now_s)
+        available = (node for node in candidates if self.avoid_until_s[node] <= now_s)
         return next(available, candidates[0])
 
 
-class Tries:
+class RetryState:
     """The retry state of one request.
 
     Call `next_node` before each attempt, and one of the `handle_*` methods after a failure. They
@@ -74,8 +75,8 @@ class Tries:
 
     def __init__(
         self,
-        call: Call,
-        nodes: Nodes,
+        call: ApiCall,
+        nodes: NodeSelector,
         until_s: float,
         *,
         is_patient: bool = True,
@@ -85,22 +86,24 @@ class Tries:
         self._overload_retries = overload_retries
         self._call, self._nodes, self.until_s = call, nodes, until_s
         self._is_patient = is_patient
-        self._attempt_timeout_s = FIRST_BYTE_S
+        self._attempt_timeout_s = FIRST_BYTE_TIMEOUT_S
         self._pause_s = 2 * _PAUSE_MIN_S
-        self._node: Target | None = None  # The node of the last attempt.
+        self._node: NodeAddress | None = None  # The node of the last attempt.
         self.may_be_done = False  # Whether a write's response was lost.
-        self._last_rejection: tuple[Target, HeroctlError] | None = None  # The last error response.
-        self._unreachable: dict[Target, Unreachable] = {}
-        self._excluded: set[Target] = set()  # These nodes are not tried again.
+        self._last_rejection: tuple[NodeAddress, HeroctlError] | None = (
+            None  # The last error response.
+        )
+        self._unreachable: dict[NodeAddress, Unreachable] = {}
+        self._excluded: set[NodeAddress] = set()  # These nodes are not tried again.
 
-    def next_node(self, now_s: float) -> Target:
+    def next_node(self, now_s: float) -> NodeAddress:
         """Return the node for the next attempt."""
         if self._node is None or not self._call.is_bound:
             self._node = self._nodes.choose(now_s, self._candidates)
         return self._node
 
     @property
-    def _candidates(self) -> list[Target]:
+    def _candidates(self) -> list[NodeAddress]:
         """The nodes that may still be tried.
 
         A write with an unknown outcome cannot move between a unix socket and TCP, because the
@@ -111,37 +114,45 @@ class Tries:
             left = [node for node in left if node.is_local == self._node.is_local]
         return left
 
-    def left_s(self, now_s: float) -> float:
+    def remaining_s(self, now_s: float) -> float:
         """Return the seconds until the request's deadline."""
         return max(0.0, self.until_s - now_s)
 
-    def dial_s(self, now_s: float) -> float:
+    def connect_timeout_s(self, now_s: float) -> float:
         """Return the timeout for connecting, including the TLS handshake."""
         is_last = not self._is_patient and len(self._candidates) == 1
-        return min(self.left_s(now_s), LAST_DIAL_S if is_last else self._attempt_timeout_s)
+        return min(
+            self.remaining_s(now_s),
+            LAST_NODE_CONNECT_TIMEOUT_S if is_last else self._attempt_timeout_s,
+        )
 
-    def silence_s(self, now_s: float) -> float:
+    def first_byte_timeout_s(self, now_s: float) -> float:
         """Return the timeout for the first byte of the response."""
         can_move = self._call.may_repeat and not self._call.is_bound and len(self._candidates) > 1
-        return min(self.left_s(now_s), self._attempt_timeout_s if can_move else self.left_s(now_s))
+        return min(
+            self.remaining_s(now_s),
+            self._attempt_timeout_s if can_move else self.remaining_s(now_s),
+        )
 
-    def undialled(self, node: Target, error: Undialled, now_s: float) -> float:
+    def handle_connect_failure(
+        self, node: NodeAddress, error: ConnectFailed, now_s: float
+    ) -> float:
         """Handle a failure to connect, and return the delay until the next attempt."""
         self._node = None if not self.may_be_done else self._node
         self._unreachable[node] = error.why
-        self._nodes.leave(node, now_s)
+        self._nodes.mark_failed(node, now_s)
         self._excluded |= {node} if error.is_lasting or not self._is_patient else set()
         self._extend_timeout(error)
         return self._schedule_retry(now_s)
 
-    def lost(self, node: Target, error: Lost, now_s: float) -> float:
+    def handle_lost_response(self, node: NodeAddress, error: ResponseLost, now_s: float) -> float:
         """Handle a missing or incomplete response, and return the delay until the next attempt."""
         is_lasting = False
         if isinstance(error, ForeignResponse):
             if not error.may_have_reached_node:
                 return self._handle_proxy_refusal(node, error, now_s)
             is_lasting = error.is_lasting
-        hint = error.hint or port_hint(node, error.__cause__)
+        hint = error.hint or build_port_hint(node, error.__cause__)
         unreachable = Unreachable(f"{node.text} did not respond: {error}", hint=hint)
         is_first = node not in self._unreachable and isinstance(error.__cause__, _DISCONNECT_ERRORS)
         retries_same_node = is_first and not self._is_patient  # The node gets one more attempt.
@@ -152,21 +163,25 @@ class Tries:
         if error.is_old:  # The node may be healthy and have closed an idle connection.
             return 0.0
         if not retries_same_node:
-            self._nodes.leave(node, now_s)
+            self._nodes.mark_failed(node, now_s)
             self._excluded |= set() if self._is_patient and not is_lasting else {node}
             if self._call.is_bound:
                 self._raise_final_error()
         self._extend_timeout(error)
         return self._schedule_retry(now_s)
 
-    def _handle_proxy_refusal(self, node: Target, response: ForeignResponse, now_s: float) -> float:
+    def _handle_proxy_refusal(
+        self, node: NodeAddress, response: ForeignResponse, now_s: float
+    ) -> float:
         """Handle a request that a proxy refused: like a failed connection, it had no effect."""
         error = response.to_error(node.text)
         if not isinstance(error, Unreachable):
             raise self._build_unknown_outcome(error) if self.may_be_done else error
-        return self.undialled(node, Undialled(error, is_lasting=response.is_lasting), now_s)
+        return self.handle_connect_failure(
+            node, ConnectFailed(error, is_lasting=response.is_lasting), now_s
+        )
 
-    def refused(self, node: Target, error: HeroctlError, now_s: float) -> float:
+    def handle_error_response(self, node: NodeAddress, error: HeroctlError, now_s: float) -> float:
         """Handle an error response: return the delay until the next attempt, or raise the error."""
         is_unknown = isinstance(error, OutcomeUnknown) and self._call.request_id is not None
         # A caller that has lost its permission cannot learn the outcome of its earlier attempt.
@@ -182,15 +197,15 @@ class Tries:
         pause_s = max(getattr(error, "retry_after_s", 0), self._next_backoff_s())
         if has_quorum and not self._is_patient:
             self._overload_retries -= 1
-            if self._overload_retries < 0 or pause_s >= self.left_s(now_s):
+            if self._overload_retries < 0 or pause_s >= self.remaining_s(now_s):
                 raise self._build_unknown_outcome(error) if self.may_be_done else error
             return pause_s
         if not has_quorum:
-            self._nodes.leave(node, now_s)
+            self._nodes.mark_failed(node, now_s)
             self._excluded |= set() if self._is_patient else {node}
         return self._schedule_retry(now_s, pause_s)
 
-    def _extend_timeout(self, error: Lost | Undialled) -> None:
+    def _extend_timeout(self, error: ResponseLost | ConnectFailed) -> None:
         """Double the attempt timeout after a timeout. Other failures say nothing about latency."""
         if isinstance(error.__cause__, TimeoutError):
             self._attempt_timeout_s *= 2
@@ -207,9 +222,11 @@ class Tries:
             return 0.0
         if pause_s is None:
             pause_s = (
-                0.0 if self._nodes.have_rested(now_s, self._candidates) else self._next_backoff_s()
+                0.0
+                if self._nodes.has_available(now_s, self._candidates)
+                else self._next_backoff_s()
             )
-        if pause_s >= self.left_s(now_s):
+        if pause_s >= self.remaining_s(now_s):
             self._raise_final_error()
         return pause_s
 
@@ -245,7 +262,7 @@ class Tries:
         )
 
 
-def port_hint(node: Target, cause: BaseException | None) -> str | None:
+def build_port_hint(node: NodeAddress, cause: BaseException | None) -> str | None:
     """Return a hint about a wrong port or scheme if the peer closed without speaking HTTP."""
     if node.is_local:
         return None

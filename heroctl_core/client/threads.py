@@ -10,7 +10,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-def begun(function: Callable[[], T]) -> Future[T]:
+def start_in_thread(function: Callable[[], T]) -> Future[T]:
     """Call `function` in a daemon thread, and return a future for its result.
 
     If the caller stops waiting, the thread keeps running, at most until the process exits.

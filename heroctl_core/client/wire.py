@@ -27,7 +27,7 @@ from ..errors import (
     UsageError,
 )
 from .intermediaries import describe_response, is_from_node, parse_retry_after
-from .response_parser import BadAnswer, Head
+from .response_parser import MalformedResponse, ResponseHead
 
 # Writes that a node applies once per request id, and requests that are idempotent anyway. A test
 # compares this list with the server's routes.
@@ -58,7 +58,7 @@ _RAISE_BODY_LIMIT: Final = "raise the proxy's limit (nginx: client_max_body_size
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class ApiCall:
     """One HTTP request, which every attempt sends unchanged.
 
     `target` is the path with its query, and `headers` consists of complete header lines.
@@ -73,7 +73,7 @@ class Call:
     is_bound: bool = False  # Whether it must stay with the first node that received it.
 
 
-class Lost(Exception):
+class ResponseLost(Exception):
     """A request was sent, but its response was missing or incomplete.
 
     `is_old` means that the connection was reused from an earlier request.
@@ -84,10 +84,10 @@ class Lost(Exception):
         self.is_old, self.hint = is_old, hint
 
 
-class ForeignResponse(Lost):
+class ForeignResponse(ResponseLost):
     """A proxy or another web server responded in place of a node."""
 
-    def __init__(self, head: Head, message: str | None = None) -> None:
+    def __init__(self, head: ResponseHead, message: str | None = None) -> None:
         self.status = status = head.status
         # Only a client error proves that no node executed the request. A proxy can also replace
         # a failed response with a redirect or with a maintenance page that has status 200.
@@ -106,7 +106,7 @@ class ForeignResponse(Lost):
         return Unreachable(f"no node answers at {address}: {self}", hint=self.hint)
 
 
-class Undialled(Exception):
+class ConnectFailed(Exception):
     """No connection could be made, so nothing was sent.
 
     `why` is the error to report. `is_lasting` means that waiting will not help.
@@ -138,7 +138,7 @@ class Answer:
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class ServerSentEvent:
     """One server-sent event: put, delete, rows, bookmark or end."""
 
     name: str
@@ -146,7 +146,7 @@ class Event:
     body: Any
 
 
-def call_of(
+def build_call(
     method: str,
     path: str,
     *,
@@ -155,7 +155,7 @@ def call_of(
     expect: int | None = None,
     request_id: bytes | str | None = None,
     headers: Mapping[str, str] | None = None,
-) -> Call:
+) -> ApiCall:
     """Build a request, or raise UsageError if the arguments cannot be sent over HTTP."""
     if method not in _METHODS:
         raise UsageError(f"method is {method!r}; allowed: {', '.join(_METHODS)}")
@@ -185,7 +185,7 @@ def call_of(
             raise UsageError(f"the body cannot be encoded as JSON: {error}") from error
     # A new token's text is returned only once, so a retry could not recover it.
     makes_token = method == "PUT" and path.startswith("/v1/acl/tokens/")
-    return Call(
+    return ApiCall(
         method,
         with_query(path, query),
         lines,
@@ -211,7 +211,7 @@ def new_request_id() -> bytes:
     return b"\xff" + os.urandom(15)
 
 
-def path_of(*parts: str) -> str:
+def build_path(*parts: str) -> str:
     """Join `parts` into an API path, quoting each one because names may contain slashes."""
     if "" in parts:
         raise UsageError("the name is empty", hint="check for an unset shell variable")
@@ -237,11 +237,11 @@ def with_query(path: str, query: Mapping[str, object] | None) -> str:
     return f"{path}{'&' if '?' in path else '?'}{text}"
 
 
-def answer_of(head: Head, body: bytes, target: str = "") -> Answer:
+def parse_response(head: ResponseHead, body: bytes, target: str = "") -> Answer:
     """Parse a response, or raise the error that it describes or ForeignResponse."""
     read = head.headers.get
     if head.status >= 300:
-        raise problem_of(head, body)
+        raise parse_error_response(head, body)
     try:
         is_json, text = "json" in read("content-type", ""), body.decode()
         answer = Answer(
@@ -262,14 +262,14 @@ def _parse_number(text: str | None, kind: Callable[[str], Any]) -> Any:
     return None if text is None else kind(text)
 
 
-def problem_of(head: Head, body: bytes) -> HeroctlError:
+def parse_error_response(head: ResponseHead, body: bytes) -> HeroctlError:
     """Return the error that a problem document, or a proxy's 429, describes.
 
     Raises:
         ForeignResponse: The response is neither.
     """
     try:
-        problem = error_of(json.loads(body))
+        problem = parse_problem(json.loads(body))
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         if head.status != 429:
             raise ForeignResponse(head) from error
@@ -280,7 +280,7 @@ def problem_of(head: Head, body: bytes) -> HeroctlError:
     return problem
 
 
-def check_base_path(call: Call, base_path: str, head: Head, body: bytes) -> None:
+def check_base_path(call: ApiCall, base_path: str, head: ResponseHead, body: bytes) -> None:
     """Raise ForeignResponse if the node received the address's path as part of the route.
 
     Otherwise the node's 404 for the route would claim that the requested resource does not exist.
@@ -288,11 +288,11 @@ def check_base_path(call: Call, base_path: str, head: Head, body: bytes) -> None
     if not base_path or head.status != 404:
         return
     route = unquote(base_path + call.target.partition("?")[0])
-    if problem_of(head, body).message == f"no route {call.method} {route}":
+    if parse_error_response(head, body).message == f"no route {call.method} {route}":
         raise ForeignResponse(head, f"no proxy removed the path {base_path} from the request")
 
 
-def error_of(document: Any) -> HeroctlError:
+def parse_problem(document: Any) -> HeroctlError:
     """Convert a decoded problem document to an error. Raise KeyError or TypeError if invalid."""
     reason, detail = str(document["reason"]), str(document["detail"])
     hint = document.get("hint")
@@ -317,27 +317,27 @@ def _index_error_classes() -> dict[str, type[HeroctlError]]:
     return classes
 
 
-class Events:
+class EventParser:
     """An incremental parser for server-sent events (WHATWG HTML)."""
 
     def __init__(self) -> None:
         self._rest = b""
 
-    def feed(self, data: bytes) -> list[Event]:
+    def feed(self, data: bytes) -> list[ServerSentEvent]:
         """Parse `data` and return the completed events. An `end` event carries the final error."""
         *blocks, self._rest = (self._rest + data).split(b"\n\n")
         if len(self._rest) > limits.EVENT_BYTES:
-            raise BadAnswer(f"an event is larger than {limits.EVENT_BYTES} bytes")
+            raise MalformedResponse(f"an event is larger than {limits.EVENT_BYTES} bytes")
         fields = [
             dict(line.partition(": ")[::2] for line in b.decode().split("\n")) for b in blocks
         ]
         return [  # Blocks without data are keep-alive comments.
-            Event(event["event"], event.get("id", ""), json.loads(event["data"]))
+            ServerSentEvent(event["event"], event.get("id", ""), json.loads(event["data"]))
             for event in fields
             if "data" in event
         ]
 
 
-def repr_digest(sha256: bytes) -> str:
+def format_repr_digest(sha256: bytes) -> str:
     """Format a SHA-256 digest as the value of a Repr-Digest header (RFC 9530)."""
     return f"sha-256=:{binascii.b2a_base64(sha256, newline=False).decode()}:"

@@ -13,7 +13,7 @@ from ..base.quoting import as_text
 from ..errors import CommandRejected, HeroctlError
 from ..state.names import name_fault
 from .lock import Lock
-from .session import Session
+from .session import LockSession
 
 _PAUSE_S: Final = 1.0  # A pause after the work ends gives another process a chance.
 
@@ -27,7 +27,7 @@ class Election:
     or the lock is lost, the thread waits for the lock again.
     """
 
-    def __init__(self, session: Session, name: str, work: Callable[[Lock], object]) -> None:
+    def __init__(self, session: LockSession, name: str, work: Callable[[Lock], object]) -> None:
         if problem := name_fault(name):  # Such a lock could never be acquired.
             raise CommandRejected("invalid", f"lock name {as_text(name)[:40]!r} {problem}")
         self._session, self._name, self._work = session, name, work
@@ -60,7 +60,7 @@ class Election:
     def _run_candidacy(self) -> None:
         while not self._closed.is_set():
             try:
-                with self._session.take(self._name, keep_waiting=self._is_open) as lock:
+                with self._session.acquire(self._name, keep_waiting=self._is_open) as lock:
                     self._lock = lock
                     if self._is_open():
                         log.info("elected for %s with fencing token %s", self._name, lock.fence)

@@ -7,16 +7,17 @@ from collections.abc import Callable
 from typing import Final, Protocol, runtime_checkable
 
 from ..base.clock import awake_s
+from ..base.deprecation import DeprecatedAlias
 from ..errors import LockLost
 
 # The fraction of the TTL for which the holder trusts the lock, counted from when it sent the last
 # renewal. Clock rates differ, and the leader starts counting later.
-USABLE: Final = 0.8
-RENEWALS: Final = 5  # Three of these renewals may be lost without losing the lock.
+USABLE_TTL_FRACTION: Final = 0.8
+RENEWALS_PER_TTL: Final = 5  # Three of these renewals may be lost without losing the lock.
 
 
 @runtime_checkable
-class Fenced(Protocol):
+class FencedLock(Protocol):
     """The parts of a lock that a fenced write needs: its name, fencing token and `check`."""
 
     name: str
@@ -58,8 +59,8 @@ class Lock:
         self.lost = threading.Event()
         self.lease = lease
         self.ttl_s = ttl_s
-        self.until_s = sent_s + ttl_s * USABLE
-        self.renew_s = sent_s + ttl_s / RENEWALS
+        self.until_s = sent_s + ttl_s * USABLE_TTL_FRACTION
+        self.renew_s = sent_s + ttl_s / RENEWALS_PER_TTL
         self._on_release = give_back
         self._is_released = False
         self._loss_reason = ""
@@ -70,7 +71,7 @@ class Lock:
         if self._loss_reason or self._is_released:
             return False
         if awake_s() >= self.until_s:
-            self.lose(f"it could not be renewed within {self.ttl_s * USABLE:g} s")
+            self.lose(f"it could not be renewed within {self.ttl_s * USABLE_TTL_FRACTION:g} s")
             return False
         return True
 
@@ -101,13 +102,13 @@ class Lock:
 
     # Methods for the lock session.
 
-    def renewed(self, sent_s: float) -> None:
+    def confirm_renewal(self, sent_s: float) -> None:
         """Extend the lock after the renewal that was sent at `sent_s` has been confirmed.
 
         A lock that has already been lost stays lost, because a caller may have seen the loss.
         """
         if self.is_held:
-            self.until_s = max(self.until_s, sent_s + self.ttl_s * USABLE)
+            self.until_s = max(self.until_s, sent_s + self.ttl_s * USABLE_TTL_FRACTION)
 
     def lose(self, why: str) -> None:
         """Mark the lock as lost, with `why` as the reason in later LockLost errors."""
@@ -122,3 +123,5 @@ class Lock:
         self._loss_reason, self._is_released = "it belongs to the parent process", True
         self.lost = threading.Event()
         self.lost.set()
+
+    renewed = DeprecatedAlias("confirm_renewal")

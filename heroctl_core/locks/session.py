@@ -27,9 +27,9 @@ from ..errors import (
     UsageError,
 )
 from ..raft.interface import Renewal, Waiter
-from .lock import RENEWALS, Lock
+from .lock import RENEWALS_PER_TTL, Lock
 
-ASK_S: Final = 1.0  # How often waiters report to the leader.
+WAITER_REPORT_INTERVAL_S: Final = 1.0  # How often waiters report to the leader.
 _LEASE_BYTES: Final = 16
 _RELEASE_TIMEOUT_S: Final = 6.0
 _PERMANENT_ERRORS: Final = (CommandRejected, Unreachable)
@@ -37,10 +37,10 @@ _PERMANENT_ERRORS: Final = (CommandRejected, Unreachable)
 log = logging.getLogger("heroctl.locks")
 
 
-class Service(Protocol):
+class LockService(Protocol):
     """The backend that grants locks. `poll_interval_s` is how often to poll `count_changes`."""
 
-    look_s: float
+    poll_interval_s: float
 
     def take(
         self, name: str, lease: bytes, holder: str, ttl_s: float, note: str, request_id: bytes
@@ -59,7 +59,7 @@ class Service(Protocol):
 
     def new_request_id(self) -> bytes: ...
 
-    def changes(self) -> int:
+    def count_changes(self) -> int:
         """Return a counter that changes whenever a lock is seen to be acquired or released."""
 
 
@@ -76,10 +76,10 @@ class _LocalWaiter:
         return Waiter(self.waiter, self.lock, self.holder, max(0, waited_ms))
 
 
-class Session:
+class LockSession:
     """All locks of one process. Thread-safe. The renewal thread starts with the first lock."""
 
-    def __init__(self, service: Service, holder: str) -> None:
+    def __init__(self, service: LockService, holder: str) -> None:
         """Create a session. `holder` is a human-readable description of this process."""
         self._service, self._holder = service, holder
         self._lock = threading.Lock()
@@ -92,7 +92,7 @@ class Session:
         self._is_closed = False
         tell_of_forks(self)
 
-    def take(
+    def acquire(
         self,
         name: str,
         *,
@@ -236,21 +236,21 @@ class Session:
     # The methods below run on the renewal thread.
 
     def _run_renewals(self) -> None:
-        changes = self._service.changes()
+        changes = self._service.count_changes()
         while not self._is_closed:
             with self._lock:
                 now_s, queued = awake_s(), list(self._queue.values())
                 held = [lock for lock in self._held.values() if lock.is_held]
-                if queued and (seen := self._service.changes()) != changes:
+                if queued and (seen := self._service.count_changes()) != changes:
                     changes, self._reported_s = seen, -math.inf
                 due_s = min([lock.renew_s for lock in held], default=math.inf)
                 if queued:
-                    due_s = min(due_s, self._reported_s + ASK_S)
+                    due_s = min(due_s, self._reported_s + WAITER_REPORT_INTERVAL_S)
                 if due_s <= now_s:
                     due_s, self._reported_s = now_s, now_s
                 # Also wake up when a lock expires, because a caller may be waiting on `lost`.
                 expiry_s = min([lock.until_s for lock in held], default=math.inf)
-                poll_s = now_s + self._service.look_s if queued else math.inf
+                poll_s = now_s + self._service.poll_interval_s if queued else math.inf
                 self._next_wakeup_s = min(due_s, expiry_s, poll_s)
             if due_s == now_s:
                 self._send_renewal(held, queued, now_s)
@@ -266,7 +266,7 @@ class Session:
         During a leader election, the next renewal may complete sooner than this one.
         """
         for lock in held:
-            lock.renew_s = now_s + lock.ttl_s / RENEWALS
+            lock.renew_s = now_s + lock.ttl_s / RENEWALS_PER_TTL
         leases = {lock.lease: lock.name for lock in held}
         try:
             response = self._service.renew(leases, [waiter.to_waiter(now_s) for waiter in queued])
@@ -289,7 +289,7 @@ class Session:
         renewal = response.result()
         for lock in held:
             if lock.lease in renewal.alive:
-                lock.renewed(sent_s)
+                lock.confirm_renewal(sent_s)
             else:
                 lock.lose("it was revoked, for example by heroctl lock break")
         for waiter in renewal.may_try:

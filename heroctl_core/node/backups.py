@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 from ..backup.continuous.lag import Outlook, recovery_point_of
 from ..backup.recovery_point import RecoveryPoint, find_conditions
 from ..base.clock import Clock
-from ..catalogue.backup_records import LOCAL, Archive
-from ..catalogue.backups import HOLD, KEYS, ORIGIN, Backups
+from ..catalogue.backup_records import LOCAL_PREFIX, Archive
+from ..catalogue.backups import HOLD, KEY_PREFIX, ORIGIN, Backups
 from ..catalogue.rotation import KeyringSource
 from ..config.model import Backup, Config
 from ..config.retention_policy import Policy
@@ -161,7 +161,7 @@ class NodeBackups:
         from ..backup.retention import policy_in_force
 
         destinations = [storage.name for storage in block.storage] or [
-            LOCAL + self._config.node.name
+            LOCAL_PREFIX + self._config.node.name
         ]
         return policy_in_force(Policy.of(block), self._backups.retention_hold(), destinations)
 
@@ -180,7 +180,7 @@ class NodeBackups:
         if not (block.enabled and self._keys.backup) or block.encryption_recipients:
             return None
         key_id = self._keys.backup[0].key_id
-        return key_id if self._backups.record(KEYS + key_id) is None else None
+        return key_id if self._backups.record(KEY_PREFIX + key_id) is None else None
 
     @property
     def failures(self) -> Mapping[tuple[str, ...], int]:

@@ -6,7 +6,7 @@ import os
 from typing import TYPE_CHECKING
 
 from ..catalogue.accessors import CatalogueParts
-from ..catalogue.coordination import Coordinated
+from ..catalogue.coordination import CoordinationMixin
 
 if TYPE_CHECKING:
     from ..catalogue.catalogue import Catalogue
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from ..catalogue.tasks import Tasks
 
 
-class Coordination(Coordinated, CatalogueParts):
+class Coordination(CoordinationMixin, CatalogueParts):
     """The part of `ControlPlane` that provides locks, elections and scheduled tasks."""
 
     def __init__(self, catalogue: Catalogue, node: str) -> None:

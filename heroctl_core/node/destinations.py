@@ -11,7 +11,7 @@ from ..backup.storage.base import Storage
 from ..backup.storage.directory import DirectoryStorage
 from ..backup.storage.factory import open_changes, open_storage
 from ..backup.stored_archives import Listing, StoredBackups, ask_all, seen
-from ..catalogue.backup_records import LOCAL
+from ..catalogue.backup_records import LOCAL_PREFIX
 from ..catalogue.backups import Backups
 from ..config.model import Config
 from ..config.retention_policy import Policy
@@ -44,7 +44,7 @@ def open_retention(
 
 def own_folder(config: Config, folder: DataFolder) -> Storage:
     """Return the storage for the archives that this node keeps in its data directory."""
-    return DirectoryStorage(LOCAL + config.node.name, folder.backups)
+    return DirectoryStorage(LOCAL_PREFIX + config.node.name, folder.backups)
 
 
 def open_stored(

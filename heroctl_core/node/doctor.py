@@ -28,9 +28,9 @@ from ..backup.storage.factory import open_changes, open_storage
 from ..backup.storage.s3_errors import Patience
 from ..base.clock import Clock, SystemClock, rfc3339
 from ..base.deprecation import warn_renamed
-from ..catalogue.access_control.authorization import Actor, check_right
-from ..catalogue.backup_records import LOCAL
-from ..catalogue.backups import KEYS, Backups
+from ..catalogue.access_control.authorization import Actor, check_permission
+from ..catalogue.backup_records import LOCAL_PREFIX
+from ..catalogue.backups import KEY_PREFIX, Backups
 from ..config.model import Backup, Config, Storage
 from ..config.s3_providers import lifecycle_rule
 from ..crypto.keys import load_key_file
@@ -124,7 +124,11 @@ def _check_destinations(
             storage = open_storage(destination, _RETRY_POLICY)
             findings = check_destination(storage, key_ids, clock, is_from_this_cluster, advice)
             is_healthy = all(finding.level is not Level.FAIL for finding in findings)
-            if config.backup.continuous and is_healthy and not destination.name.startswith(LOCAL):
+            if (
+                config.backup.continuous
+                and is_healthy
+                and not destination.name.startswith(LOCAL_PREFIX)
+            ):
                 changes = open_changes(destination, _RETRY_POLICY)
                 findings.append(check_changes(changes, config.backup))
                 if key_ids:
@@ -137,7 +141,7 @@ def _check_destinations(
 
     local_dir, destinations = config.node.data_dir / "backups", list(config.backup.storage)
     if local_dir.is_dir():
-        destinations.insert(0, Storage("local", LOCAL + config.node.name, path=local_dir))
+        destinations.insert(0, Storage("local", LOCAL_PREFIX + config.node.name, path=local_dir))
     with ThreadPoolExecutor(len(destinations) or 1) as threads:
         return [
             finding
@@ -202,10 +206,12 @@ class Doctor:
         Raises:
             CommandRejected: The caller lacks permission.
         """
-        check_right(actor, "write", "backup", "*")
+        check_permission(actor, "write", "backup", "*")
         self._check_may_write()
-        records = self._backups.records(KEYS).items()
-        copied = {name.removeprefix(KEYS): str(record["copied_at"]) for name, record in records}
+        records = self._backups.records(KEY_PREFIX).items()
+        copied = {
+            name.removeprefix(KEY_PREFIX): str(record["copied_at"]) for name, record in records
+        }
         next_ms, failing = self._next_ms(), self._failing()
         used, cluster_id = self._key_ids, self._cluster_id()
         config = self._config()
@@ -230,7 +236,9 @@ class Doctor:
             For each key, its `key_id` and when (`copied_at`) and by whom (`by`) a copy was last
             confirmed. Both are None if no copy was confirmed.
         """
-        records = {key_id: self._backups.record(KEYS + key_id) or {} for key_id in self._key_ids}
+        records = {
+            key_id: self._backups.record(KEY_PREFIX + key_id) or {} for key_id in self._key_ids
+        }
         return [
             {"key_id": key_id, "copied_at": record.get("copied_at"), "by": record.get("by")}
             for key_id, record in records.items()
@@ -249,7 +257,7 @@ class Doctor:
             WrongKey: New backups do not use this key.
             CommandRejected: The caller lacks permission.
         """
-        check_right(actor, "write", "backup", "*")
+        check_permission(actor, "write", "backup", "*")
         if key_id not in self._key_ids:
             needed = " or ".join(self._key_ids) or "no key"
             raise WrongKey(
@@ -257,4 +265,4 @@ class Doctor:
                 hint="find the right copy, or copy the key file from a node",
             )
         record = {"copied_at": rfc3339(self._clock.time_ms()), "by": actor.name}
-        self._backups.change(KEYS + key_id, lambda _: record, actor)
+        self._backups.change(KEY_PREFIX + key_id, lambda _: record, actor)

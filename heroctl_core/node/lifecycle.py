@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ..base.clock import Clock
 from ..base.files import has_unit
-from ..catalogue.access_control.authorization import LEADER, OPERATOR, Actor, check_right
+from ..catalogue.access_control.authorization import LEADER, OPERATOR, Actor, check_permission
 from ..catalogue.backups import ORIGIN
 from ..catalogue.catalogue import Catalogue
 from ..config.model import Config
@@ -183,7 +183,7 @@ class Lifecycle:
         """
         from ..recovery.restore import from_archive, prepare
 
-        check_right(actor, "restore", "snapshot", "*")
+        check_permission(actor, "restore", "snapshot", "*")
         reports, keys = None if keys else self._folder.reports, [*keys, *self._keys.all]
         with _open_restore_archive(archive, keys, options) as opened:
             target = self._create_online_target(actor, reports)
@@ -249,7 +249,7 @@ class Lifecycle:
         Raises:
             CommandRejected: The caller lacks permission.
         """
-        check_right(actor, "restore", "snapshot", "*")
+        check_permission(actor, "restore", "snapshot", "*")
         target = self._create_online_target(actor)
         try:
             target.wipe()

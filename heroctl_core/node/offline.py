@@ -17,7 +17,7 @@ from typing import BinaryIO
 from ..backup.save import Snapshot, counts_of, keyring_of, write_view
 from ..base.clock import Clock, SystemClock
 from ..base.files import give_to_owner
-from ..client.local_socket import login_name
+from ..client.local_socket import get_login_name
 from ..crypto.keys import BackupKey, generate_key_file, load_key_file
 from ..crypto.recipients import Recipient
 from ..errors import NoKey, RecoveryError, UsageError
@@ -232,7 +232,7 @@ def open_restore(
             from_archive(archive, options.archive_name or str(archive_path), keys),
             _build_restore_target(local, folder, names, keys, stack),
             keys,
-            replace(options, by=login_name()),
+            replace(options, by=get_login_name()),
             clock or SystemClock(),
             probe,
             tuple(local.peers.values()),
@@ -264,7 +264,7 @@ def open_undo(
             from_former(target, keys),
             target,
             keys,
-            replace(options, undo=True, by=login_name()),
+            replace(options, undo=True, by=get_login_name()),
             clock or SystemClock(),
             probe,
             tuple(local.peers.values()),

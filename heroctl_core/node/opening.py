@@ -118,7 +118,7 @@ def wait_until_it_serves(runtime: Runtime, keyring: KeyringSource) -> None:
         return
     except NodeFault as error:
         raise runtime.fault or error from error
-    keyring.stored()
+    keyring.get_stored()
 
 
 def wait_for_quorum(runtime: Runtime, wait_s: float) -> None:

@@ -20,7 +20,7 @@ from ..backup.save import keyring_of
 from ..base.secret_files import read_secret
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import Check
-from ..catalogue.backups import TESTED
+from ..catalogue.backups import TEST_HOST_RECORD
 from ..catalogue.catalogue import Catalogue
 from ..config.model import Config
 from ..crypto.keys import BackupKey
@@ -91,7 +91,7 @@ class DrillHost:
             raise CommandRejected("denied", "the token does not match drill.token_file")
         if self._lock.locked():
             raise Busy("a restore test is in progress on this node", hint=_WAIT_HINT)
-        self._check_no_other_test(self._catalogue.backups.record(TESTED))
+        self._check_no_other_test(self._catalogue.backups.record(TEST_HOST_RECORD))
 
     def test(self, archive: Path, key: BackupKey) -> DrillResult:
         """Restore an archive into this cluster, verify it, and wipe the cluster again.
@@ -129,7 +129,7 @@ class DrillHost:
                 return self._restore_and_verify(archive, key, examined)
             finally:
                 self._lifecycle.wipe(DRILL)
-                self._catalogue.backups.change(TESTED, lambda _: None, DRILL)
+                self._catalogue.backups.change(TEST_HOST_RECORD, lambda _: None, DRILL)
         finally:
             self._lock.release()
 
@@ -146,7 +146,7 @@ class DrillHost:
                 self._claim_cluster()
                 if self._replicator.machine.is_paused and self._config().drill.may_be_wiped:
                     self._lifecycle.wipe(DRILL)
-                self._catalogue.backups.change(TESTED, lambda _: None, DRILL)
+                self._catalogue.backups.change(TEST_HOST_RECORD, lambda _: None, DRILL)
         finally:
             self._lock.release()
 
@@ -160,7 +160,7 @@ class DrillHost:
             self._check_no_other_test(record)
             return {"member": member_id}
 
-        self._catalogue.backups.change(TESTED, claim_record, DRILL)
+        self._catalogue.backups.change(TEST_HOST_RECORD, claim_record, DRILL)
 
     def _check_no_other_test(self, record: Mapping[str, Any] | None) -> None:
         """Raise Busy if the record names another member that is still alive."""

@@ -17,7 +17,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from ..catalogue.backup_records import Check
-from ..client.wire import error_of
+from ..client.wire import parse_problem
 from ..errors import NodeFault
 from ..recovery.target import DrillResult
 from ..snapshot.manifest import MadeOf
@@ -51,7 +51,7 @@ class ScratchProcess:
             )
         result = json.loads(stdout)
         if result and "reason" in result:
-            raise error_of(result)
+            raise parse_problem(result)
         return result
 
     def close(self) -> None:

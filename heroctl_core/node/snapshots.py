@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from ..backup.save import Snapshot
 from ..backup.save import Snapshots as Saving
-from ..catalogue.access_control.authorization import OPERATOR, Actor, check_right
+from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..config.model import Config
 from ..crypto.keys import load_key_file
 from ..errors import UsageError
@@ -107,7 +107,7 @@ class Snapshots:
         """
         from ..recovery.facts import RestoreOptions
 
-        check_right(actor, "restore", "snapshot", "*")
+        check_permission(actor, "restore", "snapshot", "*")
         options = RestoreOptions(
             confirm_cluster=_validate_confirm_cluster(confirm_cluster),
             expect_sha256=expect_sha256,

@@ -24,7 +24,7 @@ from ..base.secret_files import read_secret
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import Check
 from ..catalogue.catalogue import Catalogue
-from ..catalogue.writes import written
+from ..catalogue.writes import unwrap_outcome
 from ..client.dialing import ClientTls
 from ..client.http_client import Client
 from ..config.model import NamedCluster
@@ -108,7 +108,7 @@ class RunningCluster:
 
     def stored(self) -> Stored:
         """Read the current state linearizably; raise ReadOnly or NoLeader without a quorum."""
-        view, audit = self._reader.view("linearizable"), self._reader.audit("stale")
+        view, audit = self._reader.view("linearizable"), self._reader.read_audit_log("stale")
         status, (node, cluster) = self._replicator.status(), self._names
         members = {m.member_id: MemberSpec(m.name, m.address, m.voter) for m in status.members}
         facts = Present(
@@ -191,7 +191,7 @@ class RunningCluster:
         A linearizable read first ensures that this node has applied the entry.
         """
         with suppress(NotApplied):
-            self._reader.barrier("linearizable")
+            self._reader.wait_for_barrier("linearizable")
         view = self._replicator.machine.replaced(self._name)
         if view is None or before.view is None:
             return None
@@ -265,9 +265,9 @@ def _wait_for_writes(futures: Iterable[Future[Outcome]]) -> None:
     for future in futures:
         in_flight.append(future)
         if len(in_flight) >= _COMMANDS_IN_FLIGHT:
-            written(in_flight.popleft().result())
+            unwrap_outcome(in_flight.popleft().result())
     for future in in_flight:
-        written(future.result())
+        unwrap_outcome(future.result())
 
 
 def staging_commands(restore: str, kind: str, rows: Iterable[Row]) -> Iterator[Command]:
@@ -360,4 +360,4 @@ class StagingCluster:
         """Close the connection. The staging cluster finishes its test and wipes its state."""
         self._closed.set()
         if self._client is not None:
-            self._client.hang_up()
+            self._client.abort()

@@ -29,7 +29,7 @@ from ..base.files import faults
 from ..base.formatting import counted
 from ..base.schedule import Schedule
 from ..catalogue.backup_records import Archive, Check, Copy, CopyState, RestoreTest, Verdict
-from ..catalogue.backups import TESTS, Backups
+from ..catalogue.backups import TEST_PREFIX, Backups
 from ..errors import (
     ConfigError,
     HeroctlError,
@@ -180,7 +180,7 @@ class Drills:
         """Waits for a leader: the verdict may have taken an hour, and somebody may wait for it."""
         while True:
             try:
-                self._backups.change(TESTS + done.name, lambda _: done)
+                self._backups.change(TEST_PREFIX + done.name, lambda _: done)
                 return
             except (NotApplied, OutcomeUnknown):
                 if self._closing.wait(_RECORD_RETRY_S):

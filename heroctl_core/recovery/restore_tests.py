@@ -11,9 +11,9 @@ from typing import Final
 from ..backup.restore_test_history import is_repeat_due
 from ..base.deprecation import DeprecatedAlias, warn_renamed
 from ..base.schedule import Schedule
-from ..catalogue.access_control.authorization import OPERATOR, Actor, check_right
+from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..catalogue.backup_records import RestoreTest
-from ..catalogue.backups import TESTS, Backups
+from ..catalogue.backups import TEST_PREFIX, Backups
 from ..config.model import Backup
 from ..errors import Busy, HeroctlError
 from ..raft.interface import Replicator
@@ -82,7 +82,7 @@ class RestoreTests:
             Busy: A restore test is already running on this node.
             CommandRejected: The caller lacks permission (`denied`).
         """
-        check_right(actor, "write", "backup", TESTS)
+        check_permission(actor, "write", "backup", TEST_PREFIX)
         now_ms = self._replicator.clock_ms()
         self._start_test_thread(now_ms, by=actor.name)
         return RestoreTest.name_of(now_ms)
@@ -101,7 +101,7 @@ class RestoreTests:
         Raises:
             CommandRejected: The caller lacks permission (`denied`).
         """
-        check_right(actor, "list", "backup", TESTS)
+        check_permission(actor, "list", "backup", TEST_PREFIX)
         return self._backups.restore_tests()
 
     def close(self) -> None:

@@ -12,8 +12,8 @@ from typing import Final
 from .. import limits
 from ..alerts.message import told_of
 from ..catalogue.access_control.authorization import Actor
-from ..catalogue.audit import NEWEST
-from ..catalogue.members import shown
+from ..catalogue.audit import DEFAULT_LIMIT
+from ..catalogue.members import serialize_members
 from ..errors import UsageError
 from ..raft.interface import Mode
 from . import documents, schemas
@@ -27,7 +27,7 @@ def list_members(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
 
     The response includes this node's warnings, for example about unreachable members.
     """
-    items = shown(node.members.list(consistency=call.consistency), actor)
+    items = serialize_members(node.members.list(consistency=call.consistency), actor)
     body = {
         "kind": "member",
         "items": items,
@@ -51,7 +51,7 @@ def remove_member(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
 def transfer_leader(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Transfer leadership to the voter in `to`, or to the most up-to-date voter."""
     to = documents.validate_fields(call, "transfer-leader", "to").get("to")
-    [leader] = shown([node.members.transfer_leader(to or "", actor=actor)], actor)
+    [leader] = serialize_members([node.members.transfer_leader(to or "", actor=actor)], actor)
     return ApiReply(leader)
 
 
@@ -76,7 +76,7 @@ _NUMBER_MAX: Final = 2**53  # Every JSON parser represents numbers up to this on
 def list_audit_records(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """List the latest audit records, or those after record number `after`, oldest first."""
     records = node.audit.list(
-        limit=call.parse_integer("limit", maximum=limits.AUDIT_ROWS) or NEWEST,
+        limit=call.parse_integer("limit", maximum=limits.AUDIT_ROWS) or DEFAULT_LIMIT,
         after=call.parse_integer("after", maximum=_NUMBER_MAX),
         rights=call.parse_flag("rights"),
         contains=call.query.get("contains", ""),

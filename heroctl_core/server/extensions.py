@@ -62,7 +62,7 @@ def _get_permitted_table(
     """
     name = call.names["name"]
     if not any(actor.may(action, "extension", name) for action in actions):
-        raise actor.denied(f"{actions[0]} extension {name}")
+        raise actor.build_denial(f"{actions[0]} extension {name}")
     if name not in node.extensions:
         raise CommandRejected(
             "not_found",

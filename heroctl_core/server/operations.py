@@ -21,7 +21,7 @@ from ..catalogue.access_control.authorization import Actor
 from ..catalogue.accessors import CatalogueParts
 from ..catalogue.catalogue import Catalogue
 from ..catalogue.resources.base import Resource
-from ..catalogue.writes import written
+from ..catalogue.writes import unwrap_outcome
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, CommandRejected, HeroctlError, NodeFault
 from ..raft.interface import Heard, Member, Order, RaftStatus, Renewal, Waiter
@@ -247,7 +247,7 @@ def _apply_to_dry_run(dry_run: Catalogue, actor: Actor, item: BatchOperation) ->
     node = cast("ApiNode", CatalogueParts(dry_run))
     result = (put if item.action == "put" else delete)(node, actor, item.call)
     if not isinstance(result, ApiReply):
-        written(dry_run.submit(result, actor).result())
+        unwrap_outcome(dry_run.submit(result, actor).result())
 
 
 def _select_affected_rows(view: View, operations: Sequence[BatchOperation]) -> Iterator[Row]:

@@ -13,8 +13,8 @@ from .. import limits
 from ..catalogue.access_control.acl import ANONYMOUS
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.reads import Fields
-from ..catalogue.resources.base import Listed, Resource
-from ..catalogue.resources.jobs import lacks_copies
+from ..catalogue.resources.base import ReadOnlyResource, Resource
+from ..catalogue.resources.jobs import is_missing_replicas
 from ..catalogue.resources.versions import Versioned
 from ..state.commands import Command
 from ..state.points import Sample
@@ -39,7 +39,9 @@ def _build_write_reply(written: _WriteResult) -> ApiReply:
     return ApiReply(written.to_json(), revision=written.revision)
 
 
-def make_list_handler(kind: str, get_service: Callable[[ApiNode], Listed[Any]]) -> RouteHandler:
+def make_list_handler(
+    kind: str, get_service: Callable[[ApiNode], ReadOnlyResource[Any]]
+) -> RouteHandler:
     """Return a handler that lists resources of this kind."""
 
     def list_resources(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
@@ -83,7 +85,7 @@ def _build_row_filter(call: ApiCall) -> Callable[[Fields], bool] | None:
     """Return a predicate for the query's filters other than name and labels, or None."""
     predicates: list[Callable[[Fields], bool]] = []
     if call.parse_flag("lacks_copies"):
-        predicates.append(lacks_copies)
+        predicates.append(is_missing_replicas)
     if (since := call.query.get("changed_since")) is not None:
         since_ms = documents.parse_time_ms("changed_since", since)
         predicates.append(lambda fields: fields["modified_ms"] >= since_ms)
@@ -106,7 +108,7 @@ def encode_page(kind: str, items: Sequence[Any], limit: int, total: int | None =
     return b'{"kind":%b,"items":[%b],"next":%b%b}' % parts
 
 
-def make_get_handler(get_service: Callable[[ApiNode], Listed[Any]]) -> RouteHandler:
+def make_get_handler(get_service: Callable[[ApiNode], ReadOnlyResource[Any]]) -> RouteHandler:
     """Return a handler that reads one resource."""
 
     def get_resource(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:

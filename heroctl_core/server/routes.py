@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ..base.clock import SystemClock
 from ..catalogue.access_control.acl import ANONYMOUS
 from ..catalogue.access_control.authorization import OPERATOR, Actor
-from ..catalogue.backup_records import places_in_use, within_reach
+from ..catalogue.backup_records import filter_copies, list_active_locations
 from ..catalogue.resources.base import Resource
 from ..catalogue.resources.versions import Versioned
 from ..errors import CommandRejected, NodeFault, NotApplied, ReadOnly, UsageError
@@ -98,19 +98,19 @@ def require_token_for_metrics(route: Route) -> Route:
 
 def _render_metrics(node: ApiNode, actor: Actor) -> ApiReply:
     node_status, now_ms = node.status(), SystemClock().time_ms()
-    locations = places_in_use(
+    locations = list_active_locations(
         node_status.destinations, (member.name for member in node_status.raft.members)
     )
     extra_metrics = metrics.run_collectors(
         {
             "process": collect_process_metrics,
             "backups": lambda: collect_backup_metrics(
-                within_reach(node.backups.archives(), locations), node_status.destinations, now_ms
+                filter_copies(node.backups.archives(), locations), node_status.destinations, now_ms
             ),
             "restore_tests": lambda: collect_restore_test_metrics(
                 node.backups.restore_tests(), now_ms
             ),
-            "tasks": lambda: collect_task_metrics(node.tasks.here()),
+            "tasks": lambda: collect_task_metrics(node.tasks.list_local()),
         }
     )
     text = metrics.render_exposition(node_status, extra_metrics, actor)

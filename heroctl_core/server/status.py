@@ -18,7 +18,7 @@ from ..base.formatting import counted
 from ..base.json_text import HIDDEN
 from ..catalogue.access_control.acl import ANONYMOUS
 from ..catalogue.access_control.authorization import OPERATOR, Actor
-from ..catalogue.members import shown
+from ..catalogue.members import serialize_members
 from ..catalogue.reads import may_see_table
 from ..raft.interface import Member, Mode, RaftStatus
 from ..version import __version__
@@ -212,7 +212,7 @@ class Status:
             "age_s": None if self.age_s is None else round(self.age_s, 3),
             "tick_age_s": round(raft.tick_age_s, 3),
             "state_ahead_s": round(raft.state_ahead_s, 3),
-            "members": shown(raft.members, actor),
+            "members": serialize_members(raft.members, actor),
             "leader_changes": raft.leader_changes,
             "failed_installs": raft.failed_installs,
             "peers_cut_off": raft.peers_cut_off,

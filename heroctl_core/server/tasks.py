@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from ..catalogue.access_control.authorization import Actor
-from ..tasks.records import kept
+from ..tasks.records import serialize_run
 from ..values.tasks import TaskRun, TaskRunState
 from . import documents, resources, schemas
 from .node_interface import ApiNode
@@ -34,15 +34,18 @@ def set_task_paused(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
 
 def claim_task_run(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Claim the due run for the holder of the task's lock. `run` is null if none is due."""
-    from ..tasks.scheduling import Holder, plan_of  # Imported late because it loads croniter.
+    from ..tasks.scheduling import (  # Imported late because it loads croniter.
+        TaskHolder,
+        build_plan,
+    )
 
     body = documents.validate_fields(call, "claim", "cron zone late_s on_lost runner fence")
-    plan = plan_of(*(body.get(field) for field in ("cron", "zone", "late_s", "on_lost")))
+    plan = build_plan(*(body.get(field) for field in ("cron", "zone", "late_s", "on_lost")))
     runner, fence = (documents.require_field(body, "claim", field) for field in ("runner", "fence"))
     if fence < 1:
         raise documents.make_invalid_error("claim: fence must be the revision of the lock")
-    claimed = node.tasks.claim(call.names["name"], plan, Holder(runner, fence), actor=actor)
-    return ApiReply({"run": None if claimed is None else kept(claimed)})
+    claimed = node.tasks.claim(call.names["name"], plan, TaskHolder(runner, fence), actor=actor)
+    return ApiReply({"run": None if claimed is None else serialize_run(claimed)})
 
 
 def finish_task_run(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
@@ -61,7 +64,7 @@ def finish_task_run(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
             raise documents.make_invalid_error(
                 "end: due_ms, attempt and fence must be those of the claimed run"
             )
-    node.tasks.note_end(call.names["name"], run, TaskRunState(state), error, actor=actor)
+    node.tasks.record_end(call.names["name"], run, TaskRunState(state), error, actor=actor)
     return ApiReply({})
 
 

@@ -15,11 +15,11 @@ from ..values.tasks import TaskRun as TaskRun
 from ..values.tasks import TaskRunState as TaskRunState
 from ..values.value import record_of
 
-RUNS: Final = 10  # The number of runs that are kept for each task.
+RUNS_KEPT: Final = 10  # The number of runs that are kept for each task.
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class TaskRecord:
     """The schedule and the run history of one task.
 
     As of `noted_ms`, every due time up to `settled_ms` has either a run or an entry that explains
@@ -42,12 +42,12 @@ class Record:
         """The manual run that is waiting to start, or None."""
         return next((run for run in self.runs if run.state is TaskRunState.REQUESTED), None)
 
-    def asked_by(self, request_id: bytes) -> TaskRun | None:
+    def find_requested_run(self, request_id: bytes) -> TaskRun | None:
         """Return the manual run for `request_id`, or None if it is unknown or no longer kept."""
         due_ms = dict(self.asked).get(request_id)
         return next((run for run in self.runs if run.by and run.due_ms == due_ms), None)
 
-    def begun_by(self, fence: int) -> TaskRun | None:
+    def find_active_run(self, fence: int) -> TaskRun | None:
         """Return the run that is in progress under this fencing token, or None."""
         running = (
             run for run in self.runs if run.state is TaskRunState.RUNNING and run.fence == fence
@@ -56,23 +56,23 @@ class Record:
 
     def to_bytes(self) -> bytes:
         """Encode the record for storage."""
-        return pack_canonical({**asdict(self), "runs": [kept(run) for run in self.runs]})
+        return pack_canonical({**asdict(self), "runs": [serialize_run(run) for run in self.runs]})
 
     @classmethod
-    def of_bytes(cls, data: bytes) -> Record:
+    def from_bytes(cls, data: bytes) -> TaskRecord:
         """Decode a stored record, ignoring fields that a newer release has added."""
         fields = unpack(data)
         asked = tuple(map(tuple, fields.get("asked", ())))  # Older releases lack this field.
         return record_of(
-            cls, {**fields, "runs": tuple(map(run_of, fields["runs"])), "asked": asked}
+            cls, {**fields, "runs": tuple(map(parse_task_run, fields["runs"])), "asked": asked}
         )
 
 
-def kept(run: TaskRun) -> dict[str, Any]:
+def serialize_run(run: TaskRun) -> dict[str, Any]:
     """Convert a run to the dict that is stored in records and sent to clients."""
     return {**asdict(run), "state": run.state.value}
 
 
-def run_of(fields: Mapping[str, Any]) -> TaskRun:
+def parse_task_run(fields: Mapping[str, Any]) -> TaskRun:
     """Parse a serialized task run. Raise KeyError, TypeError or ValueError if it is malformed."""
     return record_of(TaskRun, {**fields, "state": TaskRunState(fields["state"])})

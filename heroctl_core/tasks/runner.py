@@ -24,18 +24,20 @@ from ..errors import (
 from ..locks.lock import Lock
 from ..state.tasks import LOCK
 from ..values.tasks import TaskRun, TaskRunState
-from .scheduling import Holder, Plan
+from .scheduling import TaskHolder, TaskPlan
 
 _POLL_INTERVAL_S: Final = 1.0
 
 log = logging.getLogger("heroctl.tasks")
 
 
-class Desk(Protocol):
+class TaskService(Protocol):
     """The backend that claims runs and records their results; see catalogue/tasks.py."""
 
-    def claim(self, name: str, plan: Plan, holder: Holder) -> TaskRun | None: ...
-    def note_end(self, name: str, run: TaskRun, state: TaskRunState, error: str | None) -> None: ...
+    def claim(self, name: str, plan: TaskPlan, holder: TaskHolder) -> TaskRun | None: ...
+    def record_end(
+        self, name: str, run: TaskRun, state: TaskRunState, error: str | None
+    ) -> None: ...
 
 
 class ActiveRun:
@@ -72,7 +74,13 @@ class TaskRunner:
     """Executes the runs of one task sequentially, each in its own thread."""
 
     def __init__(
-        self, name: str, work: Work, plan: Plan, max_s: float | None, service: Desk, runner: str
+        self,
+        name: str,
+        work: Work,
+        plan: TaskPlan,
+        max_s: float | None,
+        service: TaskService,
+        runner: str,
     ) -> None:
         """Create the runner. `runner` is a human-readable description of this process."""
         self.lock = LOCK + name  # The holder of this lock runs the task.
@@ -80,19 +88,19 @@ class TaskRunner:
         self._service, self._runner = service, runner
         self._last_error = ""  # Why the last claim failed.
 
-    def hold(self, lock: Lock) -> None:
+    def run_while_held(self, lock: Lock) -> None:
         """Execute due runs for as long as the lock is held.
 
         If the lock is lost during a run, this returns only after the run has ended, so that this
         process cannot reacquire the task before then.
         """
-        holder = Holder(self._runner, lock.fence)
+        holder = TaskHolder(self._runner, lock.fence)
         while lock.is_held:
             if (run := self._try_claim(holder)) is not None:
                 self._execute_run(run, lock)
             lock.lost.wait(_POLL_INTERVAL_S)
 
-    def _try_claim(self, holder: Holder) -> TaskRun | None:
+    def _try_claim(self, holder: TaskHolder) -> TaskRun | None:
         try:
             run = self._service.claim(self._name, self._plan, holder)
         except HeroctlError as error:  # The next poll tries again.
@@ -160,7 +168,7 @@ class TaskRunner:
         state = TaskRunState.DONE if error is None else TaskRunState.FAILED
         while True:
             try:
-                return self._service.note_end(self._name, run, state, error)
+                return self._service.record_end(self._name, run, state, error)
             except (NotApplied, OutcomeUnknown, Unreachable) as failure:
                 log.info(
                     "could not record the result of task %s yet; retrying: %s", self._name, failure

@@ -20,15 +20,15 @@ from ..base.quoting import quote
 from ..base.schedule import Schedule, complaint, zone_complaint
 from ..errors import CommandRejected
 from ..values.tasks import TaskRun, TaskRunState
-from .records import RUNS, Record
+from .records import RUNS_KEPT, TaskRecord
 
-IN_TIME_MS: Final = 60_000  # Failing over to another process takes less than this.
-STARTS_MAX: Final = 3  # The run itself may be what crashes one process after another.
+ON_TIME_MS: Final = 60_000  # Failing over to another process takes less than this.
+MAX_ATTEMPTS: Final = 3  # The run itself may be what crashes one process after another.
 _FAST_CLOCK_ACTOR: Final = "a clock that was ahead"
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class TaskPlan:
     """The schedule and options with which a process registered a task.
 
     `late_s` is how late a missed time may still run, or None for no limit. `is_repeated` says
@@ -40,7 +40,7 @@ class Plan:
     is_repeated: bool = False
 
 
-def plan_of(cron: object, zone: object, late_s: object, on_lost: object) -> Plan:
+def build_plan(cron: object, zone: object, late_s: object, on_lost: object) -> TaskPlan:
     """Validate the arguments of `task` and return a plan, or raise CommandRejected."""
     if not isinstance(cron, str) or (problem := complaint(cron)):
         problem = problem if isinstance(cron, str) else "is not text"
@@ -53,18 +53,20 @@ def plan_of(cron: object, zone: object, late_s: object, on_lost: object) -> Plan
         )
     if on_lost not in ("leave", "again"):
         raise CommandRejected("invalid", f"on_lost is {quote(on_lost)}; allowed: leave, again")
-    return Plan(Schedule(cron, zone), late_s, on_lost == "again")
+    return TaskPlan(Schedule(cron, zone), late_s, on_lost == "again")
 
 
 @dataclass(frozen=True, slots=True)
-class Holder:
+class TaskHolder:
     """The process that holds a task's lock: its description and its fencing token."""
 
     runner: str
     fence: int
 
 
-def decided(record: Record | None, plan: Plan, holder: Holder, now_ms: int, epoch: int) -> Record:
+def claim_next_run(
+    record: TaskRecord | None, plan: TaskPlan, holder: TaskHolder, now_ms: int, epoch: int
+) -> TaskRecord:
     """Return the task record with the next due run claimed for `holder`.
 
     The record is unchanged if there is nothing to do. A run that is RUNNING under this holder
@@ -73,7 +75,7 @@ def decided(record: Record | None, plan: Plan, holder: Holder, now_ms: int, epoc
     """
     line, zone = plan.schedule.line, plan.schedule.timezone
     if record is None:
-        return Record(line, zone, now_ms, now_ms, epoch)
+        return TaskRecord(line, zone, now_ms, now_ms, epoch)
     if is_misdated(record.noted_ms, now_ms):
         record = _undo_clock_error(record, now_ms)
     if (record.cron, record.zone) != (line, zone) and (problem := find_problem(record)):
@@ -91,7 +93,7 @@ def decided(record: Record | None, plan: Plan, holder: Holder, now_ms: int, epoc
     return _start_next_run(record, plan, holder, now_ms)
 
 
-def ended(record: Record, run: TaskRun) -> Record:
+def record_run_result(record: TaskRecord, run: TaskRun) -> TaskRecord:
     """Return the record with the result of `run`.
 
     If the record does not contain the run, as after a restore, the run is added.
@@ -114,7 +116,9 @@ def _finish_run(
     return replace(run, state=state, ended_ms=ended_ms, error=error)
 
 
-def requested(record: Record, by: str, now_ms: int, request_id: bytes = b"") -> Record:
+def request_manual_run(
+    record: TaskRecord, by: str, now_ms: int, request_id: bytes = b""
+) -> TaskRecord:
     """Return the record with a manual run that starts as soon as no other is in progress.
 
     If a manual run is already waiting, no second one is added. A repeated `request_id` changes
@@ -128,25 +132,25 @@ def requested(record: Record, by: str, now_ms: int, request_id: bytes = b"") -> 
         record = _add_run(record, run, noted_ms=now_ms)
     if not request_id:
         return record
-    return replace(record, asked=((request_id, run.due_ms), *record.asked)[:RUNS])
+    return replace(record, asked=((request_id, run.due_ms), *record.asked)[:RUNS_KEPT])
 
 
-def resumed(record: Record, now_ms: int) -> Record:
+def resume_schedule(record: TaskRecord, now_ms: int) -> TaskRecord:
     """Return the record unpaused, skipping the times that were due during the pause."""
     return replace(record, paused_by=None, settled_ms=now_ms, noted_ms=now_ms)
 
 
-def next_ms(record: Record) -> int:
+def get_next_due_ms(record: TaskRecord) -> int:
     """Return the first due time that is not settled. If it is in the past, it was missed."""
     return _compute_next_due_ms(record.cron, record.zone, record.settled_ms)
 
 
-def find_problem(record: Record) -> str | None:
+def find_problem(record: TaskRecord) -> str | None:
     """Return why this process cannot compute the record's due times, or None if it can."""
     if len(record.cron) > limits.CRON_BYTES:
         return f"its cron line {complaint(record.cron)}"
     try:
-        next_ms(record)
+        get_next_due_ms(record)
     except (LookupError, ValueError, OverflowError, OSError):  # zoneinfo, croniter, datetime
         if zone_complaint(record.zone):
             return f"its time zone {record.zone!r:.100} is not known on this node"
@@ -160,7 +164,9 @@ def _compute_next_due_ms(line: str, zone: str, time_ms: int) -> int:
     return next(Schedule(line, zone).elapsed(time_ms))
 
 
-def _start_next_run(record: Record, plan: Plan, holder: Holder, now_ms: int) -> Record:
+def _start_next_run(
+    record: TaskRecord, plan: TaskPlan, holder: TaskHolder, now_ms: int
+) -> TaskRecord:
     """Return the record with the run that should start now, if there is one."""
     new = TaskRun(now_ms, now_ms, now_ms, runner=holder.runner, fence=holder.fence)
     lost = next((run for run in record.runs if run.state is TaskRunState.RUNNING), None)
@@ -168,10 +174,10 @@ def _start_next_run(record: Record, plan: Plan, holder: Holder, now_ms: int) -> 
         return record
     if lost is not None:
         reason = f"{lost.runner} exited or lost the task before the run finished"
-        record = ended(
+        record = record_run_result(
             record, replace(lost, state=TaskRunState.LOST, ended_ms=now_ms, error=reason)
         )
-        if plan.is_repeated and lost.attempt < STARTS_MAX and record.paused_by is None:
+        if plan.is_repeated and lost.attempt < MAX_ATTEMPTS and record.paused_by is None:
             retry = replace(new, due_ms=lost.due_ms, first_ms=lost.first_ms, by=lost.by)
             return _add_run(record, replace(retry, attempt=lost.attempt + 1), noted_ms=now_ms)
     if (manual_run := record.requested) is not None:
@@ -181,7 +187,7 @@ def _start_next_run(record: Record, plan: Plan, holder: Holder, now_ms: int) -> 
     if record.paused_by is not None or (due := _find_due_range(record, now_ms)) is None:
         return record
     first_ms, due_ms = due
-    if plan.late_s is None or now_ms - due_ms <= max(plan.late_s * 1000, IN_TIME_MS):
+    if plan.late_s is None or now_ms - due_ms <= max(plan.late_s * 1000, ON_TIME_MS):
         new = replace(new, due_ms=due_ms, first_ms=first_ms)
         return replace(_add_run(record, new, noted_ms=now_ms), settled_ms=due_ms)
     return _settle_due_times(
@@ -189,7 +195,7 @@ def _start_next_run(record: Record, plan: Plan, holder: Holder, now_ms: int) -> 
     )
 
 
-def _settle_after_restore(record: Record, now_ms: int) -> Record:
+def _settle_after_restore(record: TaskRecord, now_ms: int) -> TaskRecord:
     """Mark open runs and past due times as unknown, since they may have run after the backup."""
     reason = "the cluster was restored, so it is unknown whether this run took place"
     open_states = (TaskRunState.REQUESTED, TaskRunState.RUNNING)
@@ -200,7 +206,7 @@ def _settle_after_restore(record: Record, now_ms: int) -> Record:
     return _settle_due_times(replace(record, runs=runs), now_ms, TaskRunState.UNKNOWN, reason)
 
 
-def _undo_clock_error(record: Record, now_ms: int) -> Record:
+def _undo_clock_error(record: TaskRecord, now_ms: int) -> TaskRecord:
     """Undo the decisions made while the clock was ahead, but keep the runs that started."""
     runs, open_ms, begun_ms = [], [now_ms, record.settled_ms], [0]
     for run in record.runs:
@@ -221,7 +227,9 @@ def _undo_clock_error(record: Record, now_ms: int) -> Record:
     return replace(record, runs=tuple(runs), settled_ms=settled_ms, noted_ms=now_ms)
 
 
-def _settle_due_times(record: Record, now_ms: int, state: TaskRunState, reason: str) -> Record:
+def _settle_due_times(
+    record: TaskRecord, now_ms: int, state: TaskRunState, reason: str
+) -> TaskRecord:
     """Add one entry in `state` for the times that were due by now and did not run."""
     due = _find_due_range(record, now_ms) if record.paused_by is None else None
     if due is not None:
@@ -232,9 +240,9 @@ def _settle_due_times(record: Record, now_ms: int, state: TaskRunState, reason: 
     return replace(record, settled_ms=max(record.settled_ms, now_ms), noted_ms=now_ms)
 
 
-def _find_due_range(record: Record, now_ms: int) -> tuple[int, int] | None:
+def _find_due_range(record: TaskRecord, now_ms: int) -> tuple[int, int] | None:
     """Return the first and the latest unsettled due time, or None if nothing is due."""
-    first_ms, schedule = next_ms(record), Schedule(record.cron, record.zone)
+    first_ms, schedule = get_next_due_ms(record), Schedule(record.cron, record.zone)
     if first_ms > now_ms:
         return None
     # Bisect, because a task may have missed a year of minutes. None is due in (end_ms, now_ms].
@@ -248,9 +256,9 @@ def _find_due_range(record: Record, now_ms: int) -> tuple[int, int] | None:
     return first_ms, newest_ms
 
 
-def _add_run(record: Record, run: TaskRun, *, noted_ms: int) -> Record:
+def _add_run(record: TaskRecord, run: TaskRun, *, noted_ms: int) -> TaskRecord:
     """Return the record with `run` added as the newest, dropping the oldest if it is full."""
-    return replace(record, runs=(run, *record.runs)[:RUNS], noted_ms=noted_ms)
+    return replace(record, runs=(run, *record.runs)[:RUNS_KEPT], noted_ms=noted_ms)
 
 
 def _get_run_key(run: TaskRun) -> tuple[int, int, int]:

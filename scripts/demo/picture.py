@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.client.http_client import Client, path_of
+from heroctl_core.client.http_client import Client, build_path
 
 from .screen import StoryFailed, say
 
@@ -29,14 +29,16 @@ def take(client: Client, *, consistency: str = "linearizable") -> Picture:
     query = {"consistency": consistency}
     picture: Picture = {}
     for kind, parts in COLLECTIONS.items():
-        for item in _items(client, path_of(*parts), query):
+        for item in _items(client, build_path(*parts), query):
             if kind == "secrets":
-                picture[kind, item["name"]] = client.get(path_of(*parts, item["name"]), query).body
+                picture[kind, item["name"]] = client.get(
+                    build_path(*parts, item["name"]), query
+                ).body
             elif kind == "metric series":
                 if item["series"].startswith("heroctl_"):
                     continue
                 narrow = {f"label.{key}": value for key, value in item["labels"].items()}
-                whole = client.get(path_of(*parts, item["series"]), query | narrow).body
+                whole = client.get(build_path(*parts, item["series"]), query | narrow).body
                 picture[kind, f"{item['series']} {item['labels']}"] = whole["items"]
             else:
                 picture[kind, item["name"]] = item

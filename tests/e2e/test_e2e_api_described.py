@@ -19,7 +19,7 @@ from schemathesis.specs.openapi.checks import (
     positive_data_acceptance,
 )
 
-from heroctl_core.catalogue.backup_records import LOCAL
+from heroctl_core.catalogue.backup_records import LOCAL_PREFIX
 from heroctl_core.client.http_client import Client
 from heroctl_core.server import openapi
 from heroctl_core.server.routes import ROUTES
@@ -46,7 +46,7 @@ REFERENCES = {
     "lease": LEASE,
     "version": None,  # the current one, or the previous one for a revert
     "to": "node-1",
-    "dest": f"{LOCAL}node-1",
+    "dest": f"{LOCAL_PREFIX}node-1",
     "job": "base",
     "policies": ["base"],
     "roles": [],

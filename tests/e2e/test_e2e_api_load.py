@@ -72,7 +72,7 @@ def test_a_stop_in_the_middle_of_work_loses_nothing(lone: LocalCluster) -> None:
 
     def watch() -> list[str]:
         with Client(node.api, token=token) as client:
-            events = client.events("/v1/watch", {"prefix": "jobs/"})
+            events = client.stream_events("/v1/watch", {"prefix": "jobs/"})
             assert next(events).name == "bookmark"
             under_way.release()
             return [event.cursor for event in events]

@@ -66,7 +66,7 @@ def test_a_node_is_reached_at_each_of_its_addresses(lone: Lone, host: str) -> No
     with lone.client(host) as client:
         assert client.write("PUT", "/v1/jobs/web", JOB).revision
         assert client.get("/v1/jobs/web").body["spec"] == JOB["spec"]
-        assert next(client.events("/v1/watch")).name == "bookmark"
+        assert next(client.stream_events("/v1/watch")).name == "bookmark"
 
 
 def test_an_address_that_the_certificate_does_not_name_is_refused(lone: Lone) -> None:
@@ -81,7 +81,7 @@ def test_strangers_who_say_nothing_are_given_up(lone: Lone, *, is_greeted: bool)
     """The oldest of too many, at once, before and after their TLS handshake; never who has shown a
     token. Ten thousand of them took three gigabytes in nine seconds once."""
     with lone.client() as client:
-        stream = client.events("/v1/watch", {"prefix": "jobs/"})
+        stream = client.stream_events("/v1/watch", {"prefix": "jobs/"})
         assert next(stream).name == "bookmark"
         address = ("127.0.0.1", int(lone.port))
         oldest = socket.create_connection(address, LONG_S)
@@ -209,7 +209,7 @@ def test_a_proxy_may_ask_who_comes(tmp_path: Path) -> None:
         thread.start()
         address = f"https://127.0.0.1:{listener.getsockname()[1]}"
         tls = ClientTls(authority, mine.cert_file, mine.key_file)
-        assert Client(address, tls=tls).text("/metrics") == "ok"
+        assert Client(address, tls=tls).get_text("/metrics") == "ok"
         thread.join()
 
 

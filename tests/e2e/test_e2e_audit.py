@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from cluster_fixture import ThreeNodes, put
 
-from heroctl_core.catalogue.audit import verify
+from heroctl_core.catalogue.audit import verify_chain
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft import divergence
@@ -71,7 +71,7 @@ def test_all_nodes_have_the_same_log(three: ThreeNodes, tmp_path: Path) -> None:
     assert three.nodes[lagging].status().raft.first_index > 60
     [chain] = chains(three)
     with open_archive(tmp_path / "snap.tar.gz", key) as archive:
-        assert verify(chain, archive.audit_head()) == 66
+        assert verify_chain(chain, archive.audit_head()) == 66
     assert {record[3] for record in Audit.from_bytes(chain).newest()} == {"operator"}
     assert [plane.fault for plane in three.nodes.values()] == [None] * 3
 

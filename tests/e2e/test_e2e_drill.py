@@ -16,7 +16,7 @@ import pytest
 from heroctl_cli.cluster.local_cluster import LocalNode
 from heroctl_core.client.dialing import ClientTls
 from heroctl_core.client.http_client import Client
-from heroctl_core.client.local_socket import login_name
+from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from heroctl_core.errors import CommandRejected, RecoveryError
 from heroctl_core.recovery.target import KEY_HEADER
@@ -111,7 +111,7 @@ def test_a_staging_cluster_tests_the_backup_and_forgets_it(
     assert (found["verdict"], found["target"]) == ("passed", "staging-cluster")
     evidence = found["evidence"]
     assert evidence["title"] == "restore test of prod"
-    assert evidence["by"] == login_name()
+    assert evidence["by"] == get_login_name()
     (report,) = (production.data_dir / "reports" / "restore-tests").glob("*.json")
     assert json.loads(report.read_text()) == evidence
     assert report.with_suffix(".html").exists()

@@ -118,7 +118,7 @@ def test_a_member_answers_where_its_configuration_says(tmp_path: Path) -> None:
         with Client(address, token=plane.acl.put_token("test", ["all"]).text) as client:
             assert client.get("/v1/jobs/web").body["spec"] == {"replicas": 3}
             assert client.get("/readyz").body["status"] == "ok"
-            assert "heroctl_" in client.text("/metrics")
+            assert "heroctl_" in client.get_text("/metrics")
     with pytest.raises(Unreachable):
         Client(address).get("/livez")
     path.write_text(node)

@@ -10,7 +10,7 @@ import pytest
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core import Client
-from heroctl_core.client.dialing import Target
+from heroctl_core.client.dialing import NodeAddress
 from tests.harness.forked import ForkedCluster
 
 
@@ -28,7 +28,7 @@ def test_a_frozen_node_is_not_connected_for_anybody(tmp_path: Path, role: str) -
         assert process is not None
         addresses = [node.api for node in cluster.nodes.values()]
         cp = Client(addresses, token_file=cluster.make_token())
-        cp._calls.nodes.prefer(Target(cluster.nodes[frozen].api))
+        cp._calls.nodes.prefer(NodeAddress(cluster.nodes[frozen].api))
         watch = cp.watch("jobs/")
         process.send_signal(signal.SIGSTOP)
         try:

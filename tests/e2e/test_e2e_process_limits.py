@@ -16,7 +16,7 @@ from pathlib import Path
 
 from heroctl_cli.cluster.local_cluster import free_ports
 from heroctl_core.client import local_socket
-from heroctl_core.client.http_client import Client, first_reachable
+from heroctl_core.client.http_client import Client, connect_to_first_reachable
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import Unreachable
 from tests.harness.polling import wait
@@ -51,7 +51,7 @@ def run_server(directory: Path, stderr: int) -> Iterator[Server]:
     def connect() -> Client | None:
         with suppress(Unreachable, ConnectionRefusedError):
             socket.create_connection(("127.0.0.1", api_port)).close()
-            return first_reachable([f"unix:{directory}/data/heroctl.sock"])
+            return connect_to_first_reachable([f"unix:{directory}/data/heroctl.sock"])
         return None
 
     try:
@@ -98,7 +98,7 @@ def test_listeners_stay_quiet_at_the_open_file_limit(tmp_path: Path) -> None:
                 held.enter_context(socket.create_connection(("127.0.0.1", server.api_port)))
             wait(lambda: "the API listener cannot accept" in server.read_warnings(), TIMEOUT_S)
             # Network clients have left descriptors for the operator and for the node's files.
-            with first_reachable([f"unix:{tmp_path}/data/heroctl.sock"]) as second:
+            with connect_to_first_reachable([f"unix:{tmp_path}/data/heroctl.sock"]) as second:
                 second.write("PUT", "/v1/settings/a", {"value": 1})
 
             resource.prlimit(server.process.pid, resource.RLIMIT_NOFILE, (8, 96))

@@ -19,7 +19,7 @@ from heroctl_core.catalogue.backup_records import (
     RunState,
     Verdict,
 )
-from heroctl_core.catalogue.backups import KEYS, TESTS
+from heroctl_core.catalogue.backups import KEY_PREFIX, TEST_PREFIX
 
 from .memory_node import KEY, MemoryNode
 
@@ -52,7 +52,9 @@ def backed_up(
         run = Run(made_ms, made_ms, made_by, "m1", state=RunState.DONE, archive=name)
         node.backups.put_run(run)
         names.append(name)
-    node.backups.change(KEYS + KEY.key_id, lambda _: {"copied_at": rfc3339(made_ms), "by": "ana"})
+    node.backups.change(
+        KEY_PREFIX + KEY.key_id, lambda _: {"copied_at": rfc3339(made_ms), "by": "ana"}
+    )
     return names[::-1]
 
 
@@ -82,7 +84,7 @@ def drilled(node: MemoryNode, *, newest: Verdict = Verdict.PASSED) -> None:
             destination="far" if number % 2 else "near",
             seconds={"restore": took},
         )
-        node.backups.change(TESTS + test.name, partial(_kept, test))
+        node.backups.change(TEST_PREFIX + test.name, partial(_kept, test))
 
 
 def measured(node: MemoryNode) -> None:

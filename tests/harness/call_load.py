@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from heroctl_core.client.http_client import Client, new_request_id, path_of
+from heroctl_core.client.http_client import Client, build_path, new_request_id
 from heroctl_core.client.wire import Answer
 from heroctl_core.errors import CommandRejected, HeroctlError, NotApplied, Unreachable
 
@@ -117,7 +117,7 @@ class _LoadClient:
         started_s = time.monotonic()
         for node in self._route():
             try:
-                answer = self._timed(node, lambda at: at.get(path_of("jobs", key)))
+                answer = self._timed(node, lambda at: at.get(build_path("jobs", key)))
                 value = int(answer.body["spec"]["v"])
             except CommandRejected as error:
                 self._expect(error.reason == "not_found", f"reading {key}: {error}")
@@ -212,7 +212,7 @@ class _LoadClient:
 
 def _send(at: Client, kind: Kind, key: str, value: State, request_id: str) -> Answer:
     if kind is Kind.DELETE:
-        return at.write("DELETE", path_of("jobs", key), request_id=request_id)
+        return at.write("DELETE", build_path("jobs", key), request_id=request_id)
     body: Mapping[str, object] = {"spec": {"v": value}}
     expect = 0 if kind is Kind.CREATE else None
-    return at.write("PUT", path_of("jobs", key), body, expect=expect, request_id=request_id)
+    return at.write("PUT", build_path("jobs", key), body, expect=expect, request_id=request_id)

@@ -17,7 +17,7 @@ from heroctl_core.state.envelope import VERSION
 from heroctl_core.state.extensions import Extension, Refusal
 from heroctl_core.state.machine import DumpState, StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Stamp
-from heroctl_core.tasks.records import Record
+from heroctl_core.tasks.records import TaskRecord
 
 from .memory_node import KEY
 
@@ -36,7 +36,7 @@ NOTES = Extension("notes", store_payload)
 
 _RULE = {"actions": ["read"], "effect": "allow", "name": "*", "resource": "job"}
 _ROUTE = {"host": "a.org", "job": "web", "path": "/", "port": 80, "tls": True}
-_TASK = Record("0 3 * * *", "UTC", NOW_MS, NOW_MS).to_bytes()
+_TASK = TaskRecord("0 3 * * *", "UTC", NOW_MS, NOW_MS).to_bytes()
 _RUN = pack_canonical(to_json(Run(NOW_MS, NOW_MS, "node-1", "00")))
 _LABELS = {"team": "shop"}
 _SEALED = KEYRING.seal("db", b"hunter2")

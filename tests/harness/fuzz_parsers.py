@@ -23,8 +23,8 @@ from hypothesis import HealthCheck, Phase, given, seed, settings
 
 from heroctl_core.base import json_text
 from heroctl_core.base.text import Unreadable, decode
-from heroctl_core.catalogue.resources.selectors import Globs, terms_of
-from heroctl_core.catalogue.watching.watch import parse_marked
+from heroctl_core.catalogue.resources.selectors import GlobSet, parse_selector
+from heroctl_core.catalogue.watching.watch import parse_marked_cursor
 from heroctl_core.config.documents import read_documents, values_of
 from heroctl_core.config.model import Limits
 from heroctl_core.errors import CommandRejected, ConfigError, UsageError
@@ -32,7 +32,7 @@ from heroctl_core.server import documents, wire
 from heroctl_core.server.route import StreamRoute
 from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.extensions import Extension
-from heroctl_core.tasks.scheduling import plan_of
+from heroctl_core.tasks.scheduling import build_plan
 
 from . import api_examples
 from .fuzz_inputs import Generator, Request, generators
@@ -78,20 +78,20 @@ def check_encoding(data: bytes) -> None:
 def check_selector(text: str) -> None:
     """Require that a selector is refused, or can be evaluated."""
     with suppress(UsageError):
-        for term in terms_of(text):
-            assert term.fits({}) == term.is_negated
+        for term in parse_selector(text):
+            assert term.matches({}) == term.is_negated
 
 
 def check_glob(pattern: str) -> None:
     """Require that the index of name patterns agrees with `fnmatch`."""
     for name in (pattern, "shop", re.sub(r"[*?\[\]]", "", pattern)):
-        assert (name in Globs([pattern])) == fnmatchcase(name, pattern)
+        assert (name in GlobSet([pattern])) == fnmatchcase(name, pattern)
 
 
 def check_schedule(cron_and_zone: tuple[str, str]) -> None:
     """Require that a schedule is refused, or has a next due time."""
     try:
-        plan = plan_of(*cron_and_zone, None, "leave")
+        plan = build_plan(*cron_and_zone, None, "leave")
     except CommandRejected:
         return
     now_ms = 1_800_000_000_000
@@ -101,7 +101,7 @@ def check_schedule(cron_and_zone: tuple[str, str]) -> None:
 def check_scalars(text: str) -> None:
     """Require that the parsers of header and query values raise only their documented errors."""
     parsers: tuple[Callable[[str], object], ...] = (
-        parse_marked,
+        parse_marked_cursor,
         wire.parse_idempotency_key,
         lambda value: wire.parse_expected_revision(value, None),
         lambda value: documents.parse_expiry_ms(value, 0),

@@ -27,7 +27,7 @@ from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.base.clock import Clock, SystemClock
 from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor
 from heroctl_core.catalogue.accessors import CatalogueParts
-from heroctl_core.catalogue.backup_records import LOCAL
+from heroctl_core.catalogue.backup_records import LOCAL_PREFIX
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.rotation import KeyringSource, Rotation
 from heroctl_core.client.http_client import Client
@@ -131,7 +131,7 @@ class MemoryNode(CatalogueParts):
         self.snapshot = Snapshots(
             self.replicator,
             catalogue.writer,
-            self._keyring.of,
+            self._keyring.get_from_view,
             [KEY],
             spool_dir,
             cluster=CLUSTER,
@@ -139,7 +139,7 @@ class MemoryNode(CatalogueParts):
         )
         self.lifecycle = MemoryLifecycle(self.replicator)
         block = Backup(enabled=True)  # of its runs nobody does any
-        own = MemoryStorage(LOCAL + CLUSTER, clock)
+        own = MemoryStorage(LOCAL_PREFIX + CLUSTER, clock)
         config = Config(node=Node(data_dir=spool_dir.parent), backup=block)
         self.planned = Planned(
             self.replicator, self.backups, block, node=CLUSTER, local=lambda: own
@@ -198,7 +198,7 @@ class MemoryNode(CatalogueParts):
         return self.replicator.machine.revision
 
     def _seals(self) -> Keyring:
-        return self._keyring.current()
+        return self._keyring.get_or_create()
 
     def status(self) -> Status:
         """The look that a real node gives."""

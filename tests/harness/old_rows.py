@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from heroctl_core.catalogue.writes import new_request_id, written
+from heroctl_core.catalogue.writes import new_request_id, unwrap_outcome
 from heroctl_core.state.commands import Command
 from heroctl_core.state.envelope import Envelope, encode
 from tests.harness.replicator import InMemoryReplicator
@@ -21,4 +21,4 @@ def store(node: Replicated, *commands: Command) -> None:
     for command in commands:
         request_id = new_request_id()
         envelope = Envelope(request_id, node.replicator.time_ms(), "operator", "local", command)
-        written(node.replicator.propose(encode(envelope), request_id).result())
+        unwrap_outcome(node.replicator.propose(encode(envelope), request_id).result())

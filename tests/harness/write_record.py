@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from heroctl_core.client.http_client import Client, path_of
+from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.errors import HeroctlError
 
 EVERY_S: Final = 10  # the shortest that backup.continuous takes
@@ -82,7 +82,7 @@ class Writers:
                 count += 1
                 job = f"{PREFIX}{number}-{count % JOBS}"
                 value = None if count % _DELETED_EACH == 0 and count > JOBS else count
-                path, body = path_of("jobs", job), {"spec": {"count": count}}
+                path, body = build_path("jobs", job), {"spec": {"count": count}}
                 try:
                     answer = client.write("DELETE", path) if value is None else client.write(
                         "PUT", path, body

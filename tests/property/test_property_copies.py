@@ -8,7 +8,7 @@ from itertools import islice
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heroctl_core.cache.contents import Contents
+from heroctl_core.cache.contents import CacheContents
 
 NAMES = st.sampled_from("abcd")
 CHANGES = st.dictionaries(NAMES, st.one_of(st.none(), st.integers(0, 9)), max_size=3)
@@ -22,7 +22,7 @@ ROUNDS = st.tuples(
     st.integers(0, 12),  # so many events of a stream are read before it breaks
 )
 Rows = dict[str, int]
-Told = Callable[[Contents[int]], None]
+Told = Callable[[CacheContents[int]], None]
 
 
 class Cluster:
@@ -47,7 +47,7 @@ class Cluster:
         """Behind the cursor, if the node knows all that came since; with many bookmarks."""
         epoch, after = (0, 0) if cursor is None else map(int, cursor.split("."))
         if epoch != self.epoch or (forgot and after < self.revision):
-            yield lambda contents: contents.begin_rows()
+            yield lambda contents: contents.begin_reload()
             for name, value in self.rows[self.epoch, self.revision].items():
                 yield _put("", self.revision, name, value)
             after = self.revision
@@ -61,11 +61,11 @@ class Cluster:
 
     def _bookmark(self, revision: int) -> Told:
         cursor = f"{self.epoch}.{revision}"
-        return lambda contents: contents.reach(cursor, 0.0)
+        return lambda contents: contents.advance_to(cursor, 0.0)
 
 
 def _put(cursor: str, revision: int, name: str, value: int | None) -> Told:
-    return lambda contents: contents.change(cursor, revision, name, value)
+    return lambda contents: contents.apply_change(cursor, revision, name, value)
 
 
 @given(st.lists(ROUNDS, max_size=8))
@@ -74,7 +74,7 @@ def test_a_copy_is_never_in_between(
 ) -> None:
     """After each event of any stream, it is all of one revision: that of its cursor. It came there
     in one step, for who reads at any moment."""
-    cluster, contents = Cluster(), Contents[int]()
+    cluster, contents = Cluster(), CacheContents[int]()
     for writes, happens, count in [*rounds, ([], None, 1000)]:
         for changes in writes:
             cluster.write(changes)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heroctl_core.catalogue.metrics import AGGREGATES, in_steps
+from heroctl_core.catalogue.metrics import AGGREGATES, downsample
 
 samples = st.dictionaries(st.integers(0, 10_000), st.integers(-100, 100).map(float), max_size=40)
 
@@ -18,7 +18,7 @@ def test_each_step_tells_of_all_its_samples(
     steps: dict[int, list[float]] = {}
     for time_ms, value in sorted(found.items()):
         steps.setdefault(time_ms - time_ms % step_ms, []).append(value)
-    told = dict(in_steps(sorted(found.items()), step_ms, aggregate))
+    told = dict(downsample(sorted(found.items()), step_ms, aggregate))
     assert list(told) == list(steps)
     for start_ms, values in steps.items():
         meant = {
@@ -32,4 +32,4 @@ def test_each_step_tells_of_all_its_samples(
 
 def test_the_mean_of_finite_samples_is_finite() -> None:
     """Also where their sum is beyond a float: JSON has no infinity."""
-    assert list(in_steps([(0, 1.5e308), (1, 1.5e308)], 10, "mean")) == [(0, 1.5e308)]
+    assert list(downsample([(0, 1.5e308), (1, 1.5e308)], 10, "mean")) == [(0, 1.5e308)]

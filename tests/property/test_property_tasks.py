@@ -13,8 +13,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from heroctl_core.base.schedule import Schedule
-from heroctl_core.tasks.records import Record, TaskRun, TaskRunState
-from heroctl_core.tasks.scheduling import STARTS_MAX, Holder, Plan, decided, ended
+from heroctl_core.tasks.records import TaskRecord, TaskRun, TaskRunState
+from heroctl_core.tasks.scheduling import (
+    MAX_ATTEMPTS,
+    TaskHolder,
+    TaskPlan,
+    claim_next_run,
+    record_run_result,
+)
 
 HOUR_MS = 3_600_000
 START_MS = 1_792_879_200_000  # 25 October 2026 at 00:00 in Berlin: three hours later clocks go back
@@ -27,7 +33,7 @@ class Process:
 
     number: int
     fence: int = 0
-    known: Record | None = None  # the record as it was read last
+    known: TaskRecord | None = None  # the record as it was read last
     run: TaskRun | None = None  # under way until `busy_ms`
     busy_ms: int = 0
     asleep_ms: int = 0
@@ -37,10 +43,10 @@ class Process:
 class World:
     """Five processes, one lock, one record that changes only for who knows it as it is."""
 
-    plan: Plan
+    plan: TaskPlan
     random: Random
     now_ms: int = START_MS
-    record: Record | None = None
+    record: TaskRecord | None = None
     holder: Process | None = None
     free_ms: int = 0
     fences: int = 0
@@ -49,7 +55,7 @@ class World:
     told: set[tuple[int, int]] = field(default_factory=set)  # from the first to the last due time
     killed: int = 0
 
-    def write(self, process: Process, new: Record) -> bool:
+    def write(self, process: Process, new: TaskRecord) -> bool:
         """The conditional write."""
         if self.record is not process.known:
             return False
@@ -88,8 +94,8 @@ class World:
         if not process.asleep_ms:
             process.known = self.record
         process.asleep_ms = 0
-        me = Holder(str(process.number), process.fence)
-        new = decided(process.known, self.plan, me, self.now_ms, 1)
+        me = TaskHolder(str(process.number), process.fence)
+        new = claim_next_run(process.known, self.plan, me, self.now_ms, 1)
         if new == process.known:
             return
         if self.write(process, new):
@@ -104,19 +110,22 @@ class World:
     def end(self, process: Process, run: TaskRun) -> None:
         assert self.record is not None
         process.known, process.run = self.record, None
-        self.write(process, ended(self.record, replace(run, state=TaskRunState.DONE, ended_ms=1)))
+        self.write(
+            process,
+            record_run_result(self.record, replace(run, state=TaskRunState.DONE, ended_ms=1)),
+        )
         if self.holder is not process:
             process.fence = 0
 
 
-def lived(plan: Plan, seed: int, hours: int) -> World:
+def lived(plan: TaskPlan, seed: int, hours: int) -> World:
     """The world after so many hours, whose laws hold."""
     world, end_ms = World(plan, Random(seed)), START_MS + hours * HOUR_MS
     while world.now_ms < end_ms + HOUR_MS:
         world.step()
     assert set(world.begun.values()) == {1}  # each attempt has one process
     attempts = Counter(time for time, _ in world.begun)
-    assert max(attempts.values()) <= (STARTS_MAX if plan.is_repeated else 1)
+    assert max(attempts.values()) <= (MAX_ATTEMPTS if plan.is_repeated else 1)
     last = dict(sorted(world.told))  # the newest time for which a run or word stands, by the first
     firsts = [*last]
     for time in takewhile(lambda time: time < end_ms, plan.schedule.elapsed(START_MS + HOUR_MS)):
@@ -126,7 +135,7 @@ def lived(plan: Plan, seed: int, hours: int) -> World:
 
 def test_a_thousand_due_times() -> None:
     """Every five minutes, through the night in which clocks go back."""
-    world = lived(Plan(Schedule("*/5 * * * *", "Europe/Berlin")), 1, hours=85)
+    world = lived(TaskPlan(Schedule("*/5 * * * *", "Europe/Berlin")), 1, hours=85)
     assert world.killed > 500
     assert len(world.begun) > 900
 
@@ -142,4 +151,4 @@ def test_whatever_a_process_wants(
     seed: int, line: str, late_s: int | None, is_repeated: bool
 ) -> None:
     """Times that may not be late, and runs that begin again."""
-    lived(Plan(Schedule(line, "Europe/Berlin"), late_s, is_repeated), seed, hours=5)
+    lived(TaskPlan(Schedule(line, "Europe/Berlin"), late_s, is_repeated), seed, hours=5)

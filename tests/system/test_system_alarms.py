@@ -14,8 +14,8 @@ from heroctl_core.catalogue.backup_records import (
     Archive,
     Copy,
     CopyState,
-    places_in_use,
-    within_reach,
+    filter_copies,
+    list_active_locations,
 )
 from heroctl_core.server.metrics import collect_backup_metrics
 
@@ -157,7 +157,7 @@ def _series(
     """What a node tells on each day, as promtool reads it."""
     told = [
         collect_backup_metrics(
-            within_reach(archives, places_in_use(destinations, ["n1"])),
+            filter_copies(archives, list_active_locations(destinations, ["n1"])),
             destinations,
             DAYS * DAY_MS,
         )

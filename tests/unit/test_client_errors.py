@@ -12,7 +12,12 @@ import pytest
 
 from heroctl_core import errors
 from heroctl_core.client import http_client as client
-from heroctl_core.client.http_client import Client, first_reachable, path_of, with_query
+from heroctl_core.client.http_client import (
+    Client,
+    build_path,
+    connect_to_first_reachable,
+    with_query,
+)
 from heroctl_core.errors import (
     CommandRejected,
     Damaged,
@@ -211,20 +216,20 @@ def test_an_upload_waits_for_no_word_that_never_comes(monkeypatch: pytest.Monkey
 def test_the_first_node_that_answers_is_taken(node: Callable[..., ScriptedNode]) -> None:
     """Several addresses; none: all are named, with a hint."""
     there = node(OK)
-    client = first_reachable(["127.0.0.1:1", "unix:/none", there.address])
+    client = connect_to_first_reachable(["127.0.0.1:1", "unix:/none", there.address])
     assert client.get("/v1/jobs").body == {"revision": 1}
     with pytest.raises(Unreachable, match=r"127\.0\.0\.1:1.*unix:/none") as caught:
-        first_reachable(["127.0.0.1:1", "unix:/none"])
+        connect_to_first_reachable(["127.0.0.1:1", "unix:/none"])
     assert caught.value.exit_code == 3 and caught.value.hint
 
 
 def test_a_node_that_hangs_is_told_without_lines_of_c(monkeypatch: pytest.MonkeyPatch) -> None:
     """It takes the connection and says nothing: Python tells where in its source that was."""
-    monkeypatch.setattr("heroctl_core.client.retry.LAST_DIAL_S", 0.1)
+    monkeypatch.setattr("heroctl_core.client.retry.LAST_NODE_CONNECT_TIMEOUT_S", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         address = f"https://127.0.0.1:{listener.getsockname()[1]}"
         with pytest.raises(Unreachable, match=f"at {address}: the handshake operation timed out"):
-            first_reachable([address])
+            connect_to_first_reachable([address])
 
 
 def test_only_loopback_is_reached_without_tls() -> None:
@@ -242,7 +247,7 @@ def test_a_host_that_nobody_can_look_up_is_no_address() -> None:
 
 def test_paths_and_queries_are_quoted() -> None:
     """Names may have every character."""
-    assert path_of("jobs", "a/b c?") == "/v1/jobs/a%2Fb%20c%3F"
+    assert build_path("jobs", "a/b c?") == "/v1/jobs/a%2Fb%20c%3F"
     assert with_query("/x", {"a": None, "b": True, "c": "d&e"}) == "/x?b=1&c=d%26e"
     assert with_query("/x", {"a": None}) == "/x"
 
@@ -271,6 +276,6 @@ def test_a_token_that_no_header_can_hold_is_refused_and_not_repeated(token: str)
 def test_a_name_that_is_no_text_is_refused() -> None:
     """Bytes of a command line that are no UTF-8 never become a path."""
     with pytest.raises(UsageError, match="is not UTF-8"):
-        path_of("jobs", "web\udcff")
+        build_path("jobs", "web\udcff")
     with pytest.raises(UsageError, match="is not UTF-8"):
         with_query("/v1/jobs", {"prefix": "web\udcff"})

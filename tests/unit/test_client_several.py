@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from heroctl_core.client.http_client import OVERLOAD_RETRIES, first_reachable
+from heroctl_core.client.http_client import OVERLOAD_RETRIES, connect_to_first_reachable
 from heroctl_core.errors import (
     CommandRejected,
     HeroctlError,
@@ -25,7 +25,7 @@ NO_LEADER = problem(503, reason="no_leader")
 @pytest.fixture
 def frozen(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     """The address of a node that stands still: the kernel takes connections for it."""
-    monkeypatch.setattr("heroctl_core.client.retry.FIRST_BYTE_S", 0.1)
+    monkeypatch.setattr("heroctl_core.client.retry.FIRST_BYTE_TIMEOUT_S", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield f"127.0.0.1:{listener.getsockname()[1]}"
 
@@ -48,11 +48,11 @@ def test_a_frozen_node_is_left(frozen: str, node: Callable[..., ScriptedNode]) -
     """For reads and for writes, which keep their request id; the next call begins where the last
     one was answered."""
     there = node(OK, OK)
-    with first_reachable([frozen, there.address]) as client:
+    with connect_to_first_reachable([frozen, there.address]) as client:
         assert client.write("PUT", "/v1/jobs/web", {}, request_id="ab" * 16).body == {"revision": 1}
         assert client.target == there.address
     assert b"Idempotency-Key: " + b"ab" * 16 in there.requests[0]
-    with first_reachable([frozen, there.address]) as client:
+    with connect_to_first_reachable([frozen, there.address]) as client:
         assert client.get("/v1/jobs").body == {"revision": 1}
 
 
@@ -61,7 +61,7 @@ def test_a_node_that_is_cut_off_is_left(answer: bytes, node: Callable[..., Scrip
     """It certainly did nothing, so also a write whose answer must not get lost goes on."""
     for retry in (True, False):
         first, second = node(answer), node(OK)
-        with first_reachable([first.address, second.address]) as client:
+        with connect_to_first_reachable([first.address, second.address]) as client:
             assert client.write("POST", "/v1/acl/tokens/ci", retry=retry).body == {"revision": 1}
 
 
@@ -72,12 +72,12 @@ def test_what_may_be_done_already_is_repeated_by_its_id_only(
     have done it."""
     second = node(READ_ONLY)
     with (
-        first_reachable([frozen, second.address], timeout_s=0.1) as client,
+        connect_to_first_reachable([frozen, second.address], timeout_s=0.1) as client,
         pytest.raises(OutcomeUnknown),
     ):
         client.write("POST", "/v1/acl/tokens/ci", retry=False)
     assert second.requests == []
-    with first_reachable([frozen, second.address]) as client:
+    with connect_to_first_reachable([frozen, second.address]) as client:
         with pytest.raises(OutcomeUnknown, match=f"{frozen} did not respond.*request id"):
             client.write("PUT", "/v1/jobs/web", {})
         assert len(second.requests) == 1
@@ -86,7 +86,7 @@ def test_what_may_be_done_already_is_repeated_by_its_id_only(
 
 def test_the_socket_of_a_node_is_another_caller(frozen: str) -> None:
     """Its request ids are not those of a token: the write would be done twice."""
-    with first_reachable([frozen, "unix:/none"]) as client:
+    with connect_to_first_reachable([frozen, "unix:/none"]) as client:
         with pytest.raises(OutcomeUnknown, match="did not respond") as caught:
             client.write("PUT", "/v1/jobs/web", {})
         assert "unix:" not in str(caught.value)  # it was not even tried
@@ -104,7 +104,10 @@ def test_an_answer_is_an_answer(
 ) -> None:
     """A refusal is the cluster's, and who asks too often is not to ask the others."""
     first, second = node(*[answer] * (OVERLOAD_RETRIES + 1)), node(OK)
-    with first_reachable([first.address, second.address]) as client, pytest.raises(error):
+    with (
+        connect_to_first_reachable([first.address, second.address]) as client,
+        pytest.raises(error),
+    ):
         client.get("/v1/jobs/web")
     assert second.requests == []
 
@@ -112,12 +115,12 @@ def test_an_answer_is_an_answer(
 def test_without_any_the_error_says_most(frozen: str, node: Callable[..., ScriptedNode]) -> None:
     """What a node said; that node is asked next, for its copy. With silence all are named."""
     second = node(READ_ONLY, OK)
-    with first_reachable([frozen, second.address]) as client:
+    with connect_to_first_reachable([frozen, second.address]) as client:
         with pytest.raises(ReadOnly):
             client.get("/v1/jobs")
         assert client.get("/v1/jobs", {"consistency": "stale"}).body == {"revision": 1}
     with (
-        first_reachable([frozen, second.address]) as client,
+        connect_to_first_reachable([frozen, second.address]) as client,
         pytest.raises(Unreachable, match=f"{frozen} did not respond.*{second.address}"),
     ):
         client.get("/v1/jobs")
@@ -129,6 +132,6 @@ def test_a_stream_begins_at_a_node_that_is_ready(
     """It could not go on at another one."""
     event = b'event: put\nid: 1.1\ndata: {"name": "web"}\n\n'
     second = node(OK, b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n" + event)
-    with first_reachable([frozen, second.address]) as client:
-        assert next(client.events("/v1/watch")).cursor == "1.1"
+    with connect_to_first_reachable([frozen, second.address]) as client:
+        assert next(client.stream_events("/v1/watch")).cursor == "1.1"
     assert b"GET /readyz " in second.requests[0]

@@ -7,7 +7,7 @@ import pytest
 from heroctl_core import limits
 from heroctl_core.base.periodic import Duties, unless
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.maintenance import Upkeep
+from heroctl_core.catalogue.maintenance import CatalogueMaintenance
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import NoLeader
 from heroctl_core.state.metrics import BLOCK_MS
@@ -55,7 +55,7 @@ def test_samples_are_forgotten_after_seven_days_and_nothing_is_proposed_in_betwe
     replicator = InMemoryReplicator(clock)
     keyring = Keyring.create()
     catalogue = Catalogue(replicator, lambda: keyring)
-    upkeep = Upkeep(replicator, catalogue)
+    upkeep = CatalogueMaintenance(replicator, catalogue)
     catalogue.metrics.append("cpu", [(NOW_MS, 1.0)], labels={"node": "a"})
     upkeep.expire_metrics()
     upkeep.expire_metrics()
@@ -76,7 +76,7 @@ def test_a_leader_whose_clock_is_ahead_forgets_nothing() -> None:
     catalogue = Catalogue(replicator, lambda: keyring)
     catalogue.metrics.append("cpu", [(NOW_MS, 1.0)])
     catalogue.acl.tokens.put("good", expires_ms=NOW_MS + 24 * 3600 * 1000)
-    upkeep = Upkeep(replicator, catalogue)
+    upkeep = CatalogueMaintenance(replicator, catalogue)
     replicator.clock_ms = lambda: NOW_MS + 365 * 24 * 3_600_000  # type: ignore[method-assign]
     upkeep.expire_metrics()
     upkeep.expire_tokens()
@@ -94,7 +94,7 @@ def test_tokens_are_forgotten_a_day_after_they_expired() -> None:
     tokens.put("stays")
     tokens.put("late", expires_ms=NOW_MS + 1)
     tokens.put("old", expires_ms=NOW_MS)
-    upkeep = Upkeep(replicator, catalogue)
+    upkeep = CatalogueMaintenance(replicator, catalogue)
     clock.advance(24 * 3600)
     replicator.go_read_only()
     upkeep.expire_tokens()

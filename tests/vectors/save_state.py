@@ -65,20 +65,20 @@ def fill(plane: ControlPlane) -> None:
 def fill_since_8(plane: ControlPlane) -> None:
     """What releases of schema 7 do not have."""
     from heroctl_core.tasks.records import TaskRunState
-    from heroctl_core.tasks.scheduling import Holder, plan_of
+    from heroctl_core.tasks.scheduling import TaskHolder, build_plan
 
     for value in ({"orders_per_minute": 120, "größe": None}, None):
         plane.settings.put("shop/limits", value)
     with plane.lock("task/invoices") as lock:
         plan, holder = (
-            plan_of("0 3 * * *", "Europe/Berlin", None, "leave"),
-            Holder("web", lock.fence),
+            build_plan("0 3 * * *", "Europe/Berlin", None, "leave"),
+            TaskHolder("web", lock.fence),
         )
         plane.tasks.claim("invoices", plan, holder)
         plane.tasks.run("invoices")
         run = plane.tasks.claim("invoices", plan, holder)
         assert run is not None
-        plane.tasks.note_end("invoices", run, TaskRunState.FAILED, "no paper")
+        plane.tasks.record_end("invoices", run, TaskRunState.FAILED, "no paper")
 
 
 def fingerprints(plane: ControlPlane) -> dict[str, str]:

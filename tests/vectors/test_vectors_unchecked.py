@@ -9,7 +9,7 @@ import pytest
 from save_unchecked import HUGE, open_plane
 
 from heroctl_core import ControlPlane
-from heroctl_core.catalogue.maintenance import Upkeep
+from heroctl_core.catalogue.maintenance import CatalogueMaintenance
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.recovery.checks import Examined, check_state, examine
 from heroctl_core.state.invariants import violations
@@ -69,6 +69,6 @@ def test_snapshot_is_restored_online(directory: Path) -> None:
 
 def test_silent_node_with_a_huge_ttl_is_marked_lost(directory: Path) -> None:
     with open_plane(directory) as plane:
-        upkeep = Upkeep(plane._runtime, plane._catalogue, silence_s=0.0)
+        upkeep = CatalogueMaintenance(plane._runtime, plane._catalogue, silence_s=0.0)
         upkeep.update_nodes()
         assert [node.state for node in plane.nodes.list()] == ["lost", "lost"]

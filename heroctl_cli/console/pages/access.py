@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from heroctl_core.catalogue.access_control.acl import ANONYMOUS
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import CommandRejected
 
 from ...commands.acl import ACTIONS
@@ -77,10 +77,10 @@ def load_access_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
 
 
 def _fetch_all_acl_items(cluster: ClusterApi, kind: str) -> list[Mapping[str, Any]]:
-    page = cluster.get(path_of("acl", kind))
+    page = cluster.get(build_path("acl", kind))
     items: list[Mapping[str, Any]] = page["items"]
     while page["next"]:
-        page = cluster.get(path_of("acl", kind), {"after": page["next"]})
+        page = cluster.get(build_path("acl", kind), {"after": page["next"]})
         items += page["items"]
     return items
 
@@ -97,7 +97,7 @@ def _run_permission_check(cluster: ClusterApi, request: PageRequest) -> Permissi
         )
     query = {"token": token, "action": action, "resource": kind, "name": name}
     try:
-        decision = cluster.get(path_of("acl", "can"), query)
+        decision = cluster.get(build_path("acl", "can"), query)
     except CommandRejected as error:  # as for a token that does not exist
         return PermissionCheck(token, action, what, None, error.message)
     return PermissionCheck(token, action, what, decision["allowed"], decision["why"])

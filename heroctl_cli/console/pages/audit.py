@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from heroctl_core import limits
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 
 from ...commands.audit import briefly
 from ..cluster import ClusterApi
@@ -30,7 +30,7 @@ def load_audit_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     search = request.query.get("q", "").strip()
     limit = min(first + PER_PAGE, limits.AUDIT_ROWS)
     parameters = {"limit": limit, "rights": only == "rights", "contains": search or None}
-    records = cluster.get(path_of("audit"), parameters)["items"]
+    records = cluster.get(build_path("audit"), parameters)["items"]
     return ConsolePage(
         "Audit log", "list.html", build_audit_list(records[::-1], first, search, only)
     )

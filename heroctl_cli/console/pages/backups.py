@@ -8,7 +8,7 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 from heroctl_core.base.formatting import counted
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import UsageError
 
 from .. import copies, recovery
@@ -47,9 +47,9 @@ class BackupsPage:
 
 def load_backups_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the backups page, with the restore panel for the selected backup."""
-    backup_status = cluster.get(path_of("backup", "status"), node_local=True)
-    schedule = cluster.get(path_of("backup", "schedule"), node_local=True)
-    tests = cluster.get_if_permitted(path_of("backup", "tests"), node_local=True)
+    backup_status = cluster.get(build_path("backup", "status"), node_local=True)
+    schedule = cluster.get(build_path("backup", "schedule"), node_local=True)
+    tests = cluster.get_if_permitted(build_path("backup", "tests"), node_local=True)
     if (preview_name := request.query.get("plan")) is not None:
         _PREVIEWS.request_preview(cluster, preview_name, request.now_ms)
     model = build_backups_page(
@@ -63,7 +63,7 @@ def start_backup_or_test(cluster: ClusterApi, request: PageRequest) -> None:
     action = request.form.get("do")
     if action not in ("runs", "tests"):
         raise UsageError("this page can only start a backup or a restore test")
-    cluster.write("POST", path_of("backup", action), {})
+    cluster.write("POST", build_path("backup", action), {})
 
 
 def build_backups_page(

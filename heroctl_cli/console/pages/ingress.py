@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url
@@ -27,7 +27,7 @@ def load_ingress_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the requested page of ingress routes."""
     result = fetch_list_page(cluster, request, "ingress")
     names = {route["job"] for route in result.items}
-    jobs = {name: cluster.get_if_permitted(path_of("jobs", name)) for name in names}
+    jobs = {name: cluster.get_if_permitted(build_path("jobs", name)) for name in names}
     model = build_route_list(
         result, jobs, cluster.status["rows"]["ingress"], request.query.get("q", "")
     )

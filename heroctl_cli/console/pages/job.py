@@ -11,7 +11,7 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 from heroctl_core.base.formatting import as_last_argument
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url
@@ -86,7 +86,7 @@ class JobPage:
 
 def load_job_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the detail page of the job named in the request."""
-    history = cluster.get(path_of("job-history", request.name))["items"]
+    history = cluster.get(build_path("job-history", request.name))["items"]
     allowed_writers = fetch_permitted_writers(cluster, "job", request.name)
     return ConsolePage(
         request.name,

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from heroctl_core.base.clock import rfc3339
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 
 from .. import charts, copies, facts, next_steps, recovery
 from ..cluster import ClusterApi
@@ -93,17 +93,19 @@ def load_overview_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage
 
     def fetch_series(name: str, aggregate: str) -> Sequence[Mapping[str, Any]]:
         query = {**week, "aggregate": aggregate}
-        response = cluster.get_if_permitted(path_of("metrics", name), query)
+        response = cluster.get_if_permitted(build_path("metrics", name), query)
         return response["items"] if response else ()
 
     def fetch_items(*parts: str, **query: object) -> Sequence[Mapping[str, Any]]:
-        response = cluster.get_if_permitted(path_of(*parts), query, node_local=parts[0] == "backup")
+        response = cluster.get_if_permitted(
+            build_path(*parts), query, node_local=parts[0] == "backup"
+        )
         return response["items"] if response else ()
 
     responses = OverviewResponses(
         cluster.status,
-        cluster.get_if_permitted(path_of("backup", "status"), node_local=True),
-        cluster.get_if_permitted(path_of("backup", "schedule"), node_local=True) or {},
+        cluster.get_if_permitted(build_path("backup", "status"), node_local=True),
+        cluster.get_if_permitted(build_path("backup", "schedule"), node_local=True) or {},
         fetch_items("backup", "tests"),
         fetch_items("cluster", "members"),
         fetch_items("audit", limit=_AUDIT_RECORDS),
@@ -125,7 +127,7 @@ def load_overview_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage
 def acknowledge_alert(cluster: ClusterApi, request: PageRequest) -> None:
     """Acknowledge the alert named in the form on behalf of the user."""
     body = {"name": request.form.get("alert"), "subject": request.form.get("subject", "")}
-    cluster.write("POST", path_of("alerts", "acknowledge"), body)
+    cluster.write("POST", build_path("alerts", "acknowledge"), body)
 
 
 def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPage:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url
@@ -48,7 +48,7 @@ def load_secrets_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
 
 def load_secret_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the detail page of the secret named in the request."""
-    history = cluster.get(path_of("secret-history", request.name))["items"]
+    history = cluster.get(build_path("secret-history", request.name))["items"]
     metadata = history[0].get("metadata") or {}
     allowed_writers = fetch_permitted_writers(cluster, "secret", request.name)
     model = SecretPage(request.name, build_version_entries(history), metadata, allowed_writers)

@@ -12,9 +12,9 @@ from contextlib import suppress
 from typing import Final, Protocol
 
 from ...base.clock import Clock
-from ...catalogue.access_control.authorization import OPERATOR, Actor, check_right
+from ...catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ...catalogue.backups import FLUSH, Backups
-from ...catalogue.reads import between_entries
+from ...catalogue.reads import call_between_entries
 from ...errors import NotApplied, OutcomeUnknown, ReadOnly, UsageError
 from ...raft.interface import Replicator
 from ...state.audit import is_restore
@@ -71,7 +71,7 @@ class ContinuousBackup:
             RecoveryError: The cluster is a rehearsal.
             NotApplied: The cluster has no quorum.
         """
-        check_right(actor, "write", "backup", "*")
+        check_permission(actor, "write", "backup", "*")
         refuse_in_rehearsal(self._replicator)
         if (threads := self._threads()) is None:
             raise UsageError(
@@ -93,7 +93,7 @@ class ContinuousBackup:
             CommandRejected: Permission is denied.
             ReadOnly: This node has not joined a cluster.
         """
-        check_right(actor, "list", "backup", "*")
+        check_permission(actor, "list", "backup", "*")
         return self._read_position(None)
 
     def locate(self, flush: bool) -> ClusterPosition:
@@ -157,7 +157,7 @@ class ContinuousBackup:
         )
 
     def _find_restore_time(self) -> int | None:
-        audit = between_entries(
+        audit = call_between_entries(
             self._replicator, self._replicator.machine.audit.copy, _CALL_TIMEOUT_S
         )
         return next((record[1] for record in audit.rights.newest() if is_restore(record)), None)

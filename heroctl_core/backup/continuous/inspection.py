@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from ...base.clock import Clock, rfc3339
-from ...catalogue.backups import TROUBLE, Backups
+from ...catalogue.backups import PROBLEM_PREFIX, Backups
 from ...errors import RecoveryError, StorageDenied
 from ...raft.interface import RaftStatus, Replicator
 from ..names import PieceName, names_up_to, parse_piece_name
@@ -52,7 +52,7 @@ class Inspection:
         self._replicator = replicator
         self._backups = backups
         self._clock = clock
-        self._record_name = TROUBLE + storage.name
+        self._record_name = PROBLEM_PREFIX + storage.name
         self._checked_leadership: object = None  # The term and generation of the last check.
         self._next_check_s = 0.0  # This is a monotonic time.
 

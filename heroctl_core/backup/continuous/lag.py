@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Any
 
 from ...base.clock import rfc3339
-from ...catalogue.backup_records import Archive, Sent
+from ...catalogue.backup_records import Archive, UploadedChanges
 from ..recovery_point import RecoveryPoint, compute_snapshot_recovery_point
 
 
@@ -45,7 +45,7 @@ class Exposure:
         return max(0, now_ms - self.waiting_since_ms) / 1000
 
 
-def stored(sent: Sent | None, snapshot: Archive | None) -> tuple[int, int]:
+def stored(sent: UploadedChanges | None, snapshot: Archive | None) -> tuple[int, int]:
     """Return the revision and time of the newest state that a destination can restore.
 
     That is the state of its newest `snapshot`, or of the segments that follow it without a gap.

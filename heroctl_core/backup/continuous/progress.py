@@ -13,7 +13,7 @@ from functools import reduce
 from itertools import takewhile
 from typing import Final
 
-from ...catalogue.backup_records import Archive, CopyState, Run, RunState, Sent
+from ...catalogue.backup_records import Archive, CopyState, Run, RunState, UploadedChanges
 from ..scheduling import retry_after_ms
 
 # The requester shown for snapshots that continuous backup starts.
@@ -36,20 +36,20 @@ class Spooled:
     size_bytes: int
 
 
-def next_piece(sent: Sent, segments: Iterable[Spooled]) -> Spooled | None:
+def next_piece(sent: UploadedChanges, segments: Iterable[Spooled]) -> Spooled | None:
     """Return the next segment to upload, or None. `segments` is in ascending order."""
     return next((segment for segment in segments if segment.revision > sent.revision), None)
 
 
-def with_piece(sent: Sent, segment: Spooled) -> Sent:
+def with_piece(sent: UploadedChanges, segment: Spooled) -> UploadedChanges:
     """Return a destination's upload progress after it has also received `segment`."""
     if segment.revision <= sent.revision:
         return sent
     after = sent.after if segment.after <= sent.revision else segment.after
-    return Sent(after, segment.revision, segment.time_ms)
+    return UploadedChanges(after, segment.revision, segment.time_ms)
 
 
-def reach(sent: Sent, segments: Iterable[Spooled]) -> int:
+def reach(sent: UploadedChanges, segments: Iterable[Spooled]) -> int:
     """Return the highest revision that a destination can reach without a gap from `segments`."""
     revision = sent.revision
     for segment in segments:
@@ -58,7 +58,7 @@ def reach(sent: Sent, segments: Iterable[Spooled]) -> int:
     return revision
 
 
-def begins_after(sent: Sent, segments: Iterable[Spooled], flushed_revision: int) -> int:
+def begins_after(sent: UploadedChanges, segments: Iterable[Spooled], flushed_revision: int) -> int:
     """Return the lowest snapshot revision from which a destination's changes will have no gap.
 
     The destination will receive `segments` and all changes after `flushed_revision`.

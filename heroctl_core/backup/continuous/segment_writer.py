@@ -19,8 +19,8 @@ from typing import Final, TypeVar
 
 from ... import limits
 from ...base.clock import Clock
-from ...catalogue.backup_records import Run, RunState, Sent, sent_of
-from ...catalogue.backups import CHANGES, FLUSH, Backups
+from ...catalogue.backup_records import Run, RunState, UploadedChanges, parse_uploaded_changes
+from ...catalogue.backups import CHANGES_PREFIX, FLUSH, Backups
 from ...catalogue.rotation import KeyringSource
 from ...errors import UsageError, WrongKey
 from ...raft.interface import RaftStatus, Replicator
@@ -146,11 +146,15 @@ class Cutter:
         self._is_journal_full = True
         self.is_called.set()
 
-    def _read_recorded_progress(self) -> dict[str, Sent]:
+    def _read_recorded_progress(self) -> dict[str, UploadedChanges]:
         """Return each destination's replicated progress, which may be up to a minute old."""
         names = [sender.name for sender in self._senders]
-        records = {name: self._backups.record(CHANGES + name) for name in names}
-        return {name: sent_of(record) for name, record in records.items() if record is not None}
+        records = {name: self._backups.record(CHANGES_PREFIX + name) for name in names}
+        return {
+            name: parse_uploaded_changes(record)
+            for name, record in records.items()
+            if record is not None
+        }
 
     def _resume_as_leader(self, status: RaftStatus) -> None:
         """Resume after the previous leader, using its progress records and this node's spool."""
@@ -172,7 +176,7 @@ class Cutter:
         self._delete_uploaded_segments()
         ends = []
         for sender in self._senders:
-            sent = recorded.get(sender.name, Sent(newest, newest, 0))
+            sent = recorded.get(sender.name, UploadedChanges(newest, newest, 0))
             sender.go_on(sent)
             ends.append(reach(sent, self._spool.pieces))
         self._flushed_revision = self._examined_revision = min(
@@ -209,7 +213,7 @@ class Cutter:
         return bool(captured.noted.events)
 
     def _write_segment(self, captured: Cut) -> None:
-        segment, unwrap_keyring = piece_of(captured), self._keyring.opened
+        segment, unwrap_keyring = piece_of(captured), self._keyring.unwrap_row
         data = write_piece(
             segment, unwrap_keyring(captured.keyring), self._wrappers, unwrap_keyring
         )
@@ -263,7 +267,7 @@ class Cutter:
                 progress = replace(
                     progress, segment_count=self._segment_count, counted_from=self._counted_from
                 )
-                self._backups.change(CHANGES + name, _make_constant_update(progress))
+                self._backups.change(CHANGES_PREFIX + name, _make_constant_update(progress))
                 self._next_record_s = self._clock.monotonic_s() + _RECORD_EVERY_S
 
     def _delete_uploaded_segments(self) -> None:
@@ -336,14 +340,14 @@ class Cutter:
         )
         self._lag_inputs = inputs
 
-    def _current_progress(self) -> dict[str, Sent]:
+    def _current_progress(self) -> dict[str, UploadedChanges]:
         """Return each destination's progress: live on the leader, and as recorded elsewhere."""
         if self._leadership is None:
             return self._read_recorded_progress()
         return {sender.name: sender.sent for sender in self._senders if sender.sent is not None}
 
 
-def _make_constant_update(value: Sent) -> Callable[[object], Sent]:
+def _make_constant_update(value: UploadedChanges) -> Callable[[object], UploadedChanges]:
     return lambda _: value
 
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from ...base.clock import Clock
-from ...catalogue.backup_records import Sent
+from ...catalogue.backup_records import UploadedChanges
 from ...catalogue.backups import Backups
 from ...errors import HeroctlError, ObjectMissing, StorageDenied
 from ...raft.interface import Replicator
@@ -46,7 +46,7 @@ class Sender:
         self._spool = spool
         self._clock = clock
         self._lock = threading.Lock()
-        self._sent: Sent | None = None
+        self._sent: UploadedChanges | None = None
         self._uploaded_early: set[str] = set()  # The segments that were uploaded out of order.
         self._newest = ""  # The name of the segment that was uploaded last.
         self._to_check = ""  # The segment that the next check will request.
@@ -73,11 +73,11 @@ class Sender:
         return self._failure or self._inspection.trouble
 
     @property
-    def sent(self) -> Sent | None:
+    def sent(self) -> UploadedChanges | None:
         """The destination's upload progress, or None before `set_progress` is called."""
         return self._sent
 
-    def go_on(self, sent: Sent | None) -> None:
+    def go_on(self, sent: UploadedChanges | None) -> None:
         """Set the progress from which uploads continue. None stops all uploads."""
         with self._lock:
             self._sent = sent
@@ -163,7 +163,7 @@ class Sender:
                 self._storage.put_bytes(segment.name, data)
         return True
 
-    def _advance_progress(self, previous: Sent, progress: Sent) -> None:
+    def _advance_progress(self, previous: UploadedChanges, progress: UploadedChanges) -> None:
         with self._lock:
             if self._sent is previous:  # Otherwise `set_progress` was called in the meantime.
                 self._sent = progress

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from ...base.files import faults
-from ...catalogue.backup_records import LOCAL
+from ...catalogue.backup_records import LOCAL_PREFIX
 from ...config import model
 from ...config.s3_providers import check_bucket
 from ...errors import Damaged, ObjectMissing, StorageError, UsageError
@@ -30,7 +30,7 @@ class Source:
 
 def own_folder(node: str, data_dir: Path) -> model.Storage:
     """Return the destination configuration for a node's own backup directory."""
-    return model.Storage("local", LOCAL + node, path=data_dir / "backups")
+    return model.Storage("local", LOCAL_PREFIX + node, path=data_dir / "backups")
 
 
 def source_of(text: str, storages: Iterable[model.Storage]) -> Source | None:

@@ -17,10 +17,16 @@ from ...base.quoting import as_text
 from ...errors import CommandRejected, UsageError
 from ...state.permissions import ACTIONS, POLICY_PREFIX, RESOURCES, ROLE_PREFIX, TOKEN_PREFIX
 from ...values.permissions import Decision, Policy, Token, TokenWritten
-from ..reads import Consistency, Fields, Reader, check_type, reading
-from ..values import invalid
-from ..writes import Writer
-from .authorization import OPERATOR, Actor, check_actor, exposures, token_expired
+from ..reads import Consistency, Fields, StateReader, check_type, document_read
+from ..values import invalid_input
+from ..writes import CommandWriter
+from .authorization import (
+    OPERATOR,
+    Actor,
+    build_token_expired_error,
+    check_actor,
+    list_anonymous_risks,
+)
 from .policies import Policies, Roles
 from .tokens import Tokens
 
@@ -37,8 +43,8 @@ class Acl:
 
     def __init__(
         self,
-        writer: Writer,
-        reader: Reader,
+        writer: CommandWriter,
+        reader: StateReader,
         time_ms: Callable[[], int],
         entropy: Callable[[int], bytes],
     ) -> None:
@@ -129,7 +135,7 @@ class Acl:
         try:
             return self.recognise(text, source=source)
         except CommandRejected:
-            self._reader.barrier("linearizable")
+            self._reader.wait_for_barrier("linearizable")
             return self.recognise(text, source=source)
 
     def catch_up(self) -> Future[int]:
@@ -163,7 +169,7 @@ class Acl:
             raise _build_invalid_token_error()
         expires_ms = fields["expires_ms"]
         if expires_ms is not None and self.time_ms() >= expires_ms:
-            raise token_expired(fields["name"], expires_ms)
+            raise build_token_expired_error(fields["name"], expires_ms)
         policies, roles = tuple(self._collect_policies(fields)), tuple(fields.get("roles", ()))
         return Actor(fields["name"], policies, source=source, expires_ms=expires_ms, roles=roles)
 
@@ -183,9 +189,13 @@ class Acl:
     def warnings(self) -> tuple[str, ...]:
         """Return a warning for each risky permission of callers without a token. Never blocks."""
         anonymous_actor = self.anonymous()
-        return () if anonymous_actor is None else tuple(exposures(anonymous_actor.policies[0]))
+        return (
+            ()
+            if anonymous_actor is None
+            else tuple(list_anonymous_risks(anonymous_actor.policies[0]))
+        )
 
-    @reading
+    @document_read
     def can(
         self,
         token: str,
@@ -216,7 +226,7 @@ class Acl:
         stored_token = self.get_token(token, consistency=consistency, actor=actor)
         return self._decide_for_token(stored_token, action, resource, name)
 
-    @reading
+    @document_read
     def who(
         self,
         action: str,
@@ -242,7 +252,7 @@ class Acl:
         _check_query(action, resource, name)
         check_actor(actor)
         if not actor.operator and not actor.may_some("read", "acl"):
-            raise actor.denied("read acl")
+            raise actor.build_denial("read acl")
         decisions = {}
         for stored_token in self.list_tokens(consistency=consistency, actor=actor):
             if actor.may("read", "acl", stored_token.name):
@@ -289,7 +299,7 @@ class Acl:
         return self._require_row(ROLE_PREFIX + name)
 
     def _read_policy(self, name: str) -> Policy:
-        return self.policies.of_row(name, self._require_row(POLICY_PREFIX + name))
+        return self.policies.build_value(name, self._require_row(POLICY_PREFIX + name))
 
     def _require_row(self, key: str) -> Fields:
         fields = self._find_row(key)
@@ -307,7 +317,9 @@ def _check_query(action: object, resource: object, name: object) -> None:
         check_type(argument, value, str)
     for word, allowed in ((action, ACTIONS), (resource, RESOURCES)):
         if word not in allowed:
-            raise invalid(f"{as_text(word)[:40]!r} is not one of {', '.join(sorted(allowed))}")
+            raise invalid_input(
+                f"{as_text(word)[:40]!r} is not one of {', '.join(sorted(allowed))}"
+            )
 
 
 def _build_invalid_token_error() -> CommandRejected:

@@ -12,17 +12,18 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ...base.clock import rfc3339
+from ...base.deprecation import DeprecatedAlias
 from ...base.quoting import quote
 from ...errors import CommandRejected, UsageError
 from ...values.permissions import Decision as Decision
 from ...values.permissions import Policy as Policy
 from ...values.permissions import Rule as Rule
-from ..resources.selectors import Globs
+from ..resources.selectors import GlobSet
 
 _MAX_POLICIES_IN_HINT: Final = 10
 
 
-def exposures(policy: Policy) -> Iterator[str]:
+def list_anonymous_risks(policy: Policy) -> Iterator[str]:
     """Yield a warning for each anonymous rule that allows writes or reveals secrets."""
     for number, rule in enumerate(policy.rules, 1):
         is_read_only = {"list", "read"}.issuperset(rule.actions)
@@ -52,7 +53,7 @@ class Actor:
     expires_ms: int | None = None
     roles: tuple[str, ...] | None = None
     # The allowed and denied names by action and resource, compiled once for all rows of a list.
-    _name_patterns: dict[tuple[str, str], tuple[Globs, Globs]] = field(
+    _name_patterns: dict[tuple[str, str], tuple[GlobSet, GlobSet]] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )
 
@@ -73,11 +74,11 @@ class Actor:
         allowed, denied = names
         return name in allowed and name not in denied
 
-    def _compile_name_patterns(self, action: str, resource: str) -> tuple[Globs, Globs]:
+    def _compile_name_patterns(self, action: str, resource: str) -> tuple[GlobSet, GlobSet]:
         rules = [rule for policy in self.policies for rule in policy.rules]
         relevant = [rule for rule in rules if rule.is_about(action, resource)]
         allowed = (rule.name for rule in relevant if rule.effect != "deny")
-        return Globs(allowed), Globs(rule.name for rule in relevant if rule.effect == "deny")
+        return GlobSet(allowed), GlobSet(rule.name for rule in relevant if rule.effect == "deny")
 
     def may_some(self, action: str, resource: str) -> bool:
         """Return whether a rule allows the action on some names, and none denies it on all.
@@ -129,7 +130,7 @@ class Actor:
         """Return whether the actor may see the row `name` of the type `resource` in a list."""
         return self.may("list", resource, name) or self.may("read", resource, name)
 
-    def rests_on(self, kind: str, name: str) -> bool:
+    def depends_on(self, kind: str, name: str) -> bool:
         """Return whether a write to a policy, role or token can change this actor's permissions.
 
         Args:
@@ -150,9 +151,9 @@ class Actor:
             CommandRejected: The actor lacks permission (`denied`).
         """
         if not self.may(action, resource, name):
-            raise self.denied(f"{action} {resource} {name}")
+            raise self.build_denial(f"{action} {resource} {name}")
 
-    def denied(self, what: str) -> CommandRejected:
+    def build_denial(self, what: str) -> CommandRejected:
         """Return a permission error whose hint lists the actor's policies.
 
         Args:
@@ -180,12 +181,15 @@ class Actor:
                 "HEROCTL_ADDR",
             )
 
+    rests_on = DeprecatedAlias("depends_on")
+    denied = DeprecatedAlias("build_denial")
+
 
 OPERATOR: Final = Actor("operator", operator=True, source="local")
 LEADER: Final = Actor("leader", operator=True, source="local")  # The leader's background work.
 
 
-def token_expired(name: str, expires_ms: int) -> CommandRejected:
+def build_token_expired_error(name: str, expires_ms: int) -> CommandRejected:
     """Return the error for a token that is used after its expiry."""
     error = CommandRejected("denied", f"token {name} expired at {rfc3339(expires_ms)}")
     error.http_status = 401
@@ -210,7 +214,7 @@ def check_actor(actor: object) -> None:
         raise UsageError(f"actor is {quote(actor)}, not of type Actor")
 
 
-def check_right(actor: Actor, action: str, resource: str, name: str) -> None:
+def check_permission(actor: Actor, action: str, resource: str, name: str) -> None:
     """Raise CommandRejected if the actor lacks permission, or UsageError if it is not an Actor."""
     check_actor(actor)
     actor.check(action, resource, name)

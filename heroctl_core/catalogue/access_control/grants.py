@@ -34,13 +34,13 @@ from .authorization import Actor
 _Put = PutPolicy | PutRole | PutToken
 _Delete = DeletePolicy | DeleteRole | DeleteToken
 _PutOrDelete = _Put | _Delete
-ABOUT_RIGHTS: Final = _PutOrDelete | Bootstrap
-Find = Callable[[str], dict[str, Any] | None]  # Looks up a decoded `acl` row by key.
+ACL_COMMANDS: Final = _PutOrDelete | Bootstrap
+FindAclRow = Callable[[str], dict[str, Any] | None]  # Looks up a decoded `acl` row by key.
 
 _HINT: Final = "ask a user who has these permissions, or the operator of a node"
 
 
-def excess(actor: Actor, rules: Sequence[Rule]) -> Rule | None:
+def find_excess_rule(actor: Actor, rules: Sequence[Rule]) -> Rule | None:
     """Return the first of `rules` that allows something the actor may not do, or None."""
     if actor.operator:
         return None
@@ -74,7 +74,7 @@ class _RuleChange:
     after: Sequence[Rule]
 
 
-def checked(actor: Actor, command: Command, find: Find) -> Command:
+def check_escalation(actor: Actor, command: Command, find: FindAclRow) -> Command:
     """Check a command for privilege escalation, and pin it to the inspected row revision.
 
     Raises:
@@ -110,7 +110,7 @@ def checked(actor: Actor, command: Command, find: Find) -> Command:
 
 
 def _check_actor_holds(actor: Actor, noun: str, rules: Sequence[Rule], *, may_quote: bool) -> None:
-    rule = excess(actor, rules)
+    rule = find_excess_rule(actor, rules)
     if rule is not None:
         permission = (
             f"{', '.join(rule.actions)} {rule.resource} {rule.name}" if may_quote else HIDDEN
@@ -121,7 +121,7 @@ def _check_actor_holds(actor: Actor, noun: str, rules: Sequence[Rule], *, may_qu
         raise CommandRejected("denied", message, hint=_HINT)
 
 
-def _describe_policy_change(command: PutPolicy | DeletePolicy, find: Find) -> _RuleChange:
+def _describe_policy_change(command: PutPolicy | DeletePolicy, find: FindAclRow) -> _RuleChange:
     noun = POLICY_PREFIX + str(command.name)
     old = find(noun) or {"rules": [], "revision": 0}
     before = _convert_denials_to_grants(rules_of(old["rules"]))
@@ -129,7 +129,7 @@ def _describe_policy_change(command: PutPolicy | DeletePolicy, find: Find) -> _R
     return _RuleChange(noun, old["revision"], before, after)
 
 
-def _describe_role_change(command: PutRole | DeleteRole, find: Find) -> _RuleChange:
+def _describe_role_change(command: PutRole | DeleteRole, find: FindAclRow) -> _RuleChange:
     noun = ROLE_PREFIX + str(command.name)
     old = find(noun) or {"policies": [], "revision": 0}
     before = _convert_denials_to_grants(_collect_policy_rules(old["policies"], find))
@@ -137,7 +137,7 @@ def _describe_role_change(command: PutRole | DeleteRole, find: Find) -> _RuleCha
     return _RuleChange(noun, old["revision"], before, after)
 
 
-def _describe_token_change(command: PutToken | DeleteToken, find: Find) -> _RuleChange:
+def _describe_token_change(command: PutToken | DeleteToken, find: FindAclRow) -> _RuleChange:
     name = command.name if isinstance(command, PutToken) else ""
     row = find(TOKEN_PREFIX + str(command.accessor))
     old = row or {"name": name, "policies": [], "revision": 0}
@@ -174,13 +174,15 @@ def _parse_new_rules(command: PutPolicy) -> tuple[Rule, ...]:
         raise CommandRejected(refusal.reason, refusal.message) from refusal
 
 
-def _collect_token_rules(policies: Iterable[str], roles: Iterable[str], find: Find) -> list[Rule]:
+def _collect_token_rules(
+    policies: Iterable[str], roles: Iterable[str], find: FindAclRow
+) -> list[Rule]:
     """Return all rules of a token, including those of its roles."""
     by_role = [_require_row(ROLE_PREFIX, role, find)["policies"] for role in _deduplicate(roles)]
     return _collect_policy_rules([*policies, *chain.from_iterable(by_role)], find)
 
 
-def _collect_policy_rules(policies: Iterable[str], find: Find) -> list[Rule]:
+def _collect_policy_rules(policies: Iterable[str], find: FindAclRow) -> list[Rule]:
     """Return the distinct rules of the named policies."""
     rows = (_require_row(POLICY_PREFIX, name, find) for name in _deduplicate(policies))
     return [*dict.fromkeys(rule for row in rows for rule in rules_of(row["rules"]))]
@@ -191,7 +193,7 @@ def _deduplicate(names: Iterable[str]) -> Iterable[str]:
     return dict.fromkeys(map(str, names))
 
 
-def _require_row(prefix: str, name: str, find: Find) -> dict[str, Any]:
+def _require_row(prefix: str, name: str, find: FindAclRow) -> dict[str, Any]:
     row = find(f"{prefix}{name}")
     if row is None:
         raise CommandRejected("invalid", f"{label('acl', f'{prefix}{name}'[:60])} does not exist")

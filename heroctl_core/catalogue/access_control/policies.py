@@ -17,9 +17,9 @@ from ...values.rows import Written
 from ...values.value import V, value_of
 from ..reads import Fields
 from ..resources.base import Resource
-from ..values import check_expect, check_new_name, check_typed, invalid
-from ..writes import writing
-from .authorization import OPERATOR, Actor, check_right
+from ..values import check_expect, check_new_name, check_unambiguous, invalid_input
+from ..writes import document_write
+from .authorization import OPERATOR, Actor, check_permission
 
 _REQUIRED_FIELDS: Final = frozenset({"actions", "name", "resource"})
 _ROW_ACTIONS: Final = frozenset({"*", "delete", "list", "read", "write"})
@@ -32,7 +32,7 @@ _ACTIONS: Final = {  # The resource types whose actions differ from the default.
 _RULE_FIELDS: Final = _REQUIRED_FIELDS | {"effect"}
 
 
-class Rights(Resource[V]):
+class AclResource(Resource[V]):
     """The base class of the policy, role and token services."""
 
     right, table = "acl", "acl"
@@ -40,11 +40,11 @@ class Rights(Resource[V]):
     def _write(self, command: Command, actor: Actor, request_id: bytes | str | None) -> Written:
         # The checks in grants.py use this node's rows, which must be current.
         if not actor.operator:
-            self._reader.barrier("linearizable")
+            self._reader.wait_for_barrier("linearizable")
         return super()._write(command, actor, request_id)
 
 
-class Policies(Rights[Policy]):
+class Policies(AclResource[Policy]):
     """Access policies. One that a role or token uses cannot be deleted. Thread-safe."""
 
     noun, collection, prefix = "policy", "policies", POLICY_PREFIX
@@ -70,12 +70,12 @@ class Policies(Rights[Policy]):
         check_new_name("policy", name)
         check_expect(expect)
         if isinstance(rules, str | bytes | Mapping) or not isinstance(rules, Iterable):
-            raise invalid(f"rules of policy {name} must be a list")
+            raise invalid_input(f"rules of policy {name} must be a list")
         field = f"policy {name}, rule"
         checked = [_normalize_rule(f"{field} {i}", rule) for i, rule in enumerate(rules, 1)]
         return PutPolicy(name, checked, expect)
 
-    @writing
+    @document_write
     def put(
         self,
         name: str,
@@ -97,15 +97,15 @@ class Policies(Rights[Policy]):
         Returns:
             The revision of the write.
         """
-        check_right(actor, "write", "acl", as_text(name))
+        check_permission(actor, "write", "acl", as_text(name))
         return self._write(self.put_command(name, rules, expect=expect), actor, request_id)
 
-    def of_row(self, name: str, fields: Fields) -> Policy:
+    def build_value(self, name: str, fields: Fields) -> Policy:
         """Build the policy called `name` from the decoded `fields` of its row."""
         return value_of(Policy, {**fields, "name": name, "rules": rules_of(fields["rules"])})
 
 
-class Roles(Rights[Role]):
+class Roles(AclResource[Role]):
     """Roles, which group policies. One that a token uses cannot be deleted. Thread-safe."""
 
     noun, collection, prefix = "role", "roles", ROLE_PREFIX
@@ -128,9 +128,9 @@ class Roles(Rights[Role]):
         """
         check_new_name("role", name)
         check_expect(expect)
-        return PutRole(name, names(f"policies of role {name}", policies), expect)
+        return PutRole(name, validate_names(f"policies of role {name}", policies), expect)
 
-    @writing
+    @document_write
     def put(
         self,
         name: str,
@@ -152,22 +152,22 @@ class Roles(Rights[Role]):
         Returns:
             The revision of the write.
         """
-        check_right(actor, "write", "acl", as_text(name))
+        check_permission(actor, "write", "acl", as_text(name))
         return self._write(self.put_command(name, policies, expect=expect), actor, request_id)
 
-    def of_row(self, name: str, fields: Fields) -> Role:
+    def build_value(self, name: str, fields: Fields) -> Role:
         """Build the role called `name` from the decoded `fields` of its row."""
         return value_of(Role, {**fields, "name": name, "policies": tuple(fields["policies"])})
 
 
-def names(field: str, given: Iterable[str]) -> list[str]:
+def validate_names(field: str, given: Iterable[str]) -> list[str]:
     """Return `given` as a list of valid names, or raise CommandRejected."""
     if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
-        raise invalid(f"{field} must be a list")
+        raise invalid_input(f"{field} must be a list")
     result = list(given)
     for name in result:
         if (problem := name_fault(name)) is not None:
-            raise invalid(f"{field}: {as_text(name)[:40]!r} {problem}")
+            raise invalid_input(f"{field}: {as_text(name)[:40]!r} {problem}")
     return result
 
 
@@ -176,14 +176,14 @@ def _normalize_rule(field: str, rule: Rule | Mapping[str, Any]) -> dict[str, Any
     if isinstance(rule, Rule):
         rule = rule.to_json()
     if not isinstance(rule, Mapping):
-        raise invalid(f"{field} is {type_of(rule)}, not a map")
+        raise invalid_input(f"{field} is {type_of(rule)}, not a map")
     unknown = sorted(as_text(key) for key in set(rule) - _RULE_FIELDS)
     if unknown:
         allowed = ", ".join(sorted(_RULE_FIELDS))
-        raise invalid(f"{field} has the unknown field {unknown[0]}, allowed: {allowed}")
+        raise invalid_input(f"{field} has the unknown field {unknown[0]}, allowed: {allowed}")
     if _REQUIRED_FIELDS - set(rule):
-        raise invalid(f"{field} must have the fields {', '.join(sorted(_REQUIRED_FIELDS))}")
-    check_typed(f"{field}: name", rule["name"])
+        raise invalid_input(f"{field} must have the fields {', '.join(sorted(_REQUIRED_FIELDS))}")
+    check_unambiguous(f"{field}: name", rule["name"])
     if rule.get("effect") == "deny":
         _check_actions(field, as_text(rule["resource"]), rule["actions"])
     return {"effect": "allow", **rule}
@@ -199,4 +199,4 @@ def _check_actions(field: str, resource: str, actions: object) -> None:
     for action in sorted(ACTIONS - allowed):
         if isinstance(actions, list | tuple) and action in actions:
             choices = ", ".join(sorted(allowed))
-            raise invalid(f"{field}: {resource} has no action {action}; allowed: {choices}")
+            raise invalid_input(f"{field}: {resource} has no action {action}; allowed: {choices}")

@@ -27,17 +27,24 @@ from ...state.permissions import TOKEN_PREFIX
 from ...values.permissions import Token as Token
 from ...values.permissions import TokenWritten as TokenWritten
 from ...values.value import value_of
-from ..reads import Consistency, Fields, Reader, check_page, may_list, reading
+from ..reads import (
+    Consistency,
+    Fields,
+    StateReader,
+    check_list_permission,
+    check_page,
+    document_read,
+)
 from ..values import check_expect, check_name, check_new_name
-from ..writes import Writer, writing, written
+from ..writes import CommandWriter, document_write, unwrap_outcome
 from .authorization import LEADER, OPERATOR, Actor
-from .policies import Rights, names
+from .policies import AclResource, validate_names
 
 SECRET_BYTES: Final = 32
 _DELETE_BATCH_SIZE: Final = 500  # Batching keeps the number of log entries low.
 
 
-class Tokens(Rights[Token]):
+class Tokens(AclResource[Token]):
     """Access tokens. Thread-safe.
 
     A deleted token stops working on each node as soon as that node applies the deletion.
@@ -47,7 +54,9 @@ class Tokens(Rights[Token]):
     keyed_by_name = False
     deletion, value = DeleteToken, Token
 
-    def __init__(self, writer: Writer, reader: Reader, entropy: Callable[[int], bytes]) -> None:
+    def __init__(
+        self, writer: CommandWriter, reader: StateReader, entropy: Callable[[int], bytes]
+    ) -> None:
         super().__init__(writer, reader)
         self._entropy = entropy
         # The table's fingerprint, and the (name, key) of each token in order.
@@ -82,10 +91,10 @@ class Tokens(Rights[Token]):
         """
         check_name("token", name)
         check_expect(expect)
-        old = self._reader.find("acl", TOKEN_PREFIX + accessor_of(name), "stale")
+        old = self._reader.find("acl", TOKEN_PREFIX + derive_accessor(name), "stale")
         return self._build_put_command(name, policies, roles, expires_ms, expect, old)
 
-    @writing
+    @document_write
     def put(
         self,
         name: str,
@@ -116,7 +125,7 @@ class Tokens(Rights[Token]):
                 and its text is lost (`conflict`).
         """
         self._check_write("write", name, expect, actor)
-        old = self._reader.find("acl", TOKEN_PREFIX + accessor_of(name), "linearizable")
+        old = self._reader.find("acl", TOKEN_PREFIX + derive_accessor(name), "linearizable")
         command, text = self._build_put_command(name, policies, roles, expires_ms, expect, old)
         with self._use_name_in_errors(name):
             result = self._write(command, actor, request_id)
@@ -141,10 +150,10 @@ class Tokens(Rights[Token]):
     ) -> tuple[PutToken, str | None]:
         """Return the command that updates `old` or creates a token, and the new text, if any."""
         grants = (
-            names(f"policies of token {name}", policies),
-            names(f"roles of token {name}", roles),
+            validate_names(f"policies of token {name}", policies),
+            validate_names(f"roles of token {name}", roles),
         )
-        accessor, text = accessor_of(name), None
+        accessor, text = derive_accessor(name), None
         if old is None:
             check_new_name("token", name)
             secret_hash, text = self._generate_secret(accessor)
@@ -168,7 +177,7 @@ class Tokens(Rights[Token]):
             CommandRejected: `revoke` is false and another call came first, even a concurrent one
                 (`conflict`).
         """
-        accessor = accessor_of(BOOTSTRAP)
+        accessor = derive_accessor(BOOTSTRAP)
         secret_hash, text = self._generate_secret(accessor)
         result = self._write(Bootstrap(accessor, secret_hash, revoke), actor, None)
         return TokenWritten(result.revision, accessor, text)
@@ -186,17 +195,17 @@ class Tokens(Rights[Token]):
             return DeleteToken(key.removeprefix(TOKEN_PREFIX), fields["revision"])
 
         deletions = iter(
-            self._reader.page("acl", TOKEN_PREFIX, None, None, "stale", build_deletion)
+            self._reader.read_page("acl", TOKEN_PREFIX, None, None, "stale", build_deletion)
         )
         while batch := list(islice(deletions, _DELETE_BATCH_SIZE)):
             for future in [self._writer.submit(command, LEADER) for command in batch]:
                 try:
-                    written(future.result())
+                    unwrap_outcome(future.result())
                 except CommandRejected as error:
                     if error.reason not in ("conflict", "not_found"):
                         raise
 
-    @reading
+    @document_read
     def list(
         self,
         prefix: str = "",
@@ -217,7 +226,7 @@ class Tokens(Rights[Token]):
             consistency: "linearizable", or "stale" to read the node's local state.
             actor: The caller whose permissions are checked.
         """
-        may_list(actor, "acl")
+        check_list_permission(actor, "acl")
         self._parse_selector(labels)
         check_page(prefix, after, limit)
         view = self._reader.view(consistency)
@@ -230,7 +239,7 @@ class Tokens(Rights[Token]):
             if len(tokens) == limit or not name.startswith(prefix):
                 break
             if actor.may_see("acl", name) and (row := view.get("acl", key)) is not None:
-                tokens.append(self.of_row(name, unpack(row)))
+                tokens.append(self.build_value(name, unpack(row)))
         return tokens
 
     def _index_by_name(self, view: View) -> builtins.list[tuple[str, str]]:
@@ -238,38 +247,38 @@ class Tokens(Rights[Token]):
         fingerprint, index = self._by_name
         if fingerprint != view.fingerprint("acl"):
             rows = while_awaited(view.items("acl", TOKEN_PREFIX))
-            index = sorted((self.name_of(key, row), key) for key, row in rows)
+            index = sorted((self.get_row_name(key, row), key) for key, row in rows)
             self._by_name = view.fingerprint("acl"), index
         return index
 
     def _to_row_id(self, name: str) -> str:
-        return accessor_of(name)
+        return derive_accessor(name)
 
-    def name_of(self, key: str, row: bytes) -> str:
+    def get_row_name(self, key: str, row: bytes) -> str:
         """Return the token's name from its stored `row`, since `key` has only the accessor."""
         return str(unpack(row)["name"])
 
-    def of_row(self, name: str, fields: Fields) -> Token:
+    def build_value(self, name: str, fields: Fields) -> Token:
         """Build the token called `name` from the decoded `fields` of its row."""
         grants = {kind: tuple(fields.get(kind, ())) for kind in ("policies", "roles")}
-        return value_of(Token, {**fields, **grants, "accessor": accessor_of(name)})
+        return value_of(Token, {**fields, **grants, "accessor": derive_accessor(name)})
 
     def _generate_secret(self, accessor: str) -> tuple[bytes, str]:
         """Generate a secret, and return its hash for storage and the token's text."""
         secret = self._entropy(SECRET_BYTES)
-        return sha256(secret).digest(), token_text(accessor, secret)
+        return sha256(secret).digest(), format_token(accessor, secret)
 
     def _has_secret_hash(self, name: str, secret_hash: bytes) -> bool:
         """Return whether the stored token has this secret hash."""
-        fields = self._reader.find("acl", TOKEN_PREFIX + accessor_of(name), "stale")
+        fields = self._reader.find("acl", TOKEN_PREFIX + derive_accessor(name), "stale")
         return fields is not None and fields["secret_hash"] == secret_hash
 
 
-def accessor_of(name: str) -> str:
+def derive_accessor(name: str) -> str:
     """Derive a token's accessor, 16 hex digits, from its name."""
     return sha256(b"heroctl token " + name.encode()).hexdigest()[:16]
 
 
-def token_text(accessor: str, secret: bytes) -> str:
+def format_token(accessor: str, secret: bytes) -> str:
     """Format the text that a user stores and sends as the bearer token."""
     return f"heroctl_{accessor}_{base64.urlsafe_b64encode(secret).decode().rstrip('=')}"

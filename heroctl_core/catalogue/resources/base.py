@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from typing import ClassVar, Generic
 
 from ...base.codec import unpack
+from ...base.deprecation import DeprecatedAlias
 from ...base.quoting import as_text
 from ...base.text import typed_fault
 from ...cache.blocking_cache import LocalCopy
@@ -19,15 +20,23 @@ from ...state.acl_commands import DeleteToken
 from ...state.commands import Command, Deletion, Expectation
 from ...values.rows import Written
 from ...values.value import V, value_of
-from ..access_control.authorization import OPERATOR, Actor, check_actor, check_right
-from ..reads import Consistency, Fields, Reader, check_page, check_type, may_list, reading
+from ..access_control.authorization import OPERATOR, Actor, check_actor, check_permission
+from ..reads import (
+    Consistency,
+    Fields,
+    StateReader,
+    check_list_permission,
+    check_page,
+    check_type,
+    document_read,
+)
 from ..values import check_expect, check_name
-from ..watching.cache_source import Followers
-from ..writes import Writer, writing
-from .selectors import Term, terms_of
+from ..watching.cache_source import LocalCacheFactory
+from ..writes import CommandWriter, document_write
+from .selectors import SelectorTerm, parse_selector
 
 
-class Listed(Generic[V]):
+class ReadOnlyResource(Generic[V]):
     """Read access to the resources of one type. Thread-safe."""
 
     noun: ClassVar[str]  # For example "job", as in "job web does not exist".
@@ -37,13 +46,13 @@ class Listed(Generic[V]):
     prefix: ClassVar[str] = ""  # The prefix of this type's keys in the table.
     keyed_by_name: ClassVar[bool] = True
     value: type[V]
-    followers: Followers  # Set by the catalogue.
+    followers: LocalCacheFactory  # Set by the catalogue.
 
-    def __init__(self, writer: Writer, reader: Reader) -> None:
+    def __init__(self, writer: CommandWriter, reader: StateReader) -> None:
         self._writer = writer
         self._reader = reader
 
-    @reading
+    @document_read
     def get(
         self, name: str, *, consistency: Consistency = "linearizable", actor: Actor = OPERATOR
     ) -> V:
@@ -57,10 +66,10 @@ class Listed(Generic[V]):
         Raises:
             CommandRejected: It does not exist (`not_found`).
         """
-        resource = self.of_row(name, self._read_row(name, consistency, actor))
+        resource = self.build_value(name, self._read_row(name, consistency, actor))
         return self._add_live_fields([resource], consistency)[0]
 
-    @reading
+    @document_read
     def list(
         self,
         prefix: str = "",
@@ -86,7 +95,7 @@ class Listed(Generic[V]):
             prefix, labels=labels, limit=limit, after=after, consistency=consistency, actor=actor
         )
 
-    @reading
+    @document_read
     def page(
         self,
         prefix: str = "",
@@ -112,7 +121,7 @@ class Listed(Generic[V]):
             consistency: "linearizable", or "stale" to read the node's local state.
             actor: The caller whose permissions are checked.
         """
-        may_list(actor, self.right)
+        check_list_permission(actor, self.right)
         check_page(prefix, after, limit)
         check_type("before", before, str | None)
         terms = self._parse_selector(labels)
@@ -122,15 +131,15 @@ class Listed(Generic[V]):
             if not actor.may_see(self.right, name):
                 return None
             fields = unpack(row)
-            if terms and not all(term.fits(fields["labels"]) for term in terms):
+            if terms and not all(term.matches(fields["labels"]) for term in terms):
                 return None
             if fits is not None and not fits(fields):
                 return None
-            return self.of_row(name, fields)
+            return self.build_value(name, fields)
 
         start = None if after is None else self.prefix + after
         end = None if before is None else self.prefix + before
-        resources = self._reader.page(
+        resources = self._reader.read_page(
             self.table, self.prefix + prefix, start, limit, consistency, decode_if_matching, end
         )
         return self._add_live_fields(resources, consistency)
@@ -148,11 +157,11 @@ class Listed(Generic[V]):
         """Add the fields that are not stored in rows. By default there are none."""
         return resources
 
-    def _parse_selector(self, labels: Mapping[str, str] | str | None) -> tuple[Term, ...]:
+    def _parse_selector(self, labels: Mapping[str, str] | str | None) -> tuple[SelectorTerm, ...]:
         """Parse a label selector. Raise UsageError if this resource type has no labels."""
         if labels and "labels" not in self.value.__dataclass_fields__:
             raise UsageError(f"a {self.noun} has no labels")
-        return terms_of(labels)
+        return parse_selector(labels)
 
     def expectation(self, name: str, revision: int) -> Expectation:
         """Build a precondition on a resource's revision, for use in `transaction`.
@@ -190,29 +199,33 @@ class Listed(Generic[V]):
         """Return the part of a row's key that follows the prefix."""
         return name
 
-    def name_of(self, key: str, row: bytes) -> str:
+    def get_row_name(self, key: str, row: bytes) -> str:
         """Return the name of the resource that is stored as `row` under `key`."""
         return key.removeprefix(self.prefix)
 
     def may_see(self, actor: Actor, key: str, row: bytes) -> bool:
         """Return whether `actor` may see the stored `row` under `key` in a list or a watch."""
-        return actor.may_see(self.right, self.name_of(key, row))
+        return actor.may_see(self.right, self.get_row_name(key, row))
 
-    def of_bytes(self, key: str, row: bytes) -> V:
+    def decode_row(self, key: str, row: bytes) -> V:
         """Decode the stored `row` under `key` into a resource."""
-        return self.of_row(self.name_of(key, row), unpack(row))
+        return self.build_value(self.get_row_name(key, row), unpack(row))
 
-    def of_row(self, name: str, fields: Fields) -> V:
+    def build_value(self, name: str, fields: Fields) -> V:
         """Build the resource called `name` from the decoded `fields` of its row."""
         return value_of(self.value, {**fields, "name": name})
 
+    name_of = DeprecatedAlias("get_row_name")
+    of_bytes = DeprecatedAlias("decode_row")
+    of_row = DeprecatedAlias("build_value")
 
-class Resource(Listed[V]):
+
+class Resource(ReadOnlyResource[V]):
     """Get, list and delete for the resources of one type. Thread-safe."""
 
     deletion: ClassVar[type[Deletion | DeleteToken]]
 
-    @writing
+    @document_write
     def delete(
         self,
         name: str,
@@ -259,7 +272,7 @@ class Resource(Listed[V]):
 
     def _check_write(self, action: str, name: str, expect: int | None, actor: Actor) -> None:
         """Check the permission before the arguments, so that a denied caller learns nothing."""
-        check_right(actor, action, self.right, as_text(name))
+        check_permission(actor, action, self.right, as_text(name))
         check_name(self.noun, name)
         check_expect(expect)
 

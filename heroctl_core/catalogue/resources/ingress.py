@@ -6,9 +6,9 @@ from ...base.quoting import as_text
 from ...state.commands import Command, DeleteIngress, PutIngress
 from ...values.rows import IngressRoute as IngressRoute
 from ...values.rows import Written
-from ..access_control.authorization import OPERATOR, Actor, check_right
-from ..values import check_expect, check_new_name, check_typed
-from ..writes import writing
+from ..access_control.authorization import OPERATOR, Actor, check_permission
+from ..values import check_expect, check_new_name, check_unambiguous
+from ..writes import document_write
 from .base import Resource
 
 
@@ -48,12 +48,12 @@ class Ingress(Resource[IngressRoute]):
         """
         check_new_name("ingress", name)
         check_expect(expect)
-        check_typed(f"ingress {name}: host", host)
-        check_typed(f"ingress {name}: path", path)
+        check_unambiguous(f"ingress {name}: host", host)
+        check_unambiguous(f"ingress {name}: path", path)
         spec = {"host": host, "job": job, "path": path, "port": port, "tls": tls}
         return PutIngress(name, spec, expect)
 
-    @writing
+    @document_write
     def put(
         self,
         name: str,
@@ -83,7 +83,7 @@ class Ingress(Resource[IngressRoute]):
         Returns:
             The revision of the write.
         """
-        check_right(actor, "write", "ingress", as_text(name))
+        check_permission(actor, "write", "ingress", as_text(name))
         command = self.put_command(
             name, host=host, job=job, port=port, path=path, tls=tls, expect=expect
         )

@@ -10,21 +10,21 @@ from ...state.commands import Command, DeleteJob, PutJob, PutJobStatus, RevertJo
 from ...values.rows import Job as Job
 from ...values.rows import Written
 from ...values.value import value_of
-from ..access_control.authorization import OPERATOR, Actor, check_right
+from ..access_control.authorization import OPERATOR, Actor, check_permission
 from ..reads import Fields
 from ..values import (
     check_expect,
     check_name,
     check_new_name,
     decode_stored,
-    json_map_bytes,
-    labels_of,
+    encode_json_map,
+    validate_labels,
 )
-from ..writes import writing
+from ..writes import document_write
 from .versions import Versioned
 
 
-def lacks_copies(fields: Fields) -> bool:
+def is_missing_replicas(fields: Fields) -> bool:
     """Return whether a job's status reports fewer `running` than its spec's `replicas`."""
     if "status" not in fields:
         return False
@@ -67,10 +67,10 @@ class Jobs(Versioned[Job]):
         """
         check_new_name("job", name)
         check_expect(expect)
-        labels = labels_of(f"job {name}", labels)
-        return PutJob(name, json_map_bytes(f"spec of job {name}", spec), labels, expect)
+        labels = validate_labels(f"job {name}", labels)
+        return PutJob(name, encode_json_map(f"spec of job {name}", spec), labels, expect)
 
-    @writing
+    @document_write
     def put(
         self,
         name: str,
@@ -94,7 +94,7 @@ class Jobs(Versioned[Job]):
         Returns:
             The revision of the write.
         """
-        check_right(actor, "write", "job", as_text(name))
+        check_permission(actor, "write", "job", as_text(name))
         command = self.put_command(name, spec, labels=labels, expect=expect)
         return self._write(command, actor, request_id)
 
@@ -113,9 +113,9 @@ class Jobs(Versioned[Job]):
             CommandRejected: An argument is not valid (`invalid`).
         """
         check_name("job", name)
-        return PutJobStatus(name, json_map_bytes(f"status of job {name}", status))
+        return PutJobStatus(name, encode_json_map(f"status of job {name}", status))
 
-    @writing
+    @document_write
     def put_status(
         self,
         name: str,
@@ -137,10 +137,10 @@ class Jobs(Versioned[Job]):
         Returns:
             The revision of the write.
         """
-        check_right(actor, "status", "job", as_text(name))
+        check_permission(actor, "status", "job", as_text(name))
         return self._write(self.status_command(name, status), actor, request_id)
 
-    def of_row(self, name: str, fields: Fields) -> Job:
+    def build_value(self, name: str, fields: Fields) -> Job:
         """Build the job called `name` from the decoded `fields` of its row."""
         fields["name"] = name
         decode_stored(fields, "spec", is_map=True)

@@ -17,10 +17,10 @@ from ...raft.interface import Heard, Replicator
 from ...state.commands import Command, DeleteNode, PutNode, PutNodeState
 from ...values.rows import Node as Node
 from ...values.rows import Written
-from ..access_control.authorization import OPERATOR, Actor, check_right
-from ..reads import Consistency, Reader
-from ..values import check_expect, check_new_name, check_typed, invalid, labels_of
-from ..writes import Writer, writing
+from ..access_control.authorization import OPERATOR, Actor, check_permission
+from ..reads import Consistency, StateReader
+from ..values import check_expect, check_new_name, check_unambiguous, invalid_input, validate_labels
+from ..writes import CommandWriter, document_write
 from .base import Resource
 
 _TIMEOUT_S: Final = 12.0  # The engine times out every request to the leader after 10 s.
@@ -36,7 +36,7 @@ class Nodes(Resource[Node]):
     table, deletion, value = "nodes", DeleteNode, Node
     collection = "nodes"
 
-    def __init__(self, writer: Writer, reader: Reader, replicator: Replicator) -> None:
+    def __init__(self, writer: CommandWriter, reader: StateReader, replicator: Replicator) -> None:
         super().__init__(writer, reader)
         self._replicator = replicator
 
@@ -66,13 +66,13 @@ class Nodes(Resource[Node]):
         """
         check_new_name("node", name)
         check_expect(expect)
-        check_typed(f"node {name}: address", address)
-        labels = labels_of(f"node {name}", labels)
+        check_unambiguous(f"node {name}: address", address)
+        labels = validate_labels(f"node {name}", labels)
         if not isinstance(resources, Mapping | None):
-            raise invalid(f"resources of node {name} is {type_of(resources)}, not a map")
+            raise invalid_input(f"resources of node {name} is {type_of(resources)}, not a map")
         return PutNode(name, address, labels, dict(resources or {}), expect)
 
-    @writing
+    @document_write
     def put(
         self,
         name: str,
@@ -98,7 +98,7 @@ class Nodes(Resource[Node]):
         Returns:
             The revision of the write.
         """
-        check_right(actor, "write", "node", as_text(name))
+        check_permission(actor, "write", "node", as_text(name))
         command = self.put_command(
             name, address=address, labels=labels, resources=resources, expect=expect
         )
@@ -121,7 +121,7 @@ class Nodes(Resource[Node]):
         """
         self._check_write("status", name, None, actor)
         if ttl_s is not None and (type(ttl_s) is not int or ttl_s < 1):
-            raise invalid(f"ttl_s is {quote(ttl_s)}, not a positive integer")
+            raise invalid_input(f"ttl_s is {quote(ttl_s)}, not a positive integer")
         row = self._reader.find(self.table, name, "linearizable")
         if row is None:
             raise CommandRejected(
@@ -134,7 +134,7 @@ class Nodes(Resource[Node]):
             # Write the state first: once it is in the log, every voter is known to support
             # heartbeats.
             self._write(PutNodeState(name, "ready", previous_state, ttl_s), actor, None)
-        ask_leader(self._replicator, name)
+        exchange_heartbeats(self._replicator, name)
 
     def _add_live_fields(self, nodes: list[Node], consistency: Consistency) -> list[Node]:
         """Add each machine's last heartbeat time from the leader, unless the read is stale."""
@@ -150,10 +150,10 @@ class Nodes(Resource[Node]):
 
     def ages(self) -> Mapping[str, float]:
         """Ask the leader for the seconds since each machine's last heartbeat. For internal use."""
-        return ask_leader(self._replicator).ages
+        return exchange_heartbeats(self._replicator).ages
 
 
-def ask_leader(replicator: Replicator, node: str = "") -> Heard:
+def exchange_heartbeats(replicator: Replicator, node: str = "") -> Heard:
     """Send a heartbeat for `node`, if given, and return the leader's heartbeat ages.
 
     Raises:

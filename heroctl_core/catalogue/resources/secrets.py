@@ -17,10 +17,10 @@ from ...errors import ArchiveError, CommandRejected
 from ...state.commands import Command, DeleteSecret, PutSecret, RevertSecret
 from ...values.rows import Secret as Secret
 from ...values.rows import Written
-from ..access_control.authorization import OPERATOR, Actor, check_right
-from ..reads import Consistency, Reader, reading
-from ..values import check_expect, check_new_name, invalid, text_map
-from ..writes import Writer, writing
+from ..access_control.authorization import OPERATOR, Actor, check_permission
+from ..reads import Consistency, StateReader, document_read
+from ..values import check_expect, check_new_name, invalid_input, validate_text_map
+from ..writes import CommandWriter, document_write
 from .versions import Versioned
 
 
@@ -32,7 +32,9 @@ class Secrets(Versioned[Secret]):
     reversion = RevertSecret
     collection = "secrets"
 
-    def __init__(self, writer: Writer, reader: Reader, seals: Callable[[], Keyring]) -> None:
+    def __init__(
+        self, writer: CommandWriter, reader: StateReader, seals: Callable[[], Keyring]
+    ) -> None:
         super().__init__(writer, reader)
         self._get_keyring = seals
 
@@ -60,16 +62,16 @@ class Secrets(Versioned[Secret]):
             CommandRejected: The actor lacks permission, or an argument is invalid or too large.
         """
         # Check the permission first, because the first secret creates the keyring.
-        check_right(actor, "write", "secret", as_text(name))
+        check_permission(actor, "write", "secret", as_text(name))
         check_new_name("secret", name)
         check_expect(expect)
-        metadata = text_map(f"metadata of secret {name}", metadata)
+        metadata = validate_text_map(f"metadata of secret {name}", metadata)
         try:
             plain = value.encode() if isinstance(value, str) else value
         except UnicodeEncodeError:
-            raise invalid(f"value of secret {name} is not UTF-8: pass it as bytes") from None
+            raise invalid_input(f"value of secret {name} is not UTF-8: pass it as bytes") from None
         if not isinstance(plain, bytes):
-            raise invalid(f"value of secret {name} is {type_of(plain)}, not text or bytes")
+            raise invalid_input(f"value of secret {name} is {type_of(plain)}, not text or bytes")
         if len(plain) > limits.ROW_BYTES:
             raise CommandRejected(
                 "too_large",
@@ -77,7 +79,7 @@ class Secrets(Versioned[Secret]):
             )
         return PutSecret(name, self._seal_value(name, plain, actor), metadata, expect)
 
-    @writing
+    @document_write
     def put(
         self,
         name: str,
@@ -104,7 +106,7 @@ class Secrets(Versioned[Secret]):
         command = self.put_command(name, value, metadata=metadata, expect=expect, actor=actor)
         return self._write(command, actor, request_id)
 
-    @reading
+    @document_read
     def get(
         self,
         name: str,
@@ -126,7 +128,7 @@ class Secrets(Versioned[Secret]):
         """
         fields = self._read_version(name, version, consistency, actor)
         return replace(
-            self.of_row(name, fields), value=self._get_keyring().open(name, fields["sealed"])
+            self.build_value(name, fields), value=self._get_keyring().open(name, fields["sealed"])
         )
 
     def _seal_value(self, name: str, value: bytes, actor: Actor) -> bytes:

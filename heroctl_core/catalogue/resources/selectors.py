@@ -14,7 +14,7 @@ from ...base.quoting import quote
 from ...base.text import typed_fault
 from ...errors import UsageError
 from ...values.permissions import matcher
-from ..values import text_map
+from ..values import validate_text_map
 
 _SET: Final = re.compile(r"\s*([^\s,=!()]+)\s+(in|notin)\s*\(([^()]*)\)\s*(?:,|\Z)")
 _KEY: Final = re.compile(r"[^\s=!()<>\"']+")  # A key with a space is probably a typo.
@@ -29,7 +29,7 @@ Match = Callable[[str], object]
 
 
 @dataclass(frozen=True, slots=True)
-class Term:
+class SelectorTerm:
     """One condition of a selector: the label `key` has one of `values`, or any value if None.
 
     With `is_negated`, the label must be absent or have none of the values.
@@ -39,13 +39,13 @@ class Term:
     values: frozenset[str] | None
     is_negated: bool = False
 
-    def fits(self, labels: Mapping[str, str]) -> bool:
+    def matches(self, labels: Mapping[str, str]) -> bool:
         """Return whether `labels` satisfy this condition."""
         is_match = self.key in labels and (self.values is None or labels[self.key] in self.values)
         return is_match != self.is_negated
 
 
-def terms_of(labels: Mapping[str, str] | str | None) -> tuple[Term, ...]:
+def parse_selector(labels: Mapping[str, str] | str | None) -> tuple[SelectorTerm, ...]:
     """Convert a selector, or a mapping of required labels, to terms that must all match.
 
     Raises:
@@ -60,18 +60,18 @@ def terms_of(labels: Mapping[str, str] | str | None) -> tuple[Term, ...]:
             )
         _check_satisfiable(terms)
         return terms
-    required = text_map("labels", labels)
-    return tuple(Term(key, frozenset({value})) for key, value in required.items())
+    required = validate_text_map("labels", labels)
+    return tuple(SelectorTerm(key, frozenset({value})) for key, value in required.items())
 
 
-def _parse_terms(selector: str) -> Iterator[Term]:
+def _parse_terms(selector: str) -> Iterator[SelectorTerm]:
     position = 0
     while position < len(selector):
         if match := _SET.match(selector, position):
             key, operator, listed = match.groups()
             values = frozenset(map(str.strip, listed.split(",")))
             part, position = match[0], match.end()
-            term = Term(key, values, is_negated=operator == "notin")
+            term = SelectorTerm(key, values, is_negated=operator == "notin")
         else:
             comma = selector.find(",", position)
             part = selector[position : None if comma < 0 else comma]
@@ -85,7 +85,7 @@ def _parse_terms(selector: str) -> Iterator[Term]:
         yield term
 
 
-def _check_satisfiable(terms: Iterable[Term]) -> None:
+def _check_satisfiable(terms: Iterable[SelectorTerm]) -> None:
     """Raise UsageError if the terms require one label to have two different values."""
     candidates: dict[str, frozenset[str]] = {}
     for term in terms:
@@ -101,17 +101,17 @@ def _check_satisfiable(terms: Iterable[Term]) -> None:
             candidates[term.key] = both
 
 
-def _parse_simple_term(part: str) -> Term:
+def _parse_simple_term(part: str) -> SelectorTerm:
     key, equals, value = part.partition("=")
     if equals:
         is_negated = key.endswith("!")
         key, value = key.removesuffix("!").strip(), value.removeprefix("=").strip()
         if key:
-            return Term(key, frozenset({value}), is_negated)
+            return SelectorTerm(key, frozenset({value}), is_negated)
     key = part.removeprefix("!").strip()
     if not _KEY.fullmatch(key):
         raise UsageError(f"selector {quote(part)} is not understood", hint=_SYNTAX_HINT)
-    return Term(key, None, is_negated=part.startswith("!"))
+    return SelectorTerm(key, None, is_negated=part.startswith("!"))
 
 
 def _check_label_text(part: str, text: str) -> None:
@@ -123,7 +123,7 @@ def _check_label_text(part: str, text: str) -> None:
         raise UsageError(f"selector {quote(part)} {problem}")
 
 
-class Globs:
+class GlobSet:
     """A set of glob patterns that supports fast `name in globs` tests.
 
     Patterns are indexed by their literal prefix, or else their literal suffix, so a thousand

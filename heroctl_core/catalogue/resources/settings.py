@@ -10,10 +10,10 @@ from ...state.extensions import SETTINGS
 from ...values.rows import Setting as Setting
 from ...values.rows import Written
 from ...values.value import value_of
-from ..access_control.authorization import OPERATOR, Actor, check_right
+from ..access_control.authorization import OPERATOR, Actor, check_permission
 from ..reads import Fields
-from ..values import check_expect, check_new_name, decode_stored, json_bytes
-from ..writes import writing
+from ..values import check_expect, check_new_name, decode_stored, encode_json
+from ..writes import document_write
 from .versions import Versioned
 
 
@@ -42,9 +42,9 @@ class Settings(Versioned[Setting]):
         """
         check_new_name("setting", name)
         check_expect(expect)
-        return PutSetting(name, json_bytes(f"value of setting {name}", value), expect)
+        return PutSetting(name, encode_json(f"value of setting {name}", value), expect)
 
-    @writing
+    @document_write
     def put(
         self,
         name: str,
@@ -66,10 +66,10 @@ class Settings(Versioned[Setting]):
         Returns:
             The revision of the write.
         """
-        check_right(actor, "write", "setting", as_text(name))
+        check_permission(actor, "write", "setting", as_text(name))
         return self._write(self.put_command(name, value, expect=expect), actor, request_id)
 
-    def of_row(self, name: str, fields: Fields) -> Setting:
+    def build_value(self, name: str, fields: Fields) -> Setting:
         """Build the setting called `name` from the decoded `fields` of its row."""
         fields = {**fields, "name": name}
         decode_stored(fields, "value", is_map=False)

@@ -14,9 +14,9 @@ from ...state.versions import HISTORY
 from ...values.rows import Written
 from ...values.value import V
 from ..access_control.authorization import OPERATOR, Actor
-from ..reads import Consistency, Fields, reading
-from ..values import check_expect, check_name, invalid
-from ..writes import writing
+from ..reads import Consistency, Fields, document_read
+from ..values import check_expect, check_name, invalid_input
+from ..writes import document_write
 from .base import Resource
 
 
@@ -25,7 +25,7 @@ class Versioned(Resource[V]):
 
     reversion: ClassVar[type[c.RevertJob | c.RevertSecret | c.RevertSetting]]
 
-    @reading
+    @document_read
     def get(
         self,
         name: str,
@@ -45,9 +45,9 @@ class Versioned(Resource[V]):
         Raises:
             CommandRejected: The resource or the version does not exist (`not_found`).
         """
-        return self.of_row(name, self._read_version(name, version, consistency, actor))
+        return self.build_value(name, self._read_version(name, version, consistency, actor))
 
-    @reading
+    @document_read
     def history(
         self, name: str, *, consistency: Consistency = "linearizable", actor: Actor = OPERATOR
     ) -> builtins.list[V]:
@@ -59,7 +59,7 @@ class Versioned(Resource[V]):
             actor: The caller whose permissions are checked.
         """
         fields = self._read_row(name, consistency, actor)
-        return [self.of_row(name, version_fields) for version_fields in _list_versions(fields)]
+        return [self.build_value(name, version_fields) for version_fields in _list_versions(fields)]
 
     def revert_command(
         self, name: str, *, to: int | None = None, expect: int | None = None
@@ -80,12 +80,12 @@ class Versioned(Resource[V]):
         check_name(self.noun, name)
         check_expect(expect)
         if to is not None and (type(to) is not int or to < 1):
-            raise invalid(f"version is {quote(to)}, not a positive integer")
+            raise invalid_input(f"version is {quote(to)}, not a positive integer")
         if expect is None and (row := self._reader.find(self.table, name, "stale")) is not None:
             expect = row["revision"]
         return self.reversion(name, to, expect)
 
-    @writing
+    @document_write
     def revert(
         self,
         name: str,
@@ -113,7 +113,7 @@ class Versioned(Resource[V]):
         """
         self._check_write("write", name, expect, actor)
         if expect is None:
-            self._reader.barrier("linearizable")
+            self._reader.wait_for_barrier("linearizable")
         return self._write(self.revert_command(name, to=to, expect=expect), actor, request_id)
 
     def _read_version(

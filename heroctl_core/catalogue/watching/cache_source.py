@@ -6,47 +6,49 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from ...cache.blocking_cache import LocalCopy, begin
-from ...cache.contents import Contents
+from ...cache.blocking_cache import LocalCopy, open_cache
+from ...cache.contents import CacheContents
 from ...errors import NodeFault, UsageError
 from ...raft.interface import Replicator
 from .registry import Watches
-from .subjects import Watched
+from .subjects import WatchableResource
 
 T = TypeVar("T")
 
 _REFRESH_INTERVAL_S: Final = 1.0  # How often the age of an idle cache is refreshed.
 
 
-class Followed(Watched, Protocol):
+class CacheableResource(WatchableResource, Protocol):
     """A resource type that supports local caches."""
 
-    followers: Followers
+    followers: LocalCacheFactory
 
 
-class Followers:
+class LocalCacheFactory:
     """The factory for the local caches of one node. Thread-safe."""
 
     def __init__(self, replicator: Replicator, watches: Watches) -> None:
         self.replicator = replicator
         self.watches = watches
 
-    def follow(self, kind: Watched, shown: Callable[[Any], T]) -> LocalCopy[T]:
+    def follow(self, kind: WatchableResource, shown: Callable[[Any], T]) -> LocalCopy[T]:
         """Return a cache of all rows of `kind`, with the function `shown` applied to each."""
-        return begin(kind.noun, _LocalSource(self, kind, shown))
+        return open_cache(kind.noun, _LocalSource(self, kind, shown))
 
 
 class _LocalSource(Generic[T]):
     """The `CacheSource` that reads one resource type from the local node."""
 
-    def __init__(self, node: Followers, kind: Watched, convert: Callable[[Any], T]) -> None:
+    def __init__(
+        self, node: LocalCacheFactory, kind: WatchableResource, convert: Callable[[Any], T]
+    ) -> None:
         self._node = node
         self._kind = kind
         self._convert = convert
         self._wakeup = threading.Event()
         self._is_closed = False
 
-    def tell(self, contents: Contents[T], updated: threading.Event) -> None:
+    def stream_into(self, contents: CacheContents[T], updated: threading.Event) -> None:
         """Stream rows and changes into `contents`, as `CacheSource.stream_into` specifies.
 
         If the node has stopped itself, the cached rows stay readable and their age grows.
@@ -60,7 +62,7 @@ class _LocalSource(Generic[T]):
             if watches.ended is None or contents.cursor is None:
                 raise
 
-    def _stream_rows(self, contents: Contents[T], updated: threading.Event) -> None:
+    def _stream_rows(self, contents: CacheContents[T], updated: threading.Event) -> None:
         """Load every row from the local state, then apply each change.
 
         This never resumes from a cursor. Whatever ends an operator's watch also makes its cursor
@@ -68,13 +70,13 @@ class _LocalSource(Generic[T]):
         """
         prefix = f"{self._kind.collection}/"
         since, rows = self._node.watches.rows(prefix)
-        contents.begin_rows()
+        contents.begin_reload()
         for row in rows:
-            contents.change(row.cursor, row.revision, row.name, self._convert(row.value))
+            contents.apply_change(row.cursor, row.revision, row.name, self._convert(row.value))
         # Open the watch only now, because the node's history holds more changes than a watch's
         # queue.
         with self._node.watches.open(prefix, since=since, notify=self._wakeup.set) as watch:
-            contents.reach(since, self._measure_age_s())
+            contents.advance_to(since, self._measure_age_s())
             while not self._is_closed:
                 updated.set()
                 self._wakeup.wait(_REFRESH_INTERVAL_S)
@@ -83,8 +85,8 @@ class _LocalSource(Generic[T]):
                 age_s = self._measure_age_s()
                 for change in watch.take():
                     value = None if change.action == "delete" else self._convert(change.value)
-                    contents.change(change.cursor, change.revision, change.name, value)
-                contents.reach(watch.cursor, age_s)
+                    contents.apply_change(change.cursor, change.revision, change.name, value)
+                contents.advance_to(watch.cursor, age_s)
 
     def wake(self) -> None:
         """Make the streaming thread report its position now."""

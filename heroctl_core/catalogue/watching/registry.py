@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 
 from ... import limits
 from ...base.codec import pack
-from ...base.deprecation import warn_renamed
+from ...base.deprecation import DeprecatedAlias, warn_renamed
 from ...base.quoting import quote
 from ...errors import (
     CommandRejected,
@@ -36,9 +36,9 @@ from ...raft.interface import READ_TIMEOUT_S, Replicator
 from ...state.events import Event, History
 from ...values.rows import Change
 from ..access_control.authorization import OPERATOR, Actor, list_dependencies
-from ..reads import between_entries
-from .subjects import Collections, Place, Watched
-from .watch import NOWHERE, Watch, parse_cursor, parse_marked
+from ..reads import call_between_entries
+from .subjects import KeyRange, WatchableCollections, WatchableResource
+from .watch import EMPTY_RANGE, Watch, parse_cursor, parse_marked_cursor
 
 K = TypeVar("K")
 
@@ -55,11 +55,14 @@ class Watches:
     """The registry of all watches on one node. Thread-safe."""
 
     def __init__(
-        self, replicator: Replicator, resources: Iterable[Watched], time_ms: Callable[[], int]
+        self,
+        replicator: Replicator,
+        resources: Iterable[WatchableResource],
+        time_ms: Callable[[], int],
     ) -> None:
         self._replicator = replicator
         self.time_ms = time_ms  # The clock against which tokens expire.
-        self.collections = Collections(resources)
+        self.collections = WatchableCollections(resources)
         self._lock = threading.Lock()
         self._changed = threading.Event()
         self._history = replicator.machine.history
@@ -68,7 +71,7 @@ class Watches:
         self.position = replicator.machine.revision
         # The error that ends the watches when the node is closed normally.
         self.closed: HeroctlError = NodeFault("this node is closed", hint="watch another node")
-        self._watches: dict[Place, set[Watch]] = {}
+        self._watches: dict[KeyRange, set[Watch]] = {}
         # For each table, how many watches have a prefix of each length.
         self._prefix_lengths: defaultdict[str, Counter[int]] = defaultdict(Counter)
         self._count = 0
@@ -108,7 +111,9 @@ class Watches:
             EpochChanged: The state was restored after the cursor was issued.
             NotApplied: The node could not catch up to the cursor, or it has too many watches.
         """
-        return self._open_watch(self.collections.place(prefix, actor), since, actor, notify)
+        return self._open_watch(
+            self.collections.resolve_prefix(prefix, actor), since, actor, notify
+        )
 
     def resume(
         self,
@@ -135,15 +140,15 @@ class Watches:
         Returns:
             The watch. Close it when you are done.
         """
-        key_range, mark = self.collections.place(prefix, actor), self.mark(prefix, actor)
+        key_range, mark = self.collections.resolve_prefix(prefix, actor), self.mark(prefix, actor)
         watch = None
         if since is not None:
-            cursor, cursor_mark = parse_marked(since)
+            cursor, cursor_mark = parse_marked_cursor(since)
             with suppress(Compacted, EpochChanged, _UnknownRevision):
                 self._wait_for_cursor(*parse_cursor(cursor))
                 if cursor_mark == mark:
                     watch = self._open_watch(key_range, cursor, actor, notify)
-        watch = watch or self._open_watch(NOWHERE, None, actor, notify)
+        watch = watch or self._open_watch(EMPTY_RANGE, None, actor, notify)
         watch.mark = mark
         return watch
 
@@ -163,9 +168,9 @@ class Watches:
             is exhausted. The iterator raises Compacted or EpochChanged once a watch can no longer
             start from the cursor.
         """
-        key_range = self.collections.place(prefix, actor)
+        key_range = self.collections.resolve_prefix(prefix, actor)
         replicator = self._replicator
-        view = between_entries(replicator, replicator.machine.view, READ_TIMEOUT_S)
+        view = call_between_entries(replicator, replicator.machine.view, READ_TIMEOUT_S)
         with self._lock:
             self._catch_up()
 
@@ -193,18 +198,22 @@ class Watches:
         Raises:
             NotApplied: This node has not joined a cluster yet.
         """
-        key_range = self.collections.place(prefix, actor)
+        key_range = self.collections.resolve_prefix(prefix, actor)
         status = self._replicator.status()
         if not status.cluster_id:
             raise NotApplied("this node has not joined a cluster yet", hint="use another node")
         restored = [link.restore_id for link in status.lineage[-1:]]
-        visibility = self.collections.sight(key_range, actor)
+        visibility = self.collections.list_visibility_rules(key_range, actor)
         return sha256(pack([status.cluster_id, restored, list(key_range), visibility])).hexdigest()[
             :16
         ]
 
     def _open_watch(
-        self, key_range: Place, since: str | None, actor: Actor, notify: Callable[[], None] | None
+        self,
+        key_range: KeyRange,
+        since: str | None,
+        actor: Actor,
+        notify: Callable[[], None] | None,
     ) -> Watch:
         if not (notify is None or callable(notify)):
             raise UsageError(f"notify is {quote(notify)}, not a function")
@@ -229,7 +238,7 @@ class Watches:
                 raise RightsChanged(
                     f"the permissions of {actor.name} changed while the watch was opened"
                 )
-            watch.go_on(late)
+            watch.add_missed(late)
             self._watches.setdefault(watch.place, set()).add(watch)
             self._count += 1
             self._count_by_actor[actor.name] += 1
@@ -243,7 +252,7 @@ class Watches:
         with self._lock:
             self._unregister(watch)
 
-    def tell(self, watch: Watch) -> None:
+    def schedule_notification(self, watch: Watch) -> None:
         """Schedule a call of the `notify` callback of `watch` on the dispatch thread."""
         self._to_notify.append(watch)
         self._changed.set()
@@ -381,13 +390,13 @@ class Watches:
                 self._disconnect_slow_watch(watch)
 
     def _has_dependents(self, event: Event) -> bool:
-        kind, name = self.collections.named(event)
+        kind, name = self.collections.identify_row(event)
         return (kind, name) in self._dependents or (kind, None) in self._dependents
 
     def _build_permission_filter(self, events: list[Event]) -> Callable[[Watch], bool]:
         """Return a predicate for the watches whose permissions these events may change."""
-        written = [self.collections.named(event) for event in events if event[1] == "acl"]
-        return lambda watch: any(watch.actor.rests_on(kind, name) for kind, name in written)
+        written = [self.collections.identify_row(event) for event in events if event[1] == "acl"]
+        return lambda watch: any(watch.actor.depends_on(kind, name) for kind, name in written)
 
     def _find_matching_watches(self, event: Event) -> Iterator[Watch]:
         _, table, key, *_ = event
@@ -451,6 +460,8 @@ class Watches:
             f"the changes after revision {revision} are no longer available: the oldest is "
             f"{self._replicator.machine.history.floor + 1}"
         )
+
+    tell = DeprecatedAlias("schedule_notification")
 
 
 def _decrement(counts: Counter[K], key: K) -> None:

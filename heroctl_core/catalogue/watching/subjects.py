@@ -8,14 +8,15 @@ from itertools import product
 from typing import TYPE_CHECKING, Final, Literal, Protocol
 
 from ... import limits
+from ...base.deprecation import DeprecatedAlias
 from ...base.quoting import quote
 from ...errors import CommandRejected
 from ...state.events import Event
 from ...values.rows import Change
 from ...values.value import Value
 from ..access_control.authorization import Actor
-from ..reads import may_list, may_list_any, may_see_table
-from ..values import invalid
+from ..reads import check_list_permission, may_list_any, may_see_table
+from ..values import invalid_input
 
 if TYPE_CHECKING:
     from ...state.machine import View
@@ -23,10 +24,10 @@ if TYPE_CHECKING:
 _SHARED_CHANGES: Final = 128
 _SHARED_ROW_BYTES: Final = 16 * limits.KIB  # Larger rows are decoded for each watcher.
 
-Place = tuple[str, str]  # A table and a key prefix; ("", "") covers everything.
+KeyRange = tuple[str, str]  # A table and a key prefix; ("", "") covers everything.
 
 
-class Watched(Protocol):
+class WatchableResource(Protocol):
     """A resource type that can be watched: a Resource or an ExtensionTable."""
 
     @property
@@ -43,24 +44,24 @@ class Watched(Protocol):
     def keyed_by_name(self) -> bool: ...
 
     def may_see(self, actor: Actor, key: str, row: bytes) -> bool: ...
-    def of_bytes(self, key: str, row: bytes) -> Value: ...
+    def decode_row(self, key: str, row: bytes) -> Value: ...
 
 
-class Collections:
+class WatchableCollections:
     """All resource types that can be watched. Thread-safe."""
 
-    def __init__(self, resources: Iterable[Watched]) -> None:
+    def __init__(self, resources: Iterable[WatchableResource]) -> None:
         self._resources = tuple(resources)
         self._cached_change = lru_cache(_SHARED_CHANGES)(self.change)
 
-    def place(self, prefix: str, actor: Actor) -> Place:
+    def resolve_prefix(self, prefix: str, actor: Actor) -> KeyRange:
         """Resolve a watch prefix to a table and a key prefix.
 
         Raises:
             CommandRejected: The prefix is invalid, or the actor may see nothing under it.
         """
         if not isinstance(prefix, str):
-            raise invalid(f"the watch prefix is {quote(prefix)}, not text")
+            raise invalid_input(f"the watch prefix is {quote(prefix)}, not text")
         if prefix == "":
             if not any(may_list_any(actor, resource.right) for resource in self._resources):
                 raise CommandRejected("denied", f"{actor.name} may not list any resource")
@@ -68,16 +69,16 @@ class Collections:
         collection, slash, rest = prefix.partition("/")
         for resource in self._resources:
             if slash and resource.collection == collection:
-                may_list(actor, resource.right)
+                check_list_permission(actor, resource.right)
                 if rest and not resource.keyed_by_name:
-                    raise invalid(
+                    raise invalid_input(
                         f'watch {prefix[:40]!r}: only the whole of "{collection}/" can be watched'
                     )
                 return resource.table, resource.prefix + rest
         allowed = ", ".join(
             f'"{r.collection}/"' for r in self._resources if may_see_table(actor, r.collection)
         )
-        raise invalid(
+        raise invalid_input(
             f'watch {prefix[:40]!r}: allowed: "", {allowed}, plus an optional name prefix'
         )
 
@@ -86,7 +87,7 @@ class Collections:
         _, table, key, row, _ = event
         return self._find_resource(table, key).may_see(actor, key, row)
 
-    def named(self, event: Event) -> tuple[str, str]:
+    def identify_row(self, event: Event) -> tuple[str, str]:
         """Return the resource type and the name of the row that an event changed."""
         change = self.shared_change(0, event, 0)
         return change.kind, change.name
@@ -95,7 +96,7 @@ class Collections:
         """Convert an event to a Change whose cursor is at revision `seen`."""
         revision, table, key, row, is_gone = event
         resource = self._find_resource(table, key)
-        value = resource.of_bytes(key, row)
+        value = resource.decode_row(key, row)
         action: Literal["put", "delete"] = "delete" if is_gone else "put"
         return Change(f"{epoch}.{seen}", revision, action, resource.noun, value.name, value)
 
@@ -104,7 +105,7 @@ class Collections:
         build = self._cached_change if len(event[3]) <= _SHARED_ROW_BYTES else self.change
         return build(epoch, event, seen)
 
-    def rows(self, view: View, place: Place, actor: Actor) -> Iterator[Change]:
+    def rows(self, view: View, place: KeyRange, actor: Actor) -> Iterator[Change]:
         """Yield each visible row in the key range as a `put` at the view's revision."""
         only_table, prefix = place
         tables = (only_table,) if only_table else dict.fromkeys(r.table for r in self._resources)
@@ -114,7 +115,7 @@ class Collections:
                 if actor.operator or self.may_see(event, actor):
                     yield self.change(view.epoch, event, view.revision)
 
-    def sight(self, place: Place, actor: Actor) -> list[list[str]] | None:
+    def list_visibility_rules(self, place: KeyRange, actor: Actor) -> list[list[str]] | None:
         """Return the rules that determine which rows in the key range the actor may see.
 
         Two actors with equal results see the same rows.
@@ -131,5 +132,9 @@ class Collections:
         }
         return [list(entry) for entry in sorted(relevant)]
 
-    def _find_resource(self, table: str, key: str) -> Watched:
+    def _find_resource(self, table: str, key: str) -> WatchableResource:
         return next(r for r in self._resources if r.table == table and key.startswith(r.prefix))
+
+    named = DeprecatedAlias("identify_row")
+    place = DeprecatedAlias("resolve_prefix")
+    sight = DeprecatedAlias("list_visibility_rules")

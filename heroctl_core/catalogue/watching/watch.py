@@ -16,18 +16,19 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from ... import limits
+from ...base.deprecation import DeprecatedAlias
 from ...base.quoting import as_text
 from ...errors import HeroctlError, WatchEnded
 from ...state.events import Event
 from ...values.rows import Change as Change
-from ..access_control.authorization import Actor, token_expired
-from ..values import invalid
+from ..access_control.authorization import Actor, build_token_expired_error
+from ..values import invalid_input
 
 if TYPE_CHECKING:
     from .registry import Watches
 
 
-NOWHERE: Final = ("-", "")  # A key range that contains no rows.
+EMPTY_RANGE: Final = ("-", "")  # A key range that contains no rows.
 
 
 class Watch:
@@ -68,7 +69,7 @@ class Watch:
     @property
     def needs_rows(self) -> bool:
         """Whether the consumer must reload all rows, in which case no changes are delivered."""
-        return self.place is NOWHERE
+        return self.place is EMPTY_RANGE
 
     def take(self, most: int | None = None, most_bytes: int | None = None) -> list[Change]:
         """Return the changes that are waiting, without blocking.
@@ -101,7 +102,7 @@ class Watch:
     def _check_expiry(self) -> None:
         expires_ms = self.actor.expires_ms
         if expires_ms is not None and self._registry.time_ms() >= expires_ms:
-            error = token_expired(self.actor.name, expires_ms)
+            error = build_token_expired_error(self.actor.name, expires_ms)
             self.end(error)
             self._registry.forget(self)
             raise error
@@ -152,9 +153,9 @@ class Watch:
         """Start after the revision `after`, and queue the `missed` events that followed it."""
         self._epoch = self._registry.epoch
         self._after = self._seen = after
-        self.go_on(missed)
+        self.add_missed(missed)
 
-    def go_on(self, missed: Iterable[Event]) -> None:
+    def add_missed(self, missed: Iterable[Event]) -> None:
         """Queue the `missed` events that were applied before the watch was registered."""
         before = len(self._queue)
         matching = (event for event in missed if self.wants(event))
@@ -167,7 +168,7 @@ class Watch:
         table, prefix = self.place
         is_in_range = table in ("", event[1]) and event[2].startswith(prefix)
         return is_in_range and (
-            self.is_operators or self._registry.collections.may_see(event, self.actor)
+            self.is_unfiltered or self._registry.collections.may_see(event, self.actor)
         )
 
     def push(self, events: list[Event]) -> None:
@@ -184,7 +185,7 @@ class Watch:
         self._wake_consumer()
 
     @property
-    def is_operators(self) -> bool:
+    def is_unfiltered(self) -> bool:
         """Whether the watch belongs to the operator, so that no permission filter applies."""
         return self.actor.operator
 
@@ -201,18 +202,21 @@ class Watch:
         if not self._ready.is_set():
             self._ready.set()
             if self.notify is not None:
-                self._registry.tell(self)
+                self._registry.schedule_notification(self)
+
+    go_on = DeprecatedAlias("add_missed")
+    is_operators = DeprecatedAlias("is_unfiltered")
 
 
 def parse_cursor(text: str) -> tuple[int, int]:
     """Parse a cursor into its epoch and revision, or raise CommandRejected."""
     parts = text.split(".") if isinstance(text, str) else []
     if len(parts) != 2 or not all(p.isascii() and p.isdigit() and len(p) < 19 for p in parts):
-        raise invalid(f"cursor {as_text(text)[:40]!r} is not EPOCH.REVISION")
+        raise invalid_input(f"cursor {as_text(text)[:40]!r} is not EPOCH.REVISION")
     return int(parts[0]), int(parts[1])
 
 
-def parse_marked(text: str) -> tuple[str, str]:
+def parse_marked_cursor(text: str) -> tuple[str, str]:
     """Split a cache's cursor into the plain cursor and its mark, which is "" if absent."""
     start, _, mark = text.rpartition(".")
     if not re.fullmatch("[0-9a-f]{16}", mark) or "." not in start:

@@ -7,18 +7,18 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from ...base.quoting import quote
-from ...catalogue.values import check_name, check_type, invalid, text_map
+from ...catalogue.values import check_name, check_type, invalid_input, validate_text_map
 from ...state.points import Sample
 from ...values.rows import HeldLock, MetricSeries, Written
 from ...values.tasks import Task, TaskRun
-from ..documents import plain, run_in, series_in, time_text
-from ..wire import path_of
-from .resources import Consistency, Listed, Request, Resource, labelled
+from ..documents import format_time_ms, parse_run_document, parse_series, to_plain_json
+from ..wire import build_path
+from .resources import Consistency, RemoteCollection, RemoteResource, SendRequest, build_label_query
 
 Batch = Iterable[tuple[str, Mapping[str, str] | None, Sequence[Sample]]]
 
 
-class Locks(Listed[HeldLock]):
+class Locks(RemoteCollection[HeldLock]):
     """The locks that are currently held: get, list and break them."""
 
     noun, place, value = "lock", "locks", HeldLock
@@ -52,7 +52,7 @@ class Locks(Listed[HeldLock]):
         return Written((await response).body["revision"])
 
 
-class Tasks(Resource[Task]):
+class Tasks(RemoteResource[Task]):
     """The scheduled tasks: get, list, trigger, pause and delete them."""
 
     noun, place, value = "task", "tasks", Task
@@ -76,9 +76,9 @@ class Tasks(Resource[Task]):
             OutcomeUnknown: The request may have been applied.
             Unreachable: No node responded.
         """
-        path = path_of("task-run", check_name("task", name))
+        path = build_path("task-run", check_name("task", name))
         response = await self._request("POST", path, body={}, request_id=request_id)
-        return run_in(response.body)
+        return parse_run_document(response.body)
 
     async def pause(self, name: str) -> None:
         """Stop starting scheduled runs of a task until `resume`. A run in progress continues.
@@ -109,14 +109,14 @@ class Tasks(Resource[Task]):
         await self._set_paused(name, is_paused=False)
 
     async def _set_paused(self, name: str, *, is_paused: bool) -> None:
-        path = path_of("task-pause", check_name("task", name))
+        path = build_path("task-pause", check_name("task", name))
         await self._request("PUT", path, body={"paused": is_paused})
 
 
 class Metrics:
     """Seven days of metric history: append, query, list and delete time series."""
 
-    def __init__(self, request: Request) -> None:
+    def __init__(self, request: SendRequest) -> None:
         self._request = request
 
     async def append(
@@ -167,15 +167,15 @@ class Metrics:
                 {
                     "series": series,
                     "labels": labels,
-                    "samples": [[time_text(time_ms), value] for time_ms, value in samples],
+                    "samples": [[format_time_ms(time_ms), value] for time_ms, value in samples],
                 }
                 for series, labels, samples in batch
             ]
         except (TypeError, ValueError) as error:
-            raise invalid(
+            raise invalid_input(
                 "batch must consist of series, labels, and pairs of time and value"
             ) from error
-        body = plain("metrics", documents)
+        body = to_plain_json("metrics", documents)
         response = await self._request("POST", "/v1/metrics", body=body, request_id=request_id)
         return Written(response.body["revision"])
 
@@ -212,15 +212,17 @@ class Metrics:
         """
         check_type("series", series, str)
         if step_ms is not None and (type(step_ms) is not int or step_ms % 1000 or step_ms < 1):
-            raise invalid(f"step_ms is {quote(step_ms)}, not a number of whole seconds")
+            raise invalid_input(f"step_ms is {quote(step_ms)}, not a number of whole seconds")
         query = {
-            "since": time_text(start_ms) if start_ms else None,
-            "until": None if end_ms is None else time_text(end_ms),
+            "since": format_time_ms(start_ms) if start_ms else None,
+            "until": None if end_ms is None else format_time_ms(end_ms),
             "step_s": step_ms and step_ms // 1000,
             "aggregate": aggregate,
             "consistency": consistency,
         }
-        return await self._fetch_series(path_of("metrics", series), **query, **labelled(labels))
+        return await self._fetch_series(
+            build_path("metrics", series), **query, **build_label_query(labels)
+        )
 
     async def list(
         self, prefix: str = "", *, consistency: Consistency = "linearizable"
@@ -262,11 +264,11 @@ class Metrics:
             Unreachable: No node responded.
         """
         check_type("series", series, str)
-        query = labelled(text_map(f"labels of {series}", labels))
-        path = path_of("metrics", series)
+        query = build_label_query(validate_text_map(f"labels of {series}", labels))
+        path = build_path("metrics", series)
         response = await self._request("DELETE", path, query=query, request_id=request_id)
         return Written(response.body["revision"])
 
     async def _fetch_series(self, path: str, **query: Any) -> builtins.list[MetricSeries]:
         page = (await self._request("GET", path, query=query)).body
-        return [series_in(document) for document in page["items"]]
+        return [parse_series(document) for document in page["items"]]

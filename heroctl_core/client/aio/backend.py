@@ -7,8 +7,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from .. import local_socket
-from ..dialing import Target
-from ..forks import count
+from ..dialing import NodeAddress
+from ..forks import get_fork_count
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -18,12 +18,12 @@ _READ_BYTES: Final = 65536
 sleep = asyncio.sleep
 
 
-def home() -> object:
+def get_connection_owner() -> object:
     """Return an identity of the current process and event loop, which own their connections."""
-    return count(), asyncio.get_running_loop()
+    return get_fork_count(), asyncio.get_running_loop()
 
 
-class Stream:
+class SocketStream:
     """An open connection for one task. Its methods raise OSError, including TimeoutError.
 
     Other tasks may call only `abort`. There is no StreamWriter, because a discarded one closes its
@@ -42,14 +42,14 @@ class Stream:
         async with asyncio.timeout(timeout_s):
             return await self._reader.read(_READ_BYTES)
 
-    def hang_up(self) -> None:
+    def abort(self) -> None:
         """Abort the connection immediately. A task that is waiting on it sees end-of-file."""
         self._transport.abort()
 
-    close = hang_up
+    close = abort
 
 
-async def dial(target: Target, context: SSLContext | None, timeout_s: float) -> Stream:
+async def dial(target: NodeAddress, context: SSLContext | None, timeout_s: float) -> SocketStream:
     """Connect to `target`, including the TLS handshake, or raise OSError."""
     loop, reader = asyncio.get_running_loop(), asyncio.StreamReader()
     connect = partial(loop.create_connection, lambda: asyncio.StreamReaderProtocol(reader))
@@ -61,16 +61,16 @@ async def dial(target: Target, context: SSLContext | None, timeout_s: float) -> 
         else:
             host, port = target.host_and_port
             transport, _ = await connect(host, port, ssl=context)
-        return Stream(reader, transport)
+        return SocketStream(reader, transport)
 
 
-class Slots:
+class RequestSlots:
     """A semaphore with a timeout, which limits the number of concurrent requests."""
 
     def __init__(self, count: int) -> None:
         self._free = asyncio.Semaphore(count)
 
-    async def take(self, timeout_s: float) -> None:
+    async def acquire(self, timeout_s: float) -> None:
         """Wait for a free slot, or raise TimeoutError."""
         if self._free.locked():
             async with asyncio.timeout(timeout_s):
@@ -78,6 +78,6 @@ class Slots:
         else:
             await self._free.acquire()
 
-    def give(self) -> None:
+    def release(self) -> None:
         """Release a slot."""
         self._free.release()

@@ -9,18 +9,18 @@ from typing import Any, Final, Self
 
 from ...catalogue.values import check_type
 from ...errors import UsageError
-from ...locks.lock import Fenced
+from ...locks.lock import FencedLock
 from ...values.rows import NodeStatus, Written
-from ..cache_source import Copying
-from ..credentials import Credentials
-from ..dialing import Target
-from ..discovery import named
-from ..documents import operation
-from ..retry import CALL_S
-from ..wire import Answer, call_of
+from ..cache_source import CacheSourceFactory
+from ..credentials import ClientCredentials
+from ..dialing import NodeAddress
+from ..discovery import resolve_settings
+from ..documents import serialize_part
+from ..retry import REQUEST_TIMEOUT_S
+from ..wire import Answer, build_call
 from .acl import Acl
 from .activity import Locks, Metrics, Tasks
-from .calls import Calls
+from .calls import ClientTransport
 from .coordination import ClientCoordination
 from .extensions import Extensions
 from .kinds import Ingress, Jobs, Nodes, Secrets, Settings
@@ -66,13 +66,16 @@ class AsyncClient(ClientCoordination):
         cert_file: str | Path | None = None,
         key_file: str | Path | None = None,
     ) -> None:
-        settings = named(addresses, token, token_file, (ca_file, cert_file, key_file))
+        settings = resolve_settings(addresses, token, token_file, (ca_file, cert_file, key_file))
         if not settings.addresses:
             raise UsageError("no node address was given", hint="pass one such as https://HOST:7100")
-        targets, credentials = list(map(Target, settings.addresses)), Credentials(settings)
-        self._calls = Calls(targets, credentials)
-        self._cache_sources = Copying(targets, credentials)
-        self._create_services(CALL_S)
+        targets, credentials = (
+            list(map(NodeAddress, settings.addresses)),
+            ClientCredentials(settings),
+        )
+        self._calls = ClientTransport(targets, credentials)
+        self._cache_sources = CacheSourceFactory(targets, credentials)
+        self._create_services(REQUEST_TIMEOUT_S)
 
     def _create_services(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
@@ -134,14 +137,16 @@ class AsyncClient(ClientCoordination):
             OutcomeUnknown: The request may have been applied.
             Unreachable: No node responded.
         """
-        call = call_of(method, path, query=query, body=body, expect=expect, request_id=request_id)
-        return await self._calls.ask(call, self._timeout_s)
+        call = build_call(
+            method, path, query=query, body=body, expect=expect, request_id=request_id
+        )
+        return await self._calls.request(call, self._timeout_s)
 
     async def transaction(
         self,
         parts: Iterable[Any],
         *,
-        under: Fenced | None = None,
+        under: FencedLock | None = None,
         request_id: bytes | str | None = None,
     ) -> Written:
         """Apply several writes atomically, at a single revision.
@@ -165,10 +170,10 @@ class AsyncClient(ClientCoordination):
         """
         check_type("parts", parts, Iterable)
         if under is not None:
-            check_type("under", under, Fenced)
+            check_type("under", under, FencedLock)
             under.check()
             parts = [*parts, self.locks.expectation(under.name, under.fence)]
-        body = {"operations": list(map(operation, parts))}
+        body = {"operations": list(map(serialize_part, parts))}
         response = await self.request("POST", "/v1/transaction", body=body, request_id=request_id)
         return Written(response.body["revision"])
 

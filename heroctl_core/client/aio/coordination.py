@@ -13,8 +13,8 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from ...errors import UsageError
-from ..cache_source import Copying
-from ..threads import begun
+from ..cache_source import CacheSourceFactory
+from ..threads import start_in_thread
 
 if TYPE_CHECKING:
     from ...locks.election import Election
@@ -73,7 +73,7 @@ class AsyncElection:
 class ClientCoordination:
     """The `lock`, `elect` and `task` methods of the asyncio client."""
 
-    _cache_sources: Copying
+    _cache_sources: CacheSourceFactory
 
     @cached_property
     def _blocking(self) -> Threads:
@@ -105,8 +105,8 @@ class ClientCoordination:
         """
         session, is_wanted = self._blocking._lock_session, threading.Event()
         is_wanted.set()
-        take = partial(session.take, ttl_s=ttl_s, wait_s=wait_s, note=note)
-        acquisition = begun(lambda: take(name, keep_waiting=is_wanted.is_set))
+        take = partial(session.acquire, ttl_s=ttl_s, wait_s=wait_s, note=note)
+        acquisition = start_in_thread(lambda: take(name, keep_waiting=is_wanted.is_set))
         try:
             return AsyncLock(await asyncio.wrap_future(acquisition))
         except asyncio.CancelledError:
@@ -192,7 +192,7 @@ def _run_while_held(
 
 
 async def _await_in_thread(function: Callable[[], T]) -> T:
-    return await asyncio.wrap_future(begun(function))
+    return await asyncio.wrap_future(start_in_thread(function))
 
 
 def _release_if_acquired(acquisition: Future[Lock]) -> None:

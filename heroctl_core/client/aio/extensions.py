@@ -5,20 +5,20 @@ from __future__ import annotations
 import base64
 import builtins
 
-from ...cache.async_cache import AsyncLocalCopy, begin
-from ...catalogue.values import invalid
+from ...cache.async_cache import AsyncLocalCopy, open_cache
+from ...catalogue.values import invalid_input
 from ...values.rows import ExtensionRow, Written
-from ..cache_source import Copying
-from ..documents import value_in
-from ..wire import path_of
-from .resources import Consistency, Request, paged
+from ..cache_source import CacheSourceFactory
+from ..documents import parse_value
+from ..wire import build_path
+from .resources import Consistency, SendRequest, fetch_all_pages
 
 
 class ExtensionTable:
     """The table of one extension."""
 
-    def __init__(self, name: str, request: Request, copying: Copying) -> None:
-        self._section, self._path = f"ext-{name}", path_of("extensions", name)
+    def __init__(self, name: str, request: SendRequest, copying: CacheSourceFactory) -> None:
+        self._section, self._path = f"ext-{name}", build_path("extensions", name)
         self._request, self._cache_sources = request, copying
 
     async def call(self, payload: bytes, *, request_id: bytes | str | None = None) -> Written:
@@ -41,7 +41,7 @@ class ExtensionTable:
             Unreachable: No node responded.
         """
         if type(payload) is not bytes:
-            raise invalid(f"a payload of {self._section} must be bytes")
+            raise invalid_input(f"a payload of {self._section} must be bytes")
         body = {"payload": base64.b64encode(payload).decode()}
         response = await self._request("POST", self._path, body=body, request_id=request_id)
         return Written(response.body["revision"])
@@ -63,7 +63,7 @@ class ExtensionTable:
         """
         query = {"key": key, "consistency": consistency}
         documents = (await self._request("GET", self._path, query=query)).body["items"]
-        return value_in(ExtensionRow, documents[0]).row if documents else None
+        return parse_value(ExtensionRow, documents[0]).row if documents else None
 
     async def list(
         self,
@@ -87,8 +87,8 @@ class ExtensionTable:
             Unreachable: No node responded.
         """
         query = {"prefix": prefix or None, "consistency": consistency}
-        documents = await paged(self._request, self._path, after, limit, query)
-        return [value_in(ExtensionRow, document) for document in documents]
+        documents = await fetch_all_pages(self._request, self._path, after, limit, query)
+        return [parse_value(ExtensionRow, document) for document in documents]
 
     async def follow(self) -> AsyncLocalCopy[bytes]:
         """Load all rows into a local cache by key, which is updated in the background.
@@ -101,10 +101,10 @@ class ExtensionTable:
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
-        source = self._cache_sources.source(
-            self._section, lambda each: value_in(ExtensionRow, each).row
+        source = self._cache_sources.create_source(
+            self._section, lambda each: parse_value(ExtensionRow, each).row
         )
-        return await begin(self._section, source)
+        return await open_cache(self._section, source)
 
 
 class Extensions:
@@ -113,7 +113,7 @@ class Extensions:
     An unknown name is detected by the first request, which raises CommandRejected (`not_found`).
     """
 
-    def __init__(self, request: Request, copying: Copying) -> None:
+    def __init__(self, request: SendRequest, copying: CacheSourceFactory) -> None:
         self._table_arguments = request, copying
 
     def __getitem__(self, name: str) -> ExtensionTable:

@@ -8,29 +8,29 @@ from functools import partial
 from typing import Any, ClassVar, Final, Generic, Literal
 
 from ...base.quoting import quote
-from ...cache.async_cache import AsyncLocalCopy, begin
-from ...catalogue.values import check_expect, check_name, check_new_name, text_map
+from ...cache.async_cache import AsyncLocalCopy, open_cache
+from ...catalogue.values import check_expect, check_name, check_new_name, validate_text_map
 from ...errors import CommandRejected, UsageError
 from ...state.names import name_fault
 from ...values.rows import Written
 from ...values.value import V
-from ..cache_source import Copying
-from ..documents import Part, value_in
-from ..wire import Answer, path_of
+from ..cache_source import CacheSourceFactory
+from ..documents import Part, parse_value
+from ..wire import Answer, build_path
 
 _PAGE_ITEMS: Final = 1000  # The maximum size of a page.
 Consistency = Literal["linearizable", "stale"]
-Request = Callable[..., Awaitable[Answer]]
+SendRequest = Callable[..., Awaitable[Answer]]
 
 
-class Listed(Generic[V]):
+class RemoteCollection(Generic[V]):
     """Read access to the resources of one type."""
 
     noun: ClassVar[str]  # For example "job", in documents and in messages.
     place: ClassVar[str]  # For example "jobs", as in /v1/jobs/web.
     value: type[V]
 
-    def __init__(self, request: Request, copying: Copying) -> None:
+    def __init__(self, request: SendRequest, copying: CacheSourceFactory) -> None:
         self._request = request
         self._cache_sources = copying
 
@@ -74,9 +74,9 @@ class Listed(Generic[V]):
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
-        query = {"prefix": prefix or None, "consistency": consistency, **labelled(labels)}
-        documents = await paged(self._request, f"/v1/{self.place}", after, limit, query)
-        return [value_in(self.value, document) for document in documents]
+        query = {"prefix": prefix or None, "consistency": consistency, **build_label_query(labels)}
+        documents = await fetch_all_pages(self._request, f"/v1/{self.place}", after, limit, query)
+        return [parse_value(self.value, document) for document in documents]
 
     async def follow(self) -> AsyncLocalCopy[V]:
         """Load all visible resources into a local cache, which is updated in the background.
@@ -92,8 +92,8 @@ class Listed(Generic[V]):
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
-        source = self._cache_sources.source(self.place, partial(value_in, self.value))
-        return await begin(self.noun, source)
+        source = self._cache_sources.create_source(self.place, partial(parse_value, self.value))
+        return await open_cache(self.noun, source)
 
     def expectation(self, name: str, revision: int) -> Part:
         """Build a precondition on a resource's revision.
@@ -115,16 +115,16 @@ class Listed(Generic[V]):
     async def _fetch_resource(self, name: str, **query: object) -> V:
         if isinstance(name, str) and name_fault(name) is not None:  # No row can have such a name.
             raise CommandRejected("not_found", f"{self.noun} {name} does not exist")
-        return value_in(self.value, await self._fetch_body(self._build_path(name), **query))
+        return parse_value(self.value, await self._fetch_body(self._build_path(name), **query))
 
     async def _fetch_body(self, path: str, **query: object) -> Any:
         return (await self._request("GET", path, query=query)).body
 
     def _build_path(self, name: str) -> str:
-        return path_of(*self.place.split("/"), check_name(self.noun, name))
+        return build_path(*self.place.split("/"), check_name(self.noun, name))
 
 
-class Resource(Listed[V]):
+class RemoteResource(RemoteCollection[V]):
     """Get, list, put and delete for the resources of one type."""
 
     async def delete(
@@ -182,7 +182,7 @@ class Resource(Listed[V]):
         return (await self._request(method, self._build_path(part.name), **options)).body
 
 
-class Versioned(Resource[V]):
+class RemoteVersionedResource(RemoteResource[V]):
     """A resource type that keeps the most recent versions of each row."""
 
     async def get(
@@ -216,9 +216,9 @@ class Versioned(Resource[V]):
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
-        path = path_of(f"{self.noun}-history", check_name(self.noun, name))
+        path = build_path(f"{self.noun}-history", check_name(self.noun, name))
         page = await self._fetch_body(path, consistency=consistency)
-        return [value_in(self.value, document) for document in page["items"]]
+        return [parse_value(self.value, document) for document in page["items"]]
 
     async def revert(
         self,
@@ -249,7 +249,7 @@ class Versioned(Resource[V]):
             Unreachable: No node responded.
         """
         check_expect(expect)
-        path = path_of(f"{self.noun}-revert", check_name(self.noun, name))
+        path = build_path(f"{self.noun}-revert", check_name(self.noun, name))
         body = {"version": to}
         response = await self._request(
             "POST", path, body=body, expect=expect, request_id=request_id
@@ -257,8 +257,12 @@ class Versioned(Resource[V]):
         return Written(response.body["revision"])
 
 
-async def paged(
-    request: Request, path: str, after: str | None, limit: int | None, query: Mapping[str, object]
+async def fetch_all_pages(
+    request: SendRequest,
+    path: str,
+    after: str | None,
+    limit: int | None,
+    query: Mapping[str, object],
 ) -> list[dict[str, Any]]:
     """Fetch the documents of a list page by page, up to `limit`."""
     if limit is not None and (type(limit) is not int or limit < 1):
@@ -275,8 +279,8 @@ async def paged(
             return documents
 
 
-def labelled(labels: Mapping[str, str] | str | None) -> dict[str, str]:
+def build_label_query(labels: Mapping[str, str] | str | None) -> dict[str, str]:
     """Convert required labels or a selector to query parameters."""
     if isinstance(labels, str):
         return {"selector": labels} if labels else {}
-    return {f"label.{key}": value for key, value in text_map("labels", labels).items()}
+    return {f"label.{key}": value for key, value in validate_text_map("labels", labels).items()}

@@ -9,12 +9,12 @@ from typing import Any
 from ...base.quoting import as_text
 from ...values.permissions import Decision, Policy, Role, Rule, Token, TokenWritten
 from ...values.rows import Written
-from ..cache_source import Copying
-from ..documents import plain
-from .resources import Consistency, Request, Resource
+from ..cache_source import CacheSourceFactory
+from ..documents import to_plain_json
+from .resources import Consistency, RemoteResource, SendRequest
 
 
-class Policies(Resource[Policy]):
+class Policies(RemoteResource[Policy]):
     """Access policies. One that a role or token uses cannot be deleted."""
 
     noun, place, value = "policy", "acl/policies", Policy
@@ -44,14 +44,14 @@ class Policies(Resource[Policy]):
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
         """
-        items = listed(rules)
+        items = to_list(rules)
         if isinstance(items, list):
             items = [rule.to_json() if isinstance(rule, Rule) else rule for rule in items]
-        document = {"rules": plain(f"rules of policy {as_text(name)}", items)}
+        document = {"rules": to_plain_json(f"rules of policy {as_text(name)}", items)}
         return self._write(self._build_put(name, document, expect), request_id)
 
 
-class Roles(Resource[Role]):
+class Roles(RemoteResource[Role]):
     """Roles, which group policies. One that a token uses cannot be deleted."""
 
     noun, place, value = "role", "acl/roles", Role
@@ -81,11 +81,13 @@ class Roles(Resource[Role]):
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
         """
-        document = {"policies": plain(f"policies of role {as_text(name)}", listed(policies))}
+        document = {
+            "policies": to_plain_json(f"policies of role {as_text(name)}", to_list(policies))
+        }
         return self._write(self._build_put(name, document, expect), request_id)
 
 
-class Tokens(Resource[Token]):
+class Tokens(RemoteResource[Token]):
     """Access tokens: put, get, list and delete them."""
 
     noun, place, value = "token", "acl/tokens", Token
@@ -123,8 +125,8 @@ class Tokens(Resource[Token]):
             Unreachable: No node responded.
         """
         document = {
-            "policies": plain(f"policies of token {as_text(name)}", listed(policies)),
-            "roles": plain(f"roles of token {as_text(name)}", listed(roles)),
+            "policies": to_plain_json(f"policies of token {as_text(name)}", to_list(policies)),
+            "roles": to_plain_json(f"roles of token {as_text(name)}", to_list(roles)),
             "expires": expires_ms,
         }
         body = self._send(self._build_put(name, document, expect), request_id)
@@ -134,7 +136,7 @@ class Tokens(Resource[Token]):
 class Acl:
     """Access control: policies, roles, tokens and permission queries."""
 
-    def __init__(self, request: Request, copying: Copying) -> None:
+    def __init__(self, request: SendRequest, copying: CacheSourceFactory) -> None:
         self._request = request
         self.policies = Policies(request, copying)
         self.put_policy = self.policies.put
@@ -181,7 +183,7 @@ class Acl:
         return Decision(**{k: v for k, v in body.items() if k != "why"}, expired=expired)
 
 
-def listed(given: object) -> object:
+def to_list(given: object) -> object:
     """Convert an iterable to a list. Return anything else unchanged, for validation to reject."""
     if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
         return given

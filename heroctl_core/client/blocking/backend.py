@@ -13,9 +13,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from .. import local_socket
-from ..dialing import Target
-from ..forks import count
-from ..threads import begun
+from ..dialing import NodeAddress
+from ..forks import get_fork_count
+from ..threads import start_in_thread
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -25,12 +25,12 @@ _READ_BYTES: Final = 65536
 sleep = time.sleep
 
 
-def home() -> object:
+def get_connection_owner() -> object:
     """Return an identity of the current process, which owns its connections."""
-    return count()
+    return get_fork_count()
 
 
-class Stream:
+class SocketStream:
     """An open connection for one thread. Its methods raise OSError, including TimeoutError."""
 
     def __init__(self, sock: socket.socket) -> None:
@@ -50,7 +50,7 @@ class Stream:
     def __del__(self) -> None:
         self._socket.close()  # Do not shut it down: after a fork, the parent still uses it.
 
-    def hang_up(self) -> None:
+    def abort(self) -> None:
         """Abort the connection, so that a thread waiting on it sees end-of-file. Thread-safe."""
         with suppress(OSError):  # The peer has already closed it.
             socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
@@ -60,10 +60,10 @@ class Stream:
         self._socket.close()
 
 
-def dial(target: Target, context: SSLContext | None, timeout_s: float) -> Stream:
+def dial(target: NodeAddress, context: SSLContext | None, timeout_s: float) -> SocketStream:
     """Connect to `target`, including the TLS handshake, or raise OSError."""
     if target.is_local:
-        return Stream(local_socket.connect(target.socket_path, timeout_s))
+        return SocketStream(local_socket.connect(target.socket_path, timeout_s))
     until_s = time.monotonic() + timeout_s
     host, port = target.host_and_port
     sock = _connect_tcp(host, port, until_s)
@@ -75,7 +75,7 @@ def dial(target: Target, context: SSLContext | None, timeout_s: float) -> Stream
     except BaseException:
         sock.close()
         raise
-    return Stream(sock)
+    return SocketStream(sock)
 
 
 def _connect_tcp(host: str, port: int, until_s: float) -> socket.socket:
@@ -85,7 +85,7 @@ def _connect_tcp(host: str, port: int, until_s: float) -> socket.socket:
         addresses = look_up(flags=socket.AI_NUMERICHOST)
     except socket.gaierror:  # It is a host name, and resolving it can block for half a minute.
         try:
-            addresses = begun(look_up).result(until_s - time.monotonic())
+            addresses = start_in_thread(look_up).result(until_s - time.monotonic())
         except TimeoutError:
             raise TimeoutError("the host name lookup timed out") from None
     while True:
@@ -101,17 +101,17 @@ def _connect_tcp(host: str, port: int, until_s: float) -> socket.socket:
                 raise
 
 
-class Slots:
+class RequestSlots:
     """A semaphore with a timeout, which limits the number of concurrent requests."""
 
     def __init__(self, count: int) -> None:
         self._free = threading.Semaphore(count)
 
-    def take(self, timeout_s: float) -> None:
+    def acquire(self, timeout_s: float) -> None:
         """Wait for a free slot, or raise TimeoutError."""
         if not self._free.acquire(timeout=timeout_s):
             raise TimeoutError("timed out")
 
-    def give(self) -> None:
+    def release(self) -> None:
         """Release a slot."""
         self._free.release()

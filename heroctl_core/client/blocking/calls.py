@@ -12,45 +12,49 @@ from time import monotonic
 from typing import Final, TypeVar
 
 from ...errors import HeroctlError, RightsChanged, Unreachable
-from ..credentials import Credentials
-from ..dialing import Target, is_lasting, words
-from ..intermediaries import media_type
-from ..response_parser import BadAnswer, Head, Reader
-from ..retry import Nodes, Tries
+from ..credentials import ClientCredentials
+from ..dialing import NodeAddress, describe_error, is_permanent_failure
+from ..intermediaries import parse_media_type
+from ..response_parser import MalformedResponse, ResponseHead, ResponseParser
+from ..retry import NodeSelector, RetryState
 from ..wire import (
     Answer,
-    Call,
-    Event,
-    Events,
+    ApiCall,
+    ConnectFailed,
+    EventParser,
     ForeignResponse,
-    Lost,
-    Undialled,
-    answer_of,
+    ResponseLost,
+    ServerSentEvent,
     check_base_path,
-    error_of,
-    problem_of,
+    parse_error_response,
+    parse_problem,
+    parse_response,
 )
-from .backend import Slots, Stream, dial, home, sleep
+from .backend import RequestSlots, SocketStream, dial, get_connection_owner, sleep
 
 T = TypeVar("T")
 
-_CONNECT_ONLY: Final = Call("GET", "")  # A placeholder for when only a connection is needed.
+_CONNECT_ONLY: Final = ApiCall("GET", "")  # A placeholder for when only a connection is needed.
 
-CONNECTIONS: Final = 16  # Per node. Event streams have their own connections.
-SILENCE_S: Final = 30.0  # For event streams. A node sends an event at least every two seconds.
+MAX_CONNECTIONS: Final = 16  # Per node. Event streams have their own connections.
+IDLE_TIMEOUT_S: Final = 30.0  # For event streams. A node sends an event at least every two seconds.
 
 
-class Connection:
+class HttpConnection:
     """One HTTP connection to a node, which carries one request at a time."""
 
-    def __init__(self, stream: Stream, node: Target, credentials: Credentials) -> None:
+    def __init__(
+        self, stream: SocketStream, node: NodeAddress, credentials: ClientCredentials
+    ) -> None:
         self.node, self._credentials = node, credentials
         self._stream = stream
-        self._parser = Reader()
+        self._parser = ResponseParser()
         self.is_new = True  # No request has used it yet.
-        self.close, self.hang_up = stream.close, stream.hang_up
+        self.close, self.abort = stream.close, stream.abort
 
-    def ask(self, call: Call, timeout_s: float, until_s: float) -> tuple[Head, bytes]:
+    def request(
+        self, call: ApiCall, timeout_s: float, until_s: float
+    ) -> tuple[ResponseHead, bytes]:
         """Send a request, and return the head and the body of its response.
 
         Raises:
@@ -58,30 +62,30 @@ class Connection:
         """
         started_s = monotonic()
         self.send(call, timeout_s, call.body or b"")
-        head = self.head(started_s + timeout_s)
-        body = self.rest(until_s)
+        head = self.read_head(started_s + timeout_s)
+        body = self.read_body(until_s)
         self.is_new = False
         return head, body
 
-    def send(self, call: Call, timeout_s: float, body: bytes, size: int | None = None) -> None:
+    def send(self, call: ApiCall, timeout_s: float, body: bytes, size: int | None = None) -> None:
         """Send a request. If `size` is given, the caller sends the body later with `send_bytes`."""
-        self._parser.begin()
+        self._parser.reset()
         length = len(body) if size is None else size
         length_header = f"Content-Length: {length}\r\n" if call.request_id else ""
-        lines = f"{self._credentials.lines(self.node)}{call.headers}{length_header}"
+        lines = f"{self._credentials.build_headers(self.node)}{call.headers}{length_header}"
         text = f"{call.method} {self.node.url.base_path}{call.target} HTTP/1.1\r\n{lines}\r\n"
-        self.push(text.encode() + body, timeout_s)
+        self.send_bytes(text.encode() + body, timeout_s)
 
-    def push(self, data: bytes, timeout_s: float) -> None:
+    def send_bytes(self, data: bytes, timeout_s: float) -> None:
         """Send raw bytes of the request."""
         try:
             self._stream.send(data, timeout_s)
         except (BrokenPipeError, ConnectionResetError):
             pass  # A node that rejects a body early has already responded, so read that response.
         except OSError as error:
-            raise Lost(words(error)) from error
+            raise ResponseLost(describe_error(error)) from error
 
-    def is_invited(self, timeout_s: float) -> bool:
+    def wait_for_continue(self, timeout_s: float) -> bool:
         """Wait for a 100 Continue, and return whether the request body should be sent.
 
         A node that rejects the request responds before the body. A proxy may not respond at all
@@ -91,53 +95,55 @@ class Connection:
         while not self._parser.is_continued and self._parser.head is None:
             try:
                 self._receive(until_s - monotonic())
-            except Lost as error:
+            except ResponseLost as error:
                 if not isinstance(error.__cause__, TimeoutError):
                     raise
                 break
         return self._parser.head is None
 
-    def head(self, until_s: float) -> Head:
+    def read_head(self, until_s: float) -> ResponseHead:
         """Read the status and the headers of the response."""
         while self._parser.head is None:
             self._receive(until_s - monotonic())
         return self._parser.head
 
-    def rest(self, until_s: float) -> bytes:
+    def read_body(self, until_s: float) -> bytes:
         """Read the rest of the response body."""
-        while not self._parser.is_whole:
+        while not self._parser.is_complete:
             self._receive(until_s - monotonic())
-        return self._parser.take()
+        return self._parser.take_body()
 
-    def more(self, timeout_s: float) -> bytes:
+    def read_chunk(self, timeout_s: float) -> bytes:
         """Read the next chunk of the response body, or empty bytes at its end."""
-        while not (data := self._parser.take()) and not self._parser.is_whole:
+        while not (data := self._parser.take_body()) and not self._parser.is_complete:
             self._receive(timeout_s)
         return data
 
     def _receive(self, timeout_s: float) -> None:
         try:
             self._parser.feed(self._stream.receive(timeout_s))
-        except (OSError, BadAnswer) as error:
+        except (OSError, MalformedResponse) as error:
             closed = not self.is_new and not isinstance(error, TimeoutError)
-            raise Lost(words(error), is_old=closed and self._parser.head is None) from error
+            raise ResponseLost(
+                describe_error(error), is_old=closed and self._parser.head is None
+            ) from error
 
     @property
     def is_reusable(self) -> bool:
         """Whether the response is complete and the connection can carry another request."""
-        return self._parser.is_whole and self._parser.keeps_alive
+        return self._parser.is_complete and self._parser.keeps_alive
 
 
 class EventStream:
     """A stream of server-sent events from one node, for one thread. The caller must close it."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: HttpConnection) -> None:
         self.node, self.connection = connection.node, connection
-        self._events = Events()
-        self._pending_end: list[Event] = []
-        self.close, self.hang_up = connection.close, connection.hang_up
+        self._events = EventParser()
+        self._pending_end: list[ServerSentEvent] = []
+        self.close, self.abort = connection.close, connection.abort
 
-    def take(self, timeout_s: float = SILENCE_S) -> list[Event]:
+    def read_events(self, timeout_s: float = IDLE_TIMEOUT_S) -> list[ServerSentEvent]:
         """Wait for at least one event, and return all that have arrived.
 
         Raises:
@@ -149,11 +155,11 @@ class EventStream:
             data = self._read_chunk(timeout_s)
             try:
                 events = self._events.feed(data)
-            except (BadAnswer, ValueError, KeyError) as cause:
+            except (MalformedResponse, ValueError, KeyError) as cause:
                 message = f"{self.node.text} sent an event that is not from a HeroCtl node"
                 raise Unreachable(message) from cause
         if events[0].name == "end":
-            error = error_of(events[0].body)
+            error = parse_problem(events[0].body)
             # A new stream will present the token that is in the file by then.
             if error.reason == "denied":
                 raise RightsChanged(error.message) from error
@@ -163,65 +169,65 @@ class EventStream:
         return events
 
     def _read_chunk(self, timeout_s: float) -> bytes:
-        if data := self.connection.more(timeout_s):
+        if data := self.connection.read_chunk(timeout_s):
             return data
-        raise Lost("the event stream ended unexpectedly")
+        raise ResponseLost("the event stream ended unexpectedly")
 
 
-class Place:
+class ConnectionPool:
     """The idle connections to one node, and the limit on concurrent requests to it."""
 
     def __init__(self) -> None:
-        self.slots = Slots(CONNECTIONS)
-        self.kept: list[Connection] = []
+        self.slots = RequestSlots(MAX_CONNECTIONS)
+        self.idle: list[HttpConnection] = []
 
 
-class Calls:
+class ClientTransport:
     """The transport of one client, with retries and failover. Thread-safe and fork-safe."""
 
     def __init__(
         self,
-        targets: Sequence[Target],
-        credentials: Credentials,
+        targets: Sequence[NodeAddress],
+        credentials: ClientCredentials,
         *,
         is_patient: bool = True,
         overload_retries: int = 0,
     ) -> None:
         """Create the transport. See `RetryState` for `is_patient` and `overload_retries`."""
-        self.nodes = Nodes(targets, is_shuffled=is_patient)
+        self.nodes = NodeSelector(targets, is_shuffled=is_patient)
         self._is_patient, self._overload_retries = is_patient, overload_retries
         self._credentials = credentials
         self._owner: object = None
-        self._pools: dict[Target, Place] = {}
+        self._pools: dict[NodeAddress, ConnectionPool] = {}
 
-    def ask(self, call: Call, timeout_s: float) -> Answer:
+    def request(self, call: ApiCall, timeout_s: float) -> Answer:
         """Send a request with retries and failover, and return its response or raise its error."""
         return self._run_with_retries(call, timeout_s, self._attempt_request)
 
-    def events(self, call: Call, timeout_s: float) -> EventStream:
+    def open_event_stream(self, call: ApiCall, timeout_s: float) -> EventStream:
         """Open an event stream on the first node that accepts it within `timeout_s`."""
         return self._run_with_retries(call, timeout_s, self._attempt_event_stream)
 
-    def connection(self, timeout_s: float) -> Connection:
+    def open_connection(self, timeout_s: float) -> HttpConnection:
         """Open a dedicated connection to a reachable node. The caller must close it."""
         return self._run_with_retries(_CONNECT_ONLY, timeout_s, self._connect)
 
-    def keep(self, connection: Connection) -> None:
+    def add_to_pool(self, connection: HttpConnection) -> None:
         """Add a connection to the pool for the next request."""
-        self._get_pool(connection.node).kept.append(connection)
+        self._get_pool(connection.node).idle.append(connection)
 
     def close(self) -> None:
         """Close the pooled connections. A later request opens new ones."""
         pools, self._pools = self._pools, {}
-        for pool in pools.values() if self._owner == home() else ():
+        for pool in pools.values() if self._owner == get_connection_owner() else ():
             # Concurrent requests may also take connections from the pool.
             with suppress(IndexError):
                 while True:
-                    pool.kept.pop().close()
+                    pool.idle.pop().close()
 
-    def begin_tries(self, call: Call, timeout_s: float) -> Tries:
+    def create_retry_state(self, call: ApiCall, timeout_s: float) -> RetryState:
         """Return the retry policy for one call that starts now."""
-        return Tries(
+        return RetryState(
             call,
             self.nodes,
             monotonic() + timeout_s,
@@ -231,98 +237,102 @@ class Calls:
 
     def _run_with_retries(
         self,
-        call: Call,
+        call: ApiCall,
         timeout_s: float,
-        attempt: Callable[[Call, Target, Tries], T],
+        attempt: Callable[[ApiCall, NodeAddress, RetryState], T],
     ) -> T:
-        tries = self.begin_tries(call, timeout_s)
+        tries = self.create_retry_state(call, timeout_s)
         while True:
             node, token = tries.next_node(monotonic()), self._credentials.token
             try:
                 return attempt(call, node, tries)
-            except Undialled as error:
-                pause_s = tries.undialled(node, error, monotonic())
-            except Lost as error:
-                pause_s = tries.lost(node, error, monotonic())
+            except ConnectFailed as error:
+                pause_s = tries.handle_connect_failure(node, error, monotonic())
+            except ResponseLost as error:
+                pause_s = tries.handle_lost_response(node, error, monotonic())
             except HeroctlError as error:
                 # Request ids are per caller, so retrying with another token could apply a write
                 # twice.
                 may_change = error.http_status == 401 and not tries.may_be_done
-                if may_change and self._credentials.has_other(token):
+                if may_change and self._credentials.refresh_token(token):
                     continue
-                pause_s = tries.refused(node, error, monotonic())
+                pause_s = tries.handle_error_response(node, error, monotonic())
             if pause_s:
                 sleep(pause_s)
 
-    def _attempt_request(self, call: Call, node: Target, tries: Tries) -> Answer:
+    def _attempt_request(self, call: ApiCall, node: NodeAddress, tries: RetryState) -> Answer:
         pool, connection = self._get_pool(node), None
-        avoid_until_s = self.nodes.alone_until_s[node]
+        avoid_until_s = self.nodes.avoid_until_s[node]
         try:
-            pool.slots.take(tries.left_s(monotonic()))
+            pool.slots.acquire(tries.remaining_s(monotonic()))
         except TimeoutError as error:
-            message = f"{CONNECTIONS} requests to {node.text} are already in progress"
-            raise Undialled(Unreachable(message)) from error
+            message = f"{MAX_CONNECTIONS} requests to {node.text} are already in progress"
+            raise ConnectFailed(Unreachable(message)) from error
         try:
-            has_failed = self.nodes.alone_until_s[node] > avoid_until_s
+            has_failed = self.nodes.avoid_until_s[node] > avoid_until_s
             # Otherwise each queued request would time out there in turn.
             if has_failed and self.nodes.choose(monotonic()) != node:
-                raise Undialled(Unreachable(f"{node.text} is not responding to other requests"))
+                raise ConnectFailed(Unreachable(f"{node.text} is not responding to other requests"))
             # The pool is empty, possibly because of a concurrent request.
             with suppress(IndexError):
-                connection = pool.kept.pop()
+                connection = pool.idle.pop()
             # A request that cannot be retried must not risk a connection that the node is closing.
             if connection is not None and not (call.may_repeat or connection.is_new):
                 connection.close()
                 connection = None
             connection = connection or self._connect(call, node, tries)
-            head, body = connection.ask(call, tries.silence_s(monotonic()), tries.until_s)
+            head, body = connection.request(
+                call, tries.first_byte_timeout_s(monotonic()), tries.until_s
+            )
             if connection.is_reusable:
-                pool.kept.append(connection)
+                pool.idle.append(connection)
                 connection = None
         finally:
             if connection is not None:
                 connection.close()
-            pool.slots.give()
+            pool.slots.release()
         check_base_path(call, node.url.base_path, head, body)
-        return answer_of(head, body, call.target)
+        return parse_response(head, body, call.target)
 
-    def _attempt_event_stream(self, call: Call, node: Target, tries: Tries) -> EventStream:
+    def _attempt_event_stream(
+        self, call: ApiCall, node: NodeAddress, tries: RetryState
+    ) -> EventStream:
         connection = self._connect(call, node, tries)
         try:
-            timeout_s = tries.silence_s(monotonic())
+            timeout_s = tries.first_byte_timeout_s(monotonic())
             connection.send(call, timeout_s, b"")
-            head = connection.head(monotonic() + timeout_s)
-            if head.status == 200 and media_type(head) == "text/event-stream":
+            head = connection.read_head(monotonic() + timeout_s)
+            if head.status == 200 and parse_media_type(head) == "text/event-stream":
                 return EventStream(connection)
             if head.status < 300:
                 raise ForeignResponse(head)
-            body = connection.rest(tries.until_s)
+            body = connection.read_body(tries.until_s)
             check_base_path(call, node.url.base_path, head, body)
-            raise problem_of(head, body)
+            raise parse_error_response(head, body)
         except BaseException:
             connection.close()
             raise
 
-    def _connect(self, _: Call, node: Target, tries: Tries) -> Connection:
+    def _connect(self, _: ApiCall, node: NodeAddress, tries: RetryState) -> HttpConnection:
         """Open a new connection, or raise ConnectFailed if the node is unreachable."""
-        context = self._credentials.context(node)
+        context = self._credentials.get_tls_context(node)
         try:
-            stream = dial(node, context, tries.dial_s(monotonic()))
-            return Connection(stream, node, self._credentials)
+            stream = dial(node, context, tries.connect_timeout_s(monotonic()))
+            return HttpConnection(stream, node, self._credentials)
         except OSError as error:
-            failure = self._credentials.fault_of(error, node)
+            failure = self._credentials.handle_connect_error(error, node)
             if isinstance(failure, Unreachable):
-                raise Undialled(failure, is_lasting=is_lasting(error)) from error
+                raise ConnectFailed(failure, is_lasting=is_permanent_failure(error)) from error
             raise failure from error
 
-    def _get_pool(self, node: Target) -> Place:
+    def _get_pool(self, node: NodeAddress) -> ConnectionPool:
         """Return the connection pool for `node`.
 
         Pools from another process or event loop are dropped without being closed, because their
         owner still uses them.
         """
-        if self._owner != (owner := home()):
+        if self._owner != (owner := get_connection_owner()):
             self._pools, self._owner = {}, owner
         if (pool := self._pools.get(node)) is None:
-            pool = self._pools.setdefault(node, Place())
+            pool = self._pools.setdefault(node, ConnectionPool())
         return pool

@@ -5,18 +5,18 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from ...catalogue.coordination import Coordinated
+from ...catalogue.coordination import CoordinationMixin
 from ...locks.lock import Lock as Lock
-from ..cache_source import Copying
+from ..cache_source import CacheSourceFactory
 
 if TYPE_CHECKING:
     from ..remote_locks import RemoteLocks, RemoteTasks
 
 
-class ClientCoordination(Coordinated):
+class ClientCoordination(CoordinationMixin):
     """The `lock`, `elect` and `task` methods of `CoordinationMixin`, backed by HTTP."""
 
-    _cache_sources: Copying
+    _cache_sources: CacheSourceFactory
 
     @cached_property
     def _remote_locks(self) -> RemoteLocks:

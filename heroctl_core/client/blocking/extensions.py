@@ -6,20 +6,20 @@ from __future__ import annotations
 import base64
 import builtins
 
-from ...cache.blocking_cache import LocalCopy, begin
-from ...catalogue.values import invalid
+from ...cache.blocking_cache import LocalCopy, open_cache
+from ...catalogue.values import invalid_input
 from ...values.rows import ExtensionRow, Written
-from ..cache_source import Copying
-from ..documents import value_in
-from ..wire import path_of
-from .resources import Consistency, Request, paged
+from ..cache_source import CacheSourceFactory
+from ..documents import parse_value
+from ..wire import build_path
+from .resources import Consistency, SendRequest, fetch_all_pages
 
 
 class ExtensionTable:
     """The table of one extension."""
 
-    def __init__(self, name: str, request: Request, copying: Copying) -> None:
-        self._section, self._path = f"ext-{name}", path_of("extensions", name)
+    def __init__(self, name: str, request: SendRequest, copying: CacheSourceFactory) -> None:
+        self._section, self._path = f"ext-{name}", build_path("extensions", name)
         self._request, self._cache_sources = request, copying
 
     def call(self, payload: bytes, *, request_id: bytes | str | None = None) -> Written:
@@ -42,7 +42,7 @@ class ExtensionTable:
             Unreachable: No node responded.
         """
         if type(payload) is not bytes:
-            raise invalid(f"a payload of {self._section} must be bytes")
+            raise invalid_input(f"a payload of {self._section} must be bytes")
         body = {"payload": base64.b64encode(payload).decode()}
         response = self._request("POST", self._path, body=body, request_id=request_id)
         return Written(response.body["revision"])
@@ -64,7 +64,7 @@ class ExtensionTable:
         """
         query = {"key": key, "consistency": consistency}
         documents = (self._request("GET", self._path, query=query)).body["items"]
-        return value_in(ExtensionRow, documents[0]).row if documents else None
+        return parse_value(ExtensionRow, documents[0]).row if documents else None
 
     def list(
         self,
@@ -88,8 +88,8 @@ class ExtensionTable:
             Unreachable: No node responded.
         """
         query = {"prefix": prefix or None, "consistency": consistency}
-        documents = paged(self._request, self._path, after, limit, query)
-        return [value_in(ExtensionRow, document) for document in documents]
+        documents = fetch_all_pages(self._request, self._path, after, limit, query)
+        return [parse_value(ExtensionRow, document) for document in documents]
 
     def follow(self) -> LocalCopy[bytes]:
         """Load all rows into a local cache by key, which is updated in the background.
@@ -102,10 +102,10 @@ class ExtensionTable:
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
-        source = self._cache_sources.source(
-            self._section, lambda each: value_in(ExtensionRow, each).row
+        source = self._cache_sources.create_source(
+            self._section, lambda each: parse_value(ExtensionRow, each).row
         )
-        return begin(self._section, source)
+        return open_cache(self._section, source)
 
 
 class Extensions:
@@ -114,7 +114,7 @@ class Extensions:
     An unknown name is detected by the first request, which raises CommandRejected (`not_found`).
     """
 
-    def __init__(self, request: Request, copying: Copying) -> None:
+    def __init__(self, request: SendRequest, copying: CacheSourceFactory) -> None:
         self._table_arguments = request, copying
 
     def __getitem__(self, name: str) -> ExtensionTable:

@@ -8,14 +8,14 @@ from collections.abc import Mapping
 from typing import Any
 
 from ...base.quoting import as_text
-from ...catalogue.values import check_name, invalid, labels_of, text_map
+from ...catalogue.values import check_name, invalid_input, validate_labels, validate_text_map
 from ...values.rows import IngressRoute, Job, Node, Secret, Setting, Written
-from ..documents import Part, plain
-from ..wire import path_of
-from .resources import Resource, Versioned
+from ..documents import Part, to_plain_json
+from ..wire import build_path
+from .resources import RemoteResource, RemoteVersionedResource
 
 
-class Jobs(Versioned[Job]):
+class Jobs(RemoteVersionedResource[Job]):
     """Job definitions. A job that an ingress route uses cannot be deleted."""
 
     noun, place, value = "job", "jobs", Job
@@ -72,8 +72,8 @@ class Jobs(Versioned[Job]):
             CommandRejected: An argument is not valid (`invalid`).
         """
         document = {
-            "spec": plain(f"spec of job {as_text(name)}", spec),
-            "labels": labels_of(f"job {as_text(name)}", labels),
+            "spec": to_plain_json(f"spec of job {as_text(name)}", spec),
+            "labels": validate_labels(f"job {as_text(name)}", labels),
         }
         return self._build_put(name, document, expect)
 
@@ -98,13 +98,13 @@ class Jobs(Versioned[Job]):
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
         """
-        path = path_of("job-status", check_name("job", name))
-        body = {"status": plain(f"status of job {as_text(name)}", status)}
+        path = build_path("job-status", check_name("job", name))
+        body = {"status": to_plain_json(f"status of job {as_text(name)}", status)}
         response = self._request("PUT", path, body=body, request_id=request_id)
         return Written(response.body["revision"])
 
 
-class Secrets(Versioned[Secret]):
+class Secrets(RemoteVersionedResource[Secret]):
     """Encrypted secrets: put, get, list and delete them. Lists omit the values."""
 
     noun, place, value = "secret", "secrets", Secret
@@ -166,15 +166,15 @@ class Secrets(Versioned[Secret]):
             data = value.encode() if isinstance(value, str) else bytes(memoryview(value))
         except UnicodeEncodeError:
             message = f"value of secret {as_text(name)} is not UTF-8: pass it as bytes"
-            raise invalid(message) from None
+            raise invalid_input(message) from None
         except TypeError:
-            raise invalid(f"value of secret {as_text(name)} is not text or bytes") from None
+            raise invalid_input(f"value of secret {as_text(name)} is not text or bytes") from None
         encoded = base64.b64encode(data).decode()
-        metadata = text_map(f"metadata of secret {as_text(name)}", metadata)
+        metadata = validate_text_map(f"metadata of secret {as_text(name)}", metadata)
         return self._build_put(name, {"value_base64": encoded, "metadata": metadata}, expect)
 
 
-class Settings(Versioned[Setting]):
+class Settings(RemoteVersionedResource[Setting]):
     """Configuration values: put, get, list and delete them."""
 
     noun, place, value = "setting", "settings", Setting
@@ -221,11 +221,11 @@ class Settings(Versioned[Setting]):
             CommandRejected: An argument is not valid (`invalid`).
         """
         return self._build_put(
-            name, {"value": plain(f"value of setting {as_text(name)}", value)}, expect
+            name, {"value": to_plain_json(f"value of setting {as_text(name)}", value)}, expect
         )
 
 
-class Ingress(Resource[IngressRoute]):
+class Ingress(RemoteResource[IngressRoute]):
     """Ingress routes: put, get, list and delete them."""
 
     noun, place, value = "ingress", "ingress", IngressRoute
@@ -297,10 +297,10 @@ class Ingress(Resource[IngressRoute]):
             CommandRejected: An argument is not valid (`invalid`).
         """
         spec = {"host": host, "job": job, "port": port, "path": path, "tls": tls}
-        return self._build_put(name, plain(f"ingress {as_text(name)}", spec), expect)
+        return self._build_put(name, to_plain_json(f"ingress {as_text(name)}", spec), expect)
 
 
-class Nodes(Resource[Node]):
+class Nodes(RemoteResource[Node]):
     """The machines in the catalogue, and their heartbeats."""
 
     noun, place, value = "node", "nodes", Node
@@ -365,10 +365,10 @@ class Nodes(Resource[Node]):
         """
         document = {
             "address": address,
-            "labels": labels_of(f"node {as_text(name)}", labels),
+            "labels": validate_labels(f"node {as_text(name)}", labels),
             "resources": resources or {},
         }
-        return self._build_put(name, plain(f"node {as_text(name)}", document), expect)
+        return self._build_put(name, to_plain_json(f"node {as_text(name)}", document), expect)
 
     def heartbeat(self, name: str, *, ttl_s: int | None = None) -> None:
         """Report that a machine is alive. Its agent calls this about every ten seconds.
@@ -384,5 +384,5 @@ class Nodes(Resource[Node]):
             OutcomeUnknown: The request may have been applied.
             Unreachable: No node responded.
         """
-        path = path_of("node-heartbeat", check_name("node", name))
+        path = build_path("node-heartbeat", check_name("node", name))
         self._request("PUT", path, body={} if ttl_s is None else {"ttl_s": ttl_s})

@@ -11,10 +11,10 @@ from typing import Final, Self
 
 from ...errors import NodeFault, RightsChanged
 from ...values.rows import Change
-from ..documents import change_in
-from ..wire import Event, Lost, call_of
+from ..documents import parse_change
+from ..wire import ResponseLost, ServerSentEvent, build_call
 from .backend import sleep
-from .calls import Calls, EventStream
+from .calls import ClientTransport, EventStream
 
 # The maximum jitter before reconnecting, because all watchers of a failed node move at once.
 _RECONNECT_JITTER_S: Final = 0.1
@@ -30,11 +30,13 @@ class Watch:
         is_closed: Whether `close` has been called.
     """
 
-    def __init__(self, calls: Calls, prefix: str, since: str | None, timeout_s: float) -> None:
+    def __init__(
+        self, calls: ClientTransport, prefix: str, since: str | None, timeout_s: float
+    ) -> None:
         self._calls, self._timeout_s = calls, timeout_s
         self._prefix = prefix
         self._stream: EventStream | None = None
-        self._events: deque[Event] = deque()
+        self._events: deque[ServerSentEvent] = deque()
         self.cursor = since
         self.is_closed = False
 
@@ -58,13 +60,13 @@ class Watch:
             event = self._events.popleft()
             self.cursor = event.cursor
             if event.name != "bookmark":
-                yield change_in(event.body)
+                yield parse_change(event.body)
 
     def close(self) -> None:
         """End the watch, and any iteration that is waiting on it. Idempotent and thread-safe."""
         self.is_closed = True
         if (stream := self._stream) is not None:
-            stream.hang_up()
+            stream.abort()
 
     def _fill_buffer(self) -> None:
         """Wait until events are buffered or the watch is closed, reconnecting as needed."""
@@ -72,15 +74,15 @@ class Watch:
             try:
                 if self._stream is None:
                     query = {"prefix": self._prefix or None, "since": self.cursor}
-                    call = call_of("GET", "/v1/watch", query=query)
-                    self._stream = self._calls.events(call, self._timeout_s)
-                self._events.extend(self._stream.take())
-            except (Lost, NodeFault, RightsChanged) as error:
+                    call = build_call("GET", "/v1/watch", query=query)
+                    self._stream = self._calls.open_event_stream(call, self._timeout_s)
+                self._events.extend(self._stream.read_events())
+            except (ResponseLost, NodeFault, RightsChanged) as error:
                 stream, self._stream = self._stream, None
                 if stream is not None:
                     stream.close()
                     if not isinstance(error, RightsChanged):
-                        self._calls.nodes.leave(stream.node, monotonic())
+                        self._calls.nodes.mark_failed(stream.node, monotonic())
                 sleep(random.uniform(0, _RECONNECT_JITTER_S))
 
     def __enter__(self) -> Self:

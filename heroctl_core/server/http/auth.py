@@ -147,7 +147,7 @@ class RequestAuthenticator:
         """Identify the caller by peer credentials on the Unix socket, or by token over TCP."""
         connection, header = request.connection, request.headers.get("authorization")
         if connection.is_local:
-            uid = local_socket.peer_uid(connection.socket)
+            uid = local_socket.get_peer_uid(connection.socket)
             return authenticate_local_user(
                 uid, request.headers.get(local_socket.LOGIN_HEADER.lower(), "")
             )

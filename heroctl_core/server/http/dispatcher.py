@@ -15,7 +15,7 @@ from ... import limits
 from ...base.cancellation import awaited
 from ...catalogue.access_control.authorization import Actor
 from ...catalogue.access_control.conflict_redaction import redact_outcome
-from ...catalogue.writes import written
+from ...catalogue.writes import unwrap_outcome
 from ...config.model import Limits
 from ...errors import HeroctlError, NotApplied, UsageError
 from ...state.commands import Command
@@ -282,5 +282,5 @@ class RequestDispatcher:
 
 def _build_write_reply(future: Future[Outcome], actor: Actor) -> wire.ApiReply:
     # A reused Idempotency-Key returns the outcome of an earlier command, which may be of any kind.
-    result = written(redact_outcome(future.result(), actor))
+    result = unwrap_outcome(redact_outcome(future.result(), actor))
     return wire.ApiReply(result.to_json(), revision=result.revision)

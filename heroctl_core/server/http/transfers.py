@@ -16,7 +16,7 @@ from typing import Final
 from ... import limits
 from ...base.files import faults, write_all
 from ...catalogue.access_control.authorization import Actor
-from ...client.wire import repr_digest
+from ...client.wire import format_repr_digest
 from ...crypto.keys import KEY_BYTES, parse_key
 from ...errors import Overloaded
 from ...recovery.target import FILE_KEY_HEADER, KEY_HEADER
@@ -88,7 +88,7 @@ class ArchiveTransfers:
                 **exchange.build_response_headers(stale=stale),
                 "Content-Type": wire.SNAPSHOT_TYPE,
                 "Content-Length": str(path.stat().st_size),
-                "Repr-Digest": repr_digest(bytes.fromhex(sha256)),
+                "Repr-Digest": format_repr_digest(bytes.fromhex(sha256)),
                 "X-Heroctl-Snapshot": json.dumps(summary),
             }
         )

@@ -19,7 +19,7 @@ from heroctl_core.catalogue.backup_records import (
     RestoreTest,
     Verdict,
 )
-from heroctl_core.catalogue.backups import RETENTION, TESTS, TROUBLE
+from heroctl_core.catalogue.backups import PROBLEM_PREFIX, RETENTION_PREFIX, TEST_PREFIX
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.config.model import Backup, Continuous, Storage
 from heroctl_core.config.model import RestoreTest as Monthly
@@ -131,7 +131,7 @@ def test_the_ages_are_those_of_the_clock(watched: Watched) -> None:
     """Whatever the state's time is: while it is a year ahead nothing is overdue for that, and
     nothing gets a year's delay."""
     watched.clock.advance(365 * 24 * 3600)
-    watched.backups.change(f"{RETENTION}far", lambda _: Pruned(NOW_MS, 0))
+    watched.backups.change(f"{RETENTION_PREFIX}far", lambda _: Pruned(NOW_MS, 0))
     watched.clock.set_time_ms(NOW_MS)
     assert watched.replicator.time_ms() > NOW_MS + 364 * DAY_MS
     assert watched.names_after(2 * DAY_MS) == {"time_ahead"}
@@ -143,7 +143,7 @@ def test_how_far_clocks_and_time_are_apart_is_known(
 ) -> None:
     """Of the members whose clocks were heard."""
     watched.clock.advance(3600)
-    watched.backups.change(f"{RETENTION}far", lambda _: Pruned(NOW_MS, 0))
+    watched.backups.change(f"{RETENTION_PREFIX}far", lambda _: Pruned(NOW_MS, 0))
     watched.clock.set_time_ms(NOW_MS)
     assert watched.facts().state_ahead_s == 3600
     members = (
@@ -169,8 +169,8 @@ def test_what_the_cluster_remembers_is_seen_without_a_quorum(watched: Watched) -
     failed = RestoreTest(NOW_MS, NOW_MS, Verdict.FAILED, error="3 jobs are missing")
     pruned = Pruned(NOW_MS, 0, "may not delete")
     watched.backups.change_archive("a", lambda _: archive)
-    watched.backups.change(TESTS + failed.name, lambda _: failed)
-    watched.backups.change(f"{RETENTION}far", lambda _: pruned)
+    watched.backups.change(TEST_PREFIX + failed.name, lambda _: failed)
+    watched.backups.change(f"{RETENTION_PREFIX}far", lambda _: pruned)
     watched.replicator.go_read_only()
     assert watched.names_after(59_000) == {
         "copy_failed",
@@ -190,7 +190,7 @@ def test_who_hears_of_a_test_without_a_verdict_hears_when_it_is_tried_again(
         (Verdict.CANNOT_TEST, "could not be run: staging:"),
     ):
         test = replace(undecided, verdict=verdict)
-        watched.backups.change(TESTS + undecided.name, lambda _, test=test: test)
+        watched.backups.change(TEST_PREFIX + undecided.name, lambda _, test=test: test)
         [alert] = holding(watched.facts())
         assert told in alert.text
 
@@ -202,7 +202,9 @@ def test_an_old_name_of_a_destination_says_nothing_any_more(watched: Watched) ->
     archive = Archive("a", "c", 1, 1, NOW_MS, 1, "0", copies=copies)
     watched.backups.change_archive("a", lambda _: archive)
     for place in ("old", "local@gone"):
-        watched.backups.change(RETENTION + place, lambda _: Pruned(NOW_MS, 0, "may not delete"))
+        watched.backups.change(
+            RETENTION_PREFIX + place, lambda _: Pruned(NOW_MS, 0, "may not delete")
+        )
     assert watched.names_after(HOUR_MS) == set()
     watched.plan = replace(PLAN, storage=(), max_age_hours=1)  # then a copy on a member is enough
     assert watched.names_after(HOUR_MS) == {"backup_overdue"}
@@ -240,7 +242,7 @@ def test_a_node_without_a_cluster_has_no_facts(watched: Watched) -> None:
 
 def test_lost_changes_are_of_no_interest_without_continuous_backup(watched: Watched) -> None:
     """Who turns it off would else have the alert for ever: only its sender sees that it is over."""
-    watched.backups.change(TROUBLE + "far", lambda _: {"text": "some are gone"})
+    watched.backups.change(PROBLEM_PREFIX + "far", lambda _: {"text": "some are gone"})
     assert "changes_wrong" not in watched.names_after(0)
     watched.plan = replace(PLAN, continuous=Continuous())
     assert "changes_wrong" in watched.names_after(0)
@@ -256,7 +258,7 @@ def test_failed_restore_test_alerts_until_that_destination_passes(
 
     def alerts_after(destination: str, verdict: Verdict) -> list[str]:
         test = RestoreTest(NOW_MS, NOW_MS, verdict, destination=destination)
-        node.backups.change(f"{TESTS}{destination}-{verdict}", lambda _: test)
+        node.backups.change(f"{TEST_PREFIX}{destination}-{verdict}", lambda _: test)
         facts = node.observer.facts({})
         assert facts is not None
         return [alert.text for alert in holding(facts) if alert.name.startswith("restore_test")]

@@ -14,13 +14,13 @@ from heroctl_core.alerts.alert import Found
 from heroctl_core.alerts.facts import DAY_MS, Facts
 from heroctl_core.state.cluster_commands import PutBackupRecord
 from heroctl_core.state.commands import PutTask
-from heroctl_core.tasks.records import Record
+from heroctl_core.tasks.records import TaskRecord
 from tests.harness.old_rows import store
 
 
 def test_unreadable_rows_raise_alerts_of_their_own(tmp_path: Path) -> None:
     watched = Watched(tmp_path)
-    task = PutTask("t", Record("0 3 * * *", "New/City", 0, 0).to_bytes(), None)
+    task = PutTask("t", TaskRecord("0 3 * * *", "New/City", 0, 0).to_bytes(), None)
     store(watched, task, PutBackupRecord("run/1", b"\xc1", 0))
     found = watched.names_after(3 * DAY_MS)
     assert found == {"task_unreadable", "backup_record_unreadable", "backup_overdue"}

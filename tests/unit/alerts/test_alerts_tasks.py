@@ -14,7 +14,7 @@ from heroctl_core.catalogue.tasks import Task
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.tasks import LOCK
 from heroctl_core.tasks.records import TaskRun, TaskRunState
-from heroctl_core.tasks.scheduling import Holder, plan_of
+from heroctl_core.tasks.scheduling import TaskHolder, build_plan
 
 DONE, FAILED, RUNNING = TaskRunState.DONE, TaskRunState.FAILED, TaskRunState.RUNNING
 
@@ -66,11 +66,11 @@ def test_a_run_that_does_not_begin_is_overdue() -> None:
 def test_a_task_that_no_process_has_is_noticed(tmp_path: Path) -> None:
     """From when this node saw it, and only while it is so."""
     watched = Watched(tmp_path)
-    plan = plan_of("0 3 * * *", "UTC", None, "leave")
+    plan = build_plan("0 3 * * *", "UTC", None, "leave")
     watched.plan = replace(watched.plan, enabled=False)
     lock = TakeLock(LOCK + "mails", b"l" * 16, "n1", 120_000)
     watched.catalogue.submit(lock).result()
-    watched.tasks.claim("mails", plan, Holder("n1", 1))
+    watched.tasks.claim("mails", plan, TaskHolder("n1", 1))
     assert watched.names_after(int(UNHELD_S * 1000) - 1) == set()
     watched.catalogue.locks.drop(LOCK + "mails", now=True)
     assert watched.names_after(0) == set()

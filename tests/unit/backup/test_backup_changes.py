@@ -11,7 +11,7 @@ from sending import Sending, asked, compared, put, started
 
 from heroctl_core.backup.names import parse_piece_name, piece_name
 from heroctl_core.catalogue.access_control.authorization import LEADER
-from heroctl_core.catalogue.backup_records import Sent
+from heroctl_core.catalogue.backup_records import UploadedChanges
 from heroctl_core.config import model
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
@@ -254,7 +254,7 @@ def test_a_former_leader_keeps_no_pieces_that_everybody_has(node: Sending) -> No
     node.go()
     assert node.spool.pieces
     for place in node.stores:
-        node.backups.change(f"changes/{place}", lambda _: Sent(0, 10**6, 0))
+        node.backups.change(f"changes/{place}", lambda _: UploadedChanges(0, 10**6, 0))
     node.node.replicator.go_read_only()
     node.go()
     assert not node.spool.pieces and not [*(node.folder / "unsent").iterdir()]

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor, Policy, Rule
-from heroctl_core.catalogue.access_control.tokens import accessor_of
+from heroctl_core.catalogue.access_control.tokens import derive_accessor
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.acl_commands import (
@@ -62,12 +62,12 @@ from heroctl_core.state.commands import (
     Transaction,
 )
 from heroctl_core.state.lock_commands import BreakLock, DropLocks, TakeLock
-from heroctl_core.tasks.records import Record
+from heroctl_core.tasks.records import TaskRecord
 from tests.harness.clock import ManualClock
 
 NOBODY = Actor("nobody")
 ROUTE = {"host": "shop.example.org", "job": "web", "path": "/", "port": 80, "tls": True}
-TASK_RECORD = Record("0 3 * * *", "UTC", 1, 1).to_bytes()
+TASK_RECORD = TaskRecord("0 3 * * *", "UTC", 1, 1).to_bytes()
 
 
 def actor(*rules: Rule) -> Actor:
@@ -309,7 +309,7 @@ def test_rules_are_maps_with_known_fields(catalogue: Catalogue, rules: Any, mess
 def test_delete_of_a_token_needs_the_right_for_its_name(catalogue: Catalogue) -> None:
     """Rules speak of names; a submitted command with the bare accessor is judged by the name."""
     catalogue.acl.put_token("bot", [])
-    command = DeleteToken(accessor_of("bot"))
+    command = DeleteToken(derive_accessor("bot"))
     with pytest.raises(CommandRejected, match="ci may not delete acl bot"):
         catalogue.submit(command, actor(Rule("acl", "other", ("*",))))
     catalogue.submit(command, actor(Rule("acl", "bot", ("delete",)))).result()

@@ -15,10 +15,10 @@ from heroctl_core.catalogue.backup_records import (
     Run,
     RunState,
     Verdict,
-    run_of,
+    parse_run,
     to_json,
 )
-from heroctl_core.catalogue.backups import TESTS
+from heroctl_core.catalogue.backups import TEST_PREFIX
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import CommandRejected
 
@@ -45,8 +45,8 @@ def test_restore_tests_are_records_too(catalogue: Catalogue) -> None:
     """The newest first."""
     passed = RestoreTest(5, 6, Verdict.PASSED, "a")
     failed = RestoreTest(7, 8, Verdict.FAILED, "b", "3 jobs are missing")
-    catalogue.backups.change(TESTS + passed.name, lambda _: passed)
-    catalogue.backups.change(TESTS + failed.name, lambda _: failed)
+    catalogue.backups.change(TEST_PREFIX + passed.name, lambda _: passed)
+    catalogue.backups.change(TEST_PREFIX + failed.name, lambda _: failed)
     assert catalogue.backups.restore_tests() == [failed, passed]
 
 
@@ -104,7 +104,7 @@ def test_a_change_sees_what_others_wrote(catalogue: Catalogue) -> None:
 
 def test_a_record_of_a_newer_release_can_be_read() -> None:
     """What it has more is left out."""
-    assert run_of({**to_json(RUN), "weather": "fine"}) == RUN
+    assert parse_run({**to_json(RUN), "weather": "fine"}) == RUN
 
 
 def test_rights_are_checked(catalogue: Catalogue) -> None:

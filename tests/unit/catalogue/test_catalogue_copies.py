@@ -124,7 +124,7 @@ def test_a_copy_begins_however_much_is_written_meanwhile(
         return cursor, told()
 
     monkeypatch.setattr(limits, "WATCH_QUEUE", 10)
-    monkeypatch.setattr(follower, "FIRST_S", 0.5)
+    monkeypatch.setattr(follower, "INITIAL_LOAD_TIMEOUT_S", 0.5)
     monkeypatch.setattr(Watches, "rows", busy)
     with catalogue.jobs.follow() as copy:
         copy.wait(20, LONG_S)

@@ -13,20 +13,20 @@ from heroctl_core import limits
 from heroctl_core.base.schedule import Schedule, complaint
 from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.writes import written
+from heroctl_core.catalogue.writes import unwrap_outcome
 from heroctl_core.errors import CommandRejected, RightsChanged, UsageError
 from heroctl_core.state.commands import PutTask
 from heroctl_core.state.lock_commands import TakeLock
-from heroctl_core.tasks.records import Record
-from heroctl_core.tasks.scheduling import Holder, Plan, decided, plan_of
+from heroctl_core.tasks.records import TaskRecord
+from heroctl_core.tasks.scheduling import TaskHolder, TaskPlan, build_plan, claim_next_run
 from tests.harness.work import count_calls
 
-HOURLY = Plan(Schedule("0 * * * *"))
+HOURLY = TaskPlan(Schedule("0 * * * *"))
 
 
 def take(catalogue: Catalogue, name: str, who: Actor = OPERATOR) -> int:
     command = TakeLock(name, os.urandom(16), "holder", 15_000)
-    return written(catalogue.submit(command, who).result()).revision
+    return unwrap_outcome(catalogue.submit(command, who).result()).revision
 
 
 def test_opening_and_closing_a_watch_does_not_visit_the_others(catalogue: Catalogue) -> None:
@@ -47,13 +47,13 @@ def test_writing_a_policy_does_not_visit_unrelated_watches(
     reader = replace(actor(Rule("job", "*", ("read",))), roles=())
     watch = catalogue.watches.open("jobs/", actor=reader)
     visits = []
-    rests_on = Actor.rests_on
+    rests_on = Actor.depends_on
 
     def record_visit(self: Actor, kind: str, name: str) -> bool:
         visits.append(name)
         return rests_on(self, kind, name)
 
-    monkeypatch.setattr(Actor, "rests_on", record_visit)
+    monkeypatch.setattr(Actor, "depends_on", record_visit)
     catalogue.acl.put_policy("unrelated", [])
     settled(catalogue)
     assert visits == []
@@ -76,22 +76,22 @@ def test_longer_prefixes_of_other_watches_do_not_repeat_a_change(catalogue: Cata
 
 def test_only_changed_tasks_are_decoded_again(catalogue: Catalogue) -> None:
     def put(number: int, settled_ms: int = 0) -> None:
-        record = Record("0 3 * * *", "UTC", settled_ms + number, 0)
-        written(catalogue.submit(PutTask(f"t{number}", record.to_bytes(), None)).result())
+        record = TaskRecord("0 3 * * *", "UTC", settled_ms + number, 0)
+        unwrap_outcome(catalogue.submit(PutTask(f"t{number}", record.to_bytes(), None)).result())
 
     for number in range(3):
         put(number)
-    before = catalogue.tasks.here()
+    before = catalogue.tasks.list_local()
     put(0, 86_400_000)
     catalogue.tasks.delete("t1")
-    changed, unchanged = catalogue.tasks.here()
+    changed, unchanged = catalogue.tasks.list_local()
     assert changed.next_ms == 27 * 3_600_000
     assert unchanged is before[2]
 
 
 def test_listing_tasks_has_no_cliff_above_1024_schedules(catalogue: Catalogue) -> None:
     for number in range(1100):
-        record = Record("* * * * *", "UTC", number, 0)
+        record = TaskRecord("* * * * *", "UTC", number, 0)
         catalogue.submit(PutTask(f"t{number}", record.to_bytes(), None)).result()
     catalogue.tasks.list()
     assert count_calls(partial(catalogue.tasks.list, limit=100)) < 100 * 300
@@ -99,8 +99,15 @@ def test_listing_tasks_has_no_cliff_above_1024_schedules(catalogue: Catalogue) -
 
 def test_catching_up_does_not_visit_every_missed_time() -> None:
     """The task was due every minute of January, and is claimed in April."""
-    plan, day_ms = Plan(Schedule("* * * 1 *")), 86_400_000
-    claim = partial(decided, Record("* * * 1 *", "UTC", 0, 0), plan, Holder("a", 1), 90 * day_ms, 0)
+    plan, day_ms = TaskPlan(Schedule("* * * 1 *")), 86_400_000
+    claim = partial(
+        claim_next_run,
+        TaskRecord("* * * 1 *", "UTC", 0, 0),
+        plan,
+        TaskHolder("a", 1),
+        90 * day_ms,
+        0,
+    )
     assert count_calls(claim) < 200_000
     assert [(run.first_ms, run.due_ms) for run in claim().runs] == [(60_000, 31 * day_ms - 60_000)]
 
@@ -109,7 +116,7 @@ def test_a_cron_line_has_a_maximum_length() -> None:
     fields = ((0, 60), (0, 24), (1, 32), (1, 13), (0, 7))
     assert complaint(" ".join(",".join(map(str, range(*field))) for field in fields)) is None
     with pytest.raises(CommandRejected, match="2009 characters, the limit is 1024") as refusal:
-        plan_of("0," * 1000 + "0 * * * *", "UTC", None, "leave")
+        build_plan("0," * 1000 + "0 * * * *", "UTC", None, "leave")
     assert len(refusal.value.message) < 200
 
 
@@ -121,7 +128,7 @@ def test_repeated_ranges_in_a_cron_line_are_expanded_once() -> None:
 def test_the_task_limit_refuses_only_new_tasks(
     catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    holders = {name: Holder("runner", take(catalogue, f"task/{name}")) for name in "abcd"}
+    holders = {name: TaskHolder("runner", take(catalogue, f"task/{name}")) for name in "abcd"}
     for name in "abc":
         catalogue.tasks.claim(name, HOURLY, holders[name])
     monkeypatch.setattr(limits, "TASKS", 2, raising=False)
@@ -157,7 +164,7 @@ def test_one_token_leaves_a_tenth_of_the_locks_to_others(
         catalogue.writer.new_request_id(),
     )
     first, retry = (catalogue.submit(last, greedy, request_id).result() for _ in range(2))
-    assert written(first) == written(retry)
+    assert unwrap_outcome(first) == unwrap_outcome(retry)
     take(catalogue, "b", replace(greedy, name="other"))
     for number in range(3):
         take(catalogue, f"operator-{number}")

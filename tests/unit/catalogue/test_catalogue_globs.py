@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.resources import selectors as module
-from heroctl_core.catalogue.resources.selectors import Globs
+from heroctl_core.catalogue.resources.selectors import GlobSet
 
 texts = st.text(st.sampled_from("ab/*?[]!-"), max_size=6)
 
@@ -19,7 +19,7 @@ texts = st.text(st.sampled_from("ab/*?[]!-"), max_size=6)
 @given(st.lists(texts, max_size=6), st.text(st.sampled_from("ab/[]!-"), max_size=6))
 def test_a_name_fits_as_it_fits_one_of_them(globs: list[str], name: str) -> None:
     """With every sign at every place."""
-    assert (name in Globs(globs)) == any(fnmatchcase(name, glob) for glob in globs)
+    assert (name in GlobSet(globs)) == any(fnmatchcase(name, glob) for glob in globs)
 
 
 def test_a_list_compares_each_name_with_few_rules(

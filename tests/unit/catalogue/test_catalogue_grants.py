@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor, Policy, Rule
-from heroctl_core.catalogue.access_control.grants import excess
-from heroctl_core.catalogue.access_control.tokens import accessor_of
+from heroctl_core.catalogue.access_control.grants import find_excess_rule
+from heroctl_core.catalogue.access_control.tokens import derive_accessor
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.acl_commands import Bootstrap, DeleteToken, PutPolicy, PutToken
@@ -61,8 +61,8 @@ def test_what_is_given_must_be_within_what_the_actor_has(
     own: list[Rule], given: list[Rule], is_within: bool
 ) -> None:
     """Every allow needs an own one that covers it; an own deny has to come along."""
-    assert (excess(actor(*own), given) is None) is is_within
-    assert excess(OPERATOR, given) is None
+    assert (find_excess_rule(actor(*own), given) is None) is is_within
+    assert find_excess_rule(OPERATOR, given) is None
 
 
 def test_no_glob_that_counts_as_within_reaches_further() -> None:
@@ -75,7 +75,7 @@ def test_no_glob_that_counts_as_within_reaches_further() -> None:
     for wide in globs:
         holder = actor(Rule("job", wide, ("read",)))
         for narrow in globs:
-            if excess(holder, [Rule("job", narrow, ("read",))]) is None:
+            if find_excess_rule(holder, [Rule("job", narrow, ("read",))]) is None:
                 assert fits[narrow] <= fits[wide], (wide, narrow)
                 passed += 1
     assert passed > len(globs)
@@ -89,10 +89,10 @@ def test_an_own_deny_is_never_shaken_off() -> None:
         holder = actor(EVERYTHING, Rule("job", denied, ("read",), "deny"))
         for given in globs:
             for actions in (("read",), ("*",)):
-                if excess(holder, [Rule("job", given, actions)]) is None:
+                if find_excess_rule(holder, [Rule("job", given, actions)]) is None:
                     fit = [n for n in names if fnmatchcase(n, given)]
                     assert all(holder.may("read", "job", name) for name in fit), (denied, given)
-    assert excess(holder, [Rule("job", "zz", tuple(sorted(ACTIONS)))]) is None
+    assert find_excess_rule(holder, [Rule("job", "zz", tuple(sorted(ACTIONS)))]) is None
 
 
 @pytest.fixture
@@ -126,7 +126,7 @@ REFUSED: Calls = [
     ("a stronger token, for ever", lambda c, a: c.acl.put_token("ci-root", ["ci-strong"], actor=a)),
     ("a stronger token away", lambda c, a: c.acl.delete_token("ci-root", actor=a)),
     ("a new secret for a stronger token", lambda c, a: c.submit(
-        PutToken(accessor_of("ci-root"), "ci-root", b"h" * 32, []), a)),
+        PutToken(derive_accessor("ci-root"), "ci-root", b"h" * 32, []), a)),
     ("a strong role", lambda c, a: c.acl.roles.put("ci-own", ["ci-strong"], actor=a)),
     ("its own role, stronger", lambda c, a: c.acl.roles.put(
         "ci-role", ["ci-jobs", "ci-strong"], actor=a)),
@@ -139,7 +139,7 @@ REFUSED: Calls = [
         Bootstrap("t1", b"h" * 32, revoke=True), actor(EVERYTHING, DENY_PAY))),
     ("a submitted policy", lambda c, a: c.submit(PutPolicy("ci-own", [EVERYTHING.to_json()]), a)),
     ("a submitted deletion", lambda c, a: c.submit(
-        DeleteToken(accessor_of("ci-root")), actor(Rule("acl", "*", ("*",))))),
+        DeleteToken(derive_accessor("ci-root")), actor(Rule("acl", "*", ("*",))))),
 ]  # fmt: skip
 
 

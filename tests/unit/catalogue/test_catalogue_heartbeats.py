@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.maintenance import Upkeep
+from heroctl_core.catalogue.maintenance import CatalogueMaintenance
 from heroctl_core.errors import CommandRejected, NoLeader, OutcomeUnknown
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
@@ -17,9 +17,9 @@ SILENCE_S = 60
 
 
 @pytest.fixture
-def lost_nodes(replicator: InMemoryReplicator, catalogue: Catalogue) -> Upkeep:
+def lost_nodes(replicator: InMemoryReplicator, catalogue: Catalogue) -> CatalogueMaintenance:
     """What the leader does, with a node that beats and one that was put by hand."""
-    made = Upkeep(replicator, catalogue, SILENCE_S)
+    made = CatalogueMaintenance(replicator, catalogue, SILENCE_S)
     for name in ("beats", "by-hand"):
         catalogue.nodes.put(name, address="10.0.0.1")
     made.update_nodes()
@@ -31,7 +31,7 @@ def states(catalogue: Catalogue) -> dict[str, str | None]:
 
 
 def test_a_silent_node_is_lost_until_it_is_heard(
-    catalogue: Catalogue, lost_nodes: Upkeep, clock: ManualClock
+    catalogue: Catalogue, lost_nodes: CatalogueMaintenance, clock: ManualClock
 ) -> None:
     """After its time, not before. One that never sent a heartbeat is left alone."""
     catalogue.nodes.heartbeat("beats")
@@ -47,7 +47,10 @@ def test_a_silent_node_is_lost_until_it_is_heard(
 
 
 def test_heartbeats_are_not_written(
-    replicator: InMemoryReplicator, catalogue: Catalogue, lost_nodes: Upkeep, clock: ManualClock
+    replicator: InMemoryReplicator,
+    catalogue: Catalogue,
+    lost_nodes: CatalogueMaintenance,
+    clock: ManualClock,
 ) -> None:
     """Only the first changes the state; the others are seen in the leader's memory."""
     catalogue.nodes.heartbeat("beats")
@@ -64,7 +67,10 @@ def test_heartbeats_are_not_written(
 
 
 def test_a_new_leader_gives_every_node_its_time(
-    replicator: InMemoryReplicator, catalogue: Catalogue, lost_nodes: Upkeep, clock: ManualClock
+    replicator: InMemoryReplicator,
+    catalogue: Catalogue,
+    lost_nodes: CatalogueMaintenance,
+    clock: ManualClock,
 ) -> None:
     """It has heard nobody yet; who stays silent is lost all the same."""
     catalogue.nodes.heartbeat("beats")
@@ -82,7 +88,7 @@ def test_a_new_leader_gives_every_node_its_time(
 def test_an_answer_of_the_next_leader_marks_nobody_lost(
     replicator: InMemoryReplicator,
     catalogue: Catalogue,
-    lost_nodes: Upkeep,
+    lost_nodes: CatalogueMaintenance,
     clock: ManualClock,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -102,7 +108,7 @@ def test_an_answer_of_the_next_leader_marks_nobody_lost(
 
 
 def test_a_node_that_wants_it_is_dropped_when_it_was_lost_for_long(
-    catalogue: Catalogue, lost_nodes: Upkeep, clock: ManualClock
+    catalogue: Catalogue, lost_nodes: CatalogueMaintenance, clock: ManualClock
 ) -> None:
     """With the last ttl that it named; the others stay in the catalogue for ever."""
     catalogue.nodes.put("stays", address="10.0.0.2")
@@ -121,7 +127,7 @@ def test_a_node_that_wants_it_is_dropped_when_it_was_lost_for_long(
 def test_a_leader_that_goes_away_leaves_nothing_unknown(
     replicator: InMemoryReplicator,
     catalogue: Catalogue,
-    lost_nodes: Upkeep,
+    lost_nodes: CatalogueMaintenance,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Neither a heartbeat nor a list is a write that could happen twice: both may be repeated."""
@@ -136,7 +142,7 @@ def test_a_leader_that_goes_away_leaves_nothing_unknown(
 
 @pytest.mark.parametrize("ttl_s", [0, -1, True, 1.5, "60"])
 def test_a_ttl_is_a_number_of_seconds(
-    catalogue: Catalogue, lost_nodes: Upkeep, ttl_s: object
+    catalogue: Catalogue, lost_nodes: CatalogueMaintenance, ttl_s: object
 ) -> None:
     """Anything else is refused before anything is written."""
     with pytest.raises(CommandRejected, match="not a positive integer"):

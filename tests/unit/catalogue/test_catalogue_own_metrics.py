@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.maintenance import Upkeep
+from heroctl_core.catalogue.maintenance import CatalogueMaintenance
 from heroctl_core.state.backups import PAUSED
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
@@ -18,7 +18,7 @@ def test_each_minute_has_one_sample_in_one_write(
     catalogue: Catalogue, replicator: InMemoryReplicator, clock: ManualClock
 ) -> None:
     """At the full minute, whenever the leader looks; a node that does not lead writes nothing."""
-    own = Upkeep(replicator, catalogue)
+    own = CatalogueMaintenance(replicator, catalogue)
     catalogue.jobs.put("web", {})
     start_ms = clock.time_ms() // 60_000 * 60_000
     for _ in range(24):  # two minutes
@@ -45,7 +45,7 @@ def test_a_leader_that_reads_its_log_records_a_moment_later(
 ) -> None:
     """After a start nothing can be written before that: it would be a warning for nothing. The
     minute is not lost."""
-    own = Upkeep(replicator, catalogue)
+    own = CatalogueMaintenance(replicator, catalogue)
     reads = replace(replicator.status(), last_contact_s=math.inf)
     with monkeypatch.context() as starting:
         starting.setattr(replicator, "status", lambda: reads)
@@ -59,7 +59,7 @@ def test_a_paused_cluster_keeps_the_history_that_was_restored(
     catalogue: Catalogue, replicator: InMemoryReplicator
 ) -> None:
     """A restore test compares it row by row, and a minute may begin at that moment."""
-    own = Upkeep(replicator, catalogue)
+    own = CatalogueMaintenance(replicator, catalogue)
     catalogue.backups.change(PAUSED, lambda _: {"since_ms": 0})
     own.record_metrics()
     assert catalogue.metrics.list() == []

@@ -11,7 +11,7 @@ from heroctl_core.catalogue.access_control.authorization import (
     Decision,
     Policy,
     Rule,
-    exposures,
+    list_anonymous_risks,
 )
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import CommandRejected
@@ -88,7 +88,7 @@ def test_without_a_token_the_policy_anonymous_counts(catalogue: Catalogue) -> No
 )
 def test_what_everybody_may_is_warned_about(catalogue: Catalogue, rule: Rule, warned: bool) -> None:
     """Writes and secrets; the warning names the rule."""
-    assert bool(list(exposures(Policy("anonymous", (rule,))))) is warned
+    assert bool(list(list_anonymous_risks(Policy("anonymous", (rule,))))) is warned
     catalogue.acl.put_policy("anonymous", [WEB])
     assert catalogue.acl.warnings() == (
         "callers without a token may read, write job web: rule 1 of policy anonymous",

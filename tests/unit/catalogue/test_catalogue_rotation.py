@@ -103,7 +103,7 @@ def test_a_keyring_opens_the_secrets_of_its_own_revision(node: Node) -> None:
     node.rotation.begin()
     node.finish()
     row = unpack(view.get("secrets", "s-1") or b"")
-    now, then = node._keyring.stored(), node._keyring.of(view)
+    now, then = node._keyring.get_stored(), node._keyring.get_from_view(view)
     assert now is not None and then is not None
     assert then.open("s-1", row["sealed"]) == b"value 1"
     with pytest.raises(WrongKey, match="not in the keyring"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.resources.selectors import terms_of
+from heroctl_core.catalogue.resources.selectors import parse_selector
 from heroctl_core.errors import UsageError
 
 ROWS = {
@@ -61,4 +61,4 @@ def test_a_selector_is_that_of_kubectl(catalogue: Catalogue, selector: str, name
 def test_what_fits_nothing_is_refused(selector: str, said: str) -> None:
     """An empty list would say that there is no such row."""
     with pytest.raises(UsageError, match=said):
-        terms_of(selector)
+        parse_selector(selector)

@@ -11,7 +11,7 @@ from heroctl_core.base.schedule import Schedule
 from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.reads import Consistency, Fields
-from heroctl_core.catalogue.writes import written
+from heroctl_core.catalogue.writes import unwrap_outcome
 from heroctl_core.errors import CommandRejected, OutcomeUnknown, RecoveryError
 from heroctl_core.state.backups import PAUSED
 from heroctl_core.state.extensions import TASKS
@@ -19,43 +19,43 @@ from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.outcome import Outcome
 from heroctl_core.state.tasks import LOCK
 from heroctl_core.tasks.records import TaskRun, TaskRunState
-from heroctl_core.tasks.scheduling import Holder, Plan
+from heroctl_core.tasks.scheduling import TaskHolder, TaskPlan
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
 
-HOURLY = Plan(Schedule("0 * * * *"))
+HOURLY = TaskPlan(Schedule("0 * * * *"))
 
 
-def holder(catalogue: Catalogue, name: str = "invoices", runner: str = "n1:7") -> Holder:
+def holder(catalogue: Catalogue, name: str = "invoices", runner: str = "n1:7") -> TaskHolder:
     """A process that has the task from now on; nobody else has."""
     with suppress(CommandRejected):  # not_found: it is free
         catalogue.locks.drop(LOCK + name, now=True)
     lock = TakeLock(LOCK + name, os.urandom(16), runner, 15_000)
-    return Holder(runner, written(catalogue.submit(lock).result()).revision)
+    return TaskHolder(runner, unwrap_outcome(catalogue.submit(lock).result()).revision)
 
 
 @pytest.fixture
-def me(catalogue: Catalogue, clock: ManualClock) -> Holder:
+def me(catalogue: Catalogue, clock: ManualClock) -> TaskHolder:
     """Has a task that is due."""
     assert catalogue.tasks.claim("invoices", HOURLY, holder(catalogue)) is None
     clock.advance(3600)
     return holder(catalogue)
 
 
-def run(catalogue: Catalogue, who: Holder) -> TaskRun:
+def run(catalogue: Catalogue, who: TaskHolder) -> TaskRun:
     """The run that begins now, which is done at once."""
     begun = catalogue.tasks.claim("invoices", HOURLY, who)
     assert begun is not None
-    catalogue.tasks.note_end("invoices", begun, TaskRunState.DONE, None)
+    catalogue.tasks.record_end("invoices", begun, TaskRunState.DONE, None)
     return begun
 
 
-def test_a_claim_is_written_before_the_run_begins(catalogue: Catalogue, me: Holder) -> None:
+def test_a_claim_is_written_before_the_run_begins(catalogue: Catalogue, me: TaskHolder) -> None:
     """Who comes second gets nothing, and what came of it is on record."""
     tasks = catalogue.tasks
     begun = tasks.claim("invoices", HOURLY, me)
     assert begun is not None and tasks.get("invoices").runs == (begun,)
-    tasks.note_end("invoices", begun, TaskRunState.FAILED, "x" * 1000)
+    tasks.record_end("invoices", begun, TaskRunState.FAILED, "x" * 1000)
     assert tasks.claim("invoices", HOURLY, holder(catalogue, runner="n2:9")) is None
     told = tasks.get("invoices").to_json()
     assert (
@@ -67,7 +67,7 @@ def test_a_claim_is_written_before_the_run_begins(catalogue: Catalogue, me: Hold
 
 def test_who_knows_an_old_record_claims_nothing(
     catalogue: Catalogue,
-    me: Holder,
+    me: TaskHolder,
     replicator: InMemoryReplicator,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -85,7 +85,7 @@ def test_who_knows_an_old_record_claims_nothing(
 
 
 def test_who_slept_while_another_took_the_task_claims_nothing(
-    catalogue: Catalogue, me: Holder
+    catalogue: Catalogue, me: TaskHolder
 ) -> None:
     """Also when that one has written nothing yet."""
     other = holder(catalogue, runner="n2:9")
@@ -94,7 +94,7 @@ def test_who_slept_while_another_took_the_task_claims_nothing(
 
 
 def test_a_claim_without_an_answer_is_found_again(
-    catalogue: Catalogue, me: Holder, replicator: InMemoryReplicator
+    catalogue: Catalogue, me: TaskHolder, replicator: InMemoryReplicator
 ) -> None:
     """The due time is taken, so its run has to begin."""
     replicator.lose_outcomes()
@@ -105,13 +105,13 @@ def test_a_claim_without_an_answer_is_found_again(
 
 
 def test_a_node_that_is_behind_begins_no_run_again(
-    catalogue: Catalogue, me: Holder, monkeypatch: pytest.MonkeyPatch
+    catalogue: Catalogue, me: TaskHolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whoever has the task may have turned to it from the one that knows that the run is over."""
     begun, find = catalogue.tasks.claim("invoices", HOURLY, me), catalogue.reader.find
     assert begun is not None
     behind = find(TASKS, "invoices", "stale")
-    catalogue.tasks.note_end("invoices", begun, TaskRunState.DONE, None)
+    catalogue.tasks.record_end("invoices", begun, TaskRunState.DONE, None)
 
     def late(kind: str, key: str, consistency: Consistency) -> Fields | None:
         return behind if consistency == "stale" else find(kind, key, consistency)
@@ -120,7 +120,7 @@ def test_a_node_that_is_behind_begins_no_run_again(
     assert catalogue.tasks.claim("invoices", HOURLY, me) is None
 
 
-def test_nothing_runs_in_a_cluster_that_is_paused(catalogue: Catalogue, me: Holder) -> None:
+def test_nothing_runs_in_a_cluster_that_is_paused(catalogue: Catalogue, me: TaskHolder) -> None:
     """Who asks for a run hears it at once, and does not wait for ever."""
     catalogue.backups.change(PAUSED, lambda _: {})
     assert catalogue.tasks.claim("invoices", HOURLY, me) is None
@@ -130,7 +130,7 @@ def test_nothing_runs_in_a_cluster_that_is_paused(catalogue: Catalogue, me: Hold
 
 
 def test_people_pause_a_task_and_run_it_by_hand(
-    catalogue: Catalogue, me: Holder, clock: ManualClock
+    catalogue: Catalogue, me: TaskHolder, clock: ManualClock
 ) -> None:
     """Who did it is on record, and there is a way back."""
     tasks, ann = catalogue.tasks, Actor("ann", operator=True)
@@ -153,7 +153,7 @@ def test_people_pause_a_task_and_run_it_by_hand(
     assert tasks.list() == []
 
 
-def test_rights_are_those_of_the_task(catalogue: Catalogue, me: Holder) -> None:
+def test_rights_are_those_of_the_task(catalogue: Catalogue, me: TaskHolder) -> None:
     """By its name, as with every other resource."""
     rules = (Rule("task", "mail*", ("write",)), Rule("task", "*", ("list",)))
     runner, tasks = Actor("runner", (Policy("p", rules),)), catalogue.tasks

@@ -10,7 +10,7 @@ import pytest
 
 from heroctl_core import limits
 from heroctl_core.catalogue.access_control.authorization import Rule
-from heroctl_core.catalogue.access_control.tokens import accessor_of, token_text
+from heroctl_core.catalogue.access_control.tokens import derive_accessor, format_token
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import CommandRejected, ReadOnly
 from tests.harness.clock import ManualClock
@@ -142,8 +142,8 @@ def test_wrong_texts_are_denied_alike(catalogue: Catalogue) -> None:
         "",
         "heroctl",
         "heroctl_" + "a" * 16,
-        token_text(made.accessor, bytes(32)),
-        token_text("0" * 16, b"x" * 32),
+        format_token(made.accessor, bytes(32)),
+        format_token("0" * 16, b"x" * 32),
         made.text[:-1],
         made.text + "A",
         made.text + "\n",
@@ -190,8 +190,8 @@ def test_a_bootstrap_that_was_killed_goes_on(catalogue: Catalogue) -> None:
 
 def test_accessors_follow_from_names() -> None:
     """Fixed for ever: tokens in old archives are found by it."""
-    assert accessor_of("ci") == sha256(b"heroctl token ci").hexdigest()[:16]
-    assert accessor_of("ci") != accessor_of("cj")
+    assert derive_accessor("ci") == sha256(b"heroctl token ci").hexdigest()[:16]
+    assert derive_accessor("ci") != derive_accessor("cj")
 
 
 def test_a_node_that_is_behind_makes_sure_before_it_denies_a_token(

@@ -205,7 +205,7 @@ def test_a_node_that_cannot_check_is_told_at_once(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While a cluster is upgraded: a warning, and the write says what is wrong."""
-    monkeypatch.setattr(checks, "path_of", lambda *_: "/v1/of-tomorrow")
+    monkeypatch.setattr(checks, "build_path", lambda *_: "/v1/of-tomorrow")
     text = JOB.format("web") + "---\nkind: ingress\nname: i\nhost: a.b\njob: none\nport: 1\n"
     done = cli("apply", "-f", "-", stdin=text)
     assert (done.code, done.out) == (2, "") and done.err.startswith("warning: this node runs an")
@@ -249,7 +249,7 @@ def test_rows_are_compared_whatever_the_node_takes(
     assert cli("apply", "-f", "-", stdin=text).code == 0
     monkeypatch.setattr(resources, "PAGE_BYTES", size)
     assert cli("apply", "-f", "-", stdin=text).out == "unchanged: 5 jobs\n"
-    monkeypatch.setattr(rows, "path_of", lambda *_: "/v1/of-tomorrow")
+    monkeypatch.setattr(rows, "build_path", lambda *_: "/v1/of-tomorrow")
     assert cli("apply", "-f", "-", stdin=text).out == "unchanged: 5 jobs\n"
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.state.commands import PutJob, PutSecret, PutSetting, PutTask
-from heroctl_core.tasks.records import Record
+from heroctl_core.tasks.records import TaskRecord
 from tests.harness.memory_node import ServedNode
 from tests.harness.old_rows import store
 
@@ -15,7 +15,7 @@ Cli = Callable[..., Any]
 
 
 def test_tables_warn_of_problems(cli: Cli, served: ServedNode) -> None:
-    task = PutTask("odd", Record("0 3 * * *", "New/City", 0, 0).to_bytes(), None)
+    task = PutTask("odd", TaskRecord("0 3 * * *", "New/City", 0, 0).to_bytes(), None)
     store(served.node, task, PutJob("odd", b"\xc1", {}))
     for kind, problem in (("task", "its time zone"), ("job", "its spec cannot be decoded")):
         done = cli(kind, "list")

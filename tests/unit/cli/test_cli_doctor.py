@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.catalogue.backups import KEYS
+from heroctl_core.catalogue.backups import KEY_PREFIX
 from tests.harness.memory_node import KEY, ServedNode
 
 
@@ -51,7 +51,7 @@ def test_a_copy_of_the_key_is_shown_once(
     cli("key", "generate", other)
     refused = cli("key", "confirm", other)
     assert refused.code == 8 and KEY.key_id in refused.err
-    assert not served.node.backups.records(KEYS)
+    assert not served.node.backups.records(KEY_PREFIX)
     missing = cli("key", "confirm", tmp_path / "missing")  # a new key would be no copy
     assert missing.code == 8 and "generate" not in missing.err
     own = tmp_path / "backup.key"
@@ -60,4 +60,4 @@ def test_a_copy_of_the_key_is_shown_once(
     monkeypatch.setenv("HEROCTL_KEY_FILE", str(own))
     assert "own key file" in cli("key", "confirm", own).err
     assert cli("key", "confirm", stdin=text).code == 0
-    assert list(served.node.backups.records(KEYS)) == [KEYS + KEY.key_id]
+    assert list(served.node.backups.records(KEY_PREFIX)) == [KEY_PREFIX + KEY.key_id]

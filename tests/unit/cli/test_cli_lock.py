@@ -15,7 +15,7 @@ import pytest
 
 from heroctl_core.errors import OutcomeUnknown
 from heroctl_core.locks.lock import Lock
-from heroctl_core.locks.session import Session
+from heroctl_core.locks.session import LockSession
 from tests.harness.memory_node import ServedNode
 from tests.harness.polling import wait
 
@@ -37,8 +37,8 @@ def told(process: subprocess.Popen[str]) -> str:
 
 
 @pytest.fixture
-def other(served: ServedNode) -> Iterator[Session]:
-    session = Session(served.node.leases, "web-2")
+def other(served: ServedNode) -> Iterator[LockSession]:
+    session = LockSession(served.node.leases, "web-2")
     yield session
     session.close()
 
@@ -59,11 +59,11 @@ def test_a_command_runs_under_the_lock_and_gives_its_code(served: ServedNode) ->
 
 
 def test_a_lock_that_is_held_is_shown_waited_for_and_broken(
-    cli: Callable[..., Any], served: ServedNode, other: Session
+    cli: Callable[..., Any], served: ServedNode, other: LockSession
 ) -> None:
     """`--wait 0` gives up at once, with the code that a script asks for."""
     assert cli("lock", "list").err == "no lock is held\n"
-    held = other.take("deploy", note="of May")
+    held = other.acquire("deploy", note="of May")
     shown = cli("lock", "list").out.splitlines()[1]
     assert shown.startswith("deploy  web-2 ") and " of May " in shown
     refused = cli("lock", "deploy", "--wait", 0, "--", "true")
@@ -86,14 +86,14 @@ def test_whoever_may_wait_does_so_after_a_lost_answer(
     cli: Callable[..., Any], served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As without a quorum."""
-    take, faults = Session.take, [OutcomeUnknown("no answer")]
+    take, faults = LockSession.acquire, [OutcomeUnknown("no answer")]
 
-    def lossy(session: Session, name: str, **more: Any) -> Lock:
+    def lossy(session: LockSession, name: str, **more: Any) -> Lock:
         if faults:
             raise faults.pop()
         return take(session, name, **more)
 
-    monkeypatch.setattr(Session, "take", lossy)
+    monkeypatch.setattr(LockSession, "acquire", lossy)
     done = cli("lock", "deploy", "--wait", 60, "--", "true")
     assert (done.code, done.err) == (0, "waiting: no answer\n")
 
@@ -101,13 +101,15 @@ def test_whoever_may_wait_does_so_after_a_lost_answer(
 LOOP = "trap 'echo asked' TERM; echo $$; while :; do sleep 0.1; done"
 
 
-def test_a_command_ends_before_another_one_may_begin(served: ServedNode, other: Session) -> None:
+def test_a_command_ends_before_another_one_may_begin(
+    served: ServedNode, other: LockSession
+) -> None:
     """First it is asked to, then it is made to: it has lost its lock."""
     with begun("deploy", "--ttl", "5", "--", "sh", "-c", LOOP) as process:
         told(process)
         served.node.locks.drop("deploy")
         assert told(process) == "asked"
-        other.take("deploy")
+        other.acquire("deploy")
         assert process.wait(30) == 16
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from heroctl_core.catalogue.backup_records import Check, RestoreTest, Verdict
-from heroctl_core.catalogue.backups import TESTS
+from heroctl_core.catalogue.backups import TEST_PREFIX
 from tests.harness.memory_node import ServedNode
 
 
@@ -21,7 +21,7 @@ def test_evidence_of_a_test(cli: Callable[..., Any], served: ServedNode, tmp_pat
         sha256="cd" * 32,
         checks=(Check("secrets", False, "one does not open"),),
     )
-    served.node.backups.change(TESTS + test.name, lambda _: test)
+    served.node.backups.change(TEST_PREFIX + test.name, lambda _: test)
     path = tmp_path / "test.html"
     done = cli("backup", "test", "--report", path)
     assert done.code == 11, done.err

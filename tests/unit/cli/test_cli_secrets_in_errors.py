@@ -14,14 +14,14 @@ import pytest
 from heroctl_cli.terminal import logs
 from heroctl_core import Client, ControlPlane, HeroctlError
 from heroctl_core.base.redaction import redact
-from heroctl_core.catalogue.access_control.tokens import accessor_of, token_text
+from heroctl_core.catalogue.access_control.tokens import derive_accessor, format_token
 from heroctl_core.client.http_client import Client as HttpClient
 from heroctl_core.config.model import Log
 from heroctl_core.crypto.keys import load_key_file
 from tests.harness.memory_node import ServedNode
 
 SECRET = "Zq7made-up"
-TOKEN = token_text(accessor_of("ci"), b"f\xae\xe6" * 10)  # These bytes are "Zq7m" in base64.
+TOKEN = format_token(derive_accessor("ci"), b"f\xae\xe6" * 10)  # These bytes are "Zq7m" in base64.
 KEY = b64encode(b"f\xae\xe6" * 10 + b"xy").decode()
 HEX_KEY = "0741" * 16
 PRIVATE_KEY = "-----BEGIN PRIVATE KEY-----\nZq7m\n-----END PRIVATE KEY-----"

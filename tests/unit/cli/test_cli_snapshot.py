@@ -16,7 +16,7 @@ import pytest
 
 from heroctl_cli.backups import saves
 from heroctl_core import limits
-from heroctl_core.client.http_client import Received
+from heroctl_core.client.http_client import Download
 from heroctl_core.crypto.recipients import Recipient
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import Damaged
@@ -183,9 +183,9 @@ def test_another_file_than_the_node_sent_is_refused(
     path = tmp_path / "s"
     told = json.loads(cli("snapshot", "save", path, "-o", "json").out)
     with path.open("rb") as file:
-        saves.check(Received(told["size_bytes"], told["sha256"], {}), file.fileno())
+        saves.check(Download(told["size_bytes"], told["sha256"], {}), file.fileno())
         with pytest.raises(Damaged, match="the node sent 0000"):
-            saves.check(Received(told["size_bytes"], "00" * 32, {}), file.fileno())
+            saves.check(Download(told["size_bytes"], "00" * 32, {}), file.fileno())
 
 
 def test_inspect_needs_no_key(cli: Callable[..., Any], filled: ServedNode, tmp_path: Path) -> None:
@@ -311,7 +311,7 @@ def test_a_broken_transfer_leaves_the_old_file(
     path = tmp_path / "s"
     cli("snapshot", "save", path)
     before = path.read_bytes()
-    monkeypatch.setattr(transfers, "repr_digest", lambda _: "sha-256=:AAAA:")
+    monkeypatch.setattr(transfers, "format_repr_digest", lambda _: "sha-256=:AAAA:")
     done = cli("snapshot", "save", path, "--overwrite")
     assert done.code == 7 and "digest" in done.err
     assert path.read_bytes() == before and not path.with_name("s.partial").exists()

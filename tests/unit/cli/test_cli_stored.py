@@ -36,9 +36,9 @@ from heroctl_core.catalogue.backup_records import (
     RunState,
     Verdict,
 )
-from heroctl_core.catalogue.backups import HOLD, TESTS
+from heroctl_core.catalogue.backups import HOLD, TEST_PREFIX
 from heroctl_core.client import retry
-from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, path_of
+from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, build_path
 from heroctl_core.config.model import Backup
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable
 from heroctl_core.snapshot.archive import outline
@@ -85,7 +85,7 @@ def test_destinations_may_take_their_time(
     for name in ("list", "head"):
         call = getattr(far, name)
         monkeypatch.setattr(far, name, lambda *given, call=call: late.wait(0.02) or call(*given))
-    monkeypatch.setattr(retry, "FIRST_BYTE_S", 0.01)
+    monkeypatch.setattr(retry, "FIRST_BYTE_TIMEOUT_S", 0.01)
     monkeypatch.setenv("HEROCTL_ADDR", f"unix:{served.socket},unix:/none")
     assert cli("snapshot", *words.format(*names).split()).code == 0
 
@@ -285,7 +285,7 @@ def test_status_says_what_the_last_restore_test_found(
     """Copies that are all there may still be of no use."""
     assert "restore test" not in cli("backup", "status").out
     test = RestoreTest(0, 1, Verdict.FAILED, names[0], error="acl: nobody may manage the cluster")
-    served.node.backups.change(TESTS + test.name, lambda _: test)
+    served.node.backups.change(TEST_PREFIX + test.name, lambda _: test)
     told = "last restore test: 1970-01-01T00:00:00Z, failed: acl: nobody may manage the cluster\n"
     assert told in cli("backup", "status").out
 
@@ -409,7 +409,9 @@ def test_old_node_restores_a_snapshot_only_without_continuous_backup(
     cli: Cli, served: ServedNode, names: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A 0.5.0 node has no export route. The newest verified backup until then counts."""
-    monkeypatch.setattr(running, "path_of", lambda *parts: path_of(*parts).replace("export", "x"))
+    monkeypatch.setattr(
+        running, "build_path", lambda *parts: build_path(*parts).replace("export", "x")
+    )
     asked: list[str] = []
 
     def fetch(name: str, _: Path) -> Path:

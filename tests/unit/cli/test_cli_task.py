@@ -17,13 +17,13 @@ import pytest
 
 from heroctl_cli.commands import task
 from heroctl_core.client.blocking import calls
-from heroctl_core.client.response_parser import Head
-from heroctl_core.client.wire import Answer, Lost
+from heroctl_core.client.response_parser import ResponseHead
+from heroctl_core.client.wire import Answer, ResponseLost
 from heroctl_core.locks.election import Election
-from heroctl_core.locks.session import Session
+from heroctl_core.locks.session import LockSession
 from heroctl_core.state.tasks import LOCK
 from heroctl_core.tasks.runner import TaskRunner, Work
-from heroctl_core.tasks.scheduling import plan_of
+from heroctl_core.tasks.scheduling import build_plan
 from tests.harness.memory_node import ServedNode
 
 Cli = Callable[..., Any]
@@ -36,12 +36,12 @@ def begin(served: ServedNode) -> Iterator[Begin]:
     with ExitStack() as until_end:
 
         def call(work: Work) -> Election:
-            session = Session(served.node.leases, "batch, pid 7")
+            session = LockSession(served.node.leases, "batch, pid 7")
             until_end.callback(session.close)
-            plan = plan_of("0 3 * * *", "Europe/Berlin", None, "leave")
+            plan = build_plan("0 3 * * *", "Europe/Berlin", None, "leave")
             runner = TaskRunner("invoices", work, plan, None, served.node.tasks, "batch, pid 7")
             return until_end.enter_context(
-                closing(Election(session, LOCK + "invoices", runner.hold))
+                closing(Election(session, LOCK + "invoices", runner.run_while_held))
             )
 
         yield call
@@ -131,15 +131,15 @@ def test_a_run_is_asked_for_once(
     """Asked for again after a lost answer, it could be done twice."""
     begin(lambda _: None)
     known(served)
-    answer_of, asked = calls.answer_of, []
+    answer_of, asked = calls.parse_response, []
 
-    def lose(head: Head, data: bytes, target: str) -> Answer:
+    def lose(head: ResponseHead, data: bytes, target: str) -> Answer:
         if not asked:
             asked.append(data)
-            raise Lost("connection reset by peer")
+            raise ResponseLost("connection reset by peer")
         return answer_of(head, data, target)
 
-    monkeypatch.setattr(calls, "answer_of", lose)
+    monkeypatch.setattr(calls, "parse_response", lose)
     unknown = cli("task", "run", "invoices")
     assert unknown.code == 15 and "heroctl task history invoices shows" in unknown.err
 

@@ -18,8 +18,8 @@ import pytest
 from heroctl_core import AsyncClient, Client, CommandRejected, Job, OutcomeUnknown, Unreachable
 from heroctl_core.client.aio import calls
 from heroctl_core.client.blocking import calls as blocking
-from heroctl_core.client.blocking.backend import Slots, Stream
-from heroctl_core.client.dialing import Target
+from heroctl_core.client.blocking.backend import RequestSlots, SocketStream
+from heroctl_core.client.dialing import NodeAddress
 from tests.harness.memory_node import ServedNode, serve
 from tests.harness.scripted_node import OK, ScriptedNode, problem
 
@@ -86,7 +86,7 @@ def test_many_tasks_do_not_queue_for_a_frozen_node(frozen: str, served: ServedNo
 
     async def main() -> None:
         async with AsyncClient([frozen, f"unix:{served.socket}"]) as cp:
-            cp._calls.nodes.prefer(Target(frozen))
+            cp._calls.nodes.prefer(NodeAddress(frozen))
             few = cp.within(6)
             found = await asyncio.gather(*(few.jobs.get("web") for _ in range(200)))
             assert [job.name for job in found] == ["web"] * 200
@@ -106,7 +106,7 @@ def test_calls_go_on_at_the_only_node(served: ServedNode, monkeypatch: pytest.Mo
             coming = [asyncio.ensure_future(cp.jobs.get("web")) for _ in range(40)]
             await asyncio.sleep(0)  # most of them wait now
             [node] = cp._calls.nodes.order
-            cp._calls.nodes.leave(node, monotonic())
+            cp._calls.nodes.mark_failed(node, monotonic())
             await asyncio.gather(*coming)
 
     monkeypatch.setattr(calls, "sleep", sleep)
@@ -173,7 +173,7 @@ def test_many_threads_share_one_client(served: ServedNode) -> None:
         list(pool.map(lambda name: cp.jobs.put(name, {"name": name}), names))
         assert [job.spec["name"] for job in pool.map(cp.jobs.get, names)] == names
         [place] = cp._calls._pools.values()
-        assert len(place.kept) <= calls.CONNECTIONS
+        assert len(place.idle) <= calls.MAX_CONNECTIONS
 
 
 def test_a_client_works_in_forks(served: ServedNode) -> None:
@@ -235,7 +235,7 @@ def test_a_cancelled_call_leaves_no_half_answer(served: ServedNode) -> None:
                 call.cancel()
                 assert (await cp.jobs.get("web")).name == "web"
             [place] = cp._calls._pools.values()
-            assert len(place.kept) == 1
+            assert len(place.idle) == 1
             await asyncio.gather(*(cp.jobs.get("web") for _ in range(40)))
 
     asyncio.run(main())
@@ -292,18 +292,18 @@ def test_who_waited_for_a_turn_has_the_rest_of_the_time(monkeypatch: pytest.Monk
     """Also at the only node, which may be silent for as long as the call takes."""
     now_s, allowed = [0.0], []
 
-    class Late(Slots):
-        def take(self, timeout_s: float) -> None:
+    class Late(RequestSlots):
+        def acquire(self, timeout_s: float) -> None:
             now_s[0] += timeout_s - 1
 
-    class Silent(Stream):
+    class Silent(SocketStream):
         def receive(self, timeout_s: float) -> bytes:
             allowed.append(timeout_s)
             now_s[0] += timeout_s
             raise TimeoutError
 
     monkeypatch.setattr(blocking, "monotonic", lambda: now_s[0])
-    monkeypatch.setattr(blocking, "Slots", Late)
+    monkeypatch.setattr(blocking, "RequestSlots", Late)
     monkeypatch.setattr(blocking, "dial", lambda *_: Silent(socket.socket()))
     with pytest.raises(Unreachable):
         Client("127.0.0.1:1").jobs.list()
@@ -317,7 +317,7 @@ def test_a_slow_handshake_is_waited_for(
     """A try that ends after a second each time would never reach a node that is busy or far."""
     dial = module.dial
 
-    def slow(target: Target, context: None, timeout_s: float) -> object:
+    def slow(target: NodeAddress, context: None, timeout_s: float) -> object:
         if timeout_s < 3:
             raise TimeoutError
         return dial(target, context, timeout_s)

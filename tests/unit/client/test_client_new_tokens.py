@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import AsyncClient, Client
-from heroctl_core.client.credentials import Credentials
-from heroctl_core.client.dialing import Target
-from heroctl_core.client.discovery import named
+from heroctl_core.client.credentials import ClientCredentials
+from heroctl_core.client.dialing import NodeAddress
+from heroctl_core.client.discovery import resolve_settings
 from tests.harness.memory_node import ServedNode, serve
 from tests.harness.scripted_node import ScriptedNode
 
@@ -146,15 +146,15 @@ def test_nothing_is_open_after_close(served: ServedNode) -> None:
 def test_a_token_is_never_sent_without_tls() -> None:
     """Also when another thread finds at this moment that the files may have been renewed."""
 
-    class Node(Target):
+    class Node(NodeAddress):
         @property
         def has_tls(self) -> bool:
-            credentials.fault_of(ConnectionRefusedError(), Target(self.text))
+            credentials.handle_connect_error(ConnectionRefusedError(), NodeAddress(self.text))
             return True
 
-    found = named("https://a:7100", "secret", None, (None, None, None))
+    found = resolve_settings("https://a:7100", "secret", None, (None, None, None))
     assert "secret" not in repr(found)
     assert found.tls.named_in == "ca_file"  # what a program names, and not its environment
-    credentials = Credentials(found)
-    assert credentials.context(Target("https://a:7100")) is not None
-    assert credentials.context(Node("https://a:7100")) is not None
+    credentials = ClientCredentials(found)
+    assert credentials.get_tls_context(NodeAddress("https://a:7100")) is not None
+    assert credentials.get_tls_context(Node("https://a:7100")) is not None

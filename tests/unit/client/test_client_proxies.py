@@ -14,8 +14,8 @@ import pytest
 from heroctl_core import AsyncClient, Client, CommandRejected, OutcomeUnknown, Unreachable
 from heroctl_core.client import http_client
 from heroctl_core.client.blocking import calls
-from heroctl_core.client.dialing import Target
-from heroctl_core.client.http_client import first_reachable
+from heroctl_core.client.dialing import NodeAddress
+from heroctl_core.client.http_client import connect_to_first_reachable
 from heroctl_core.errors import Overloaded, UsageError
 from heroctl_core.server.routes import ROUTES
 from tests.harness.memory_node import ServedNode, serve
@@ -90,7 +90,7 @@ def upload(client: http_client.Client) -> Any:
 
 COMMAND_LINE_READS: dict[str, Callable[[http_client.Client], object]] = {
     "get": lambda client: client.get("/v1/jobs"),
-    "watch": lambda client: next(client.events("/v1/watch")),
+    "watch": lambda client: next(client.stream_events("/v1/watch")),
     "download": lambda client: client.download("/v1/snapshot", None, io.BytesIO()),
 }
 
@@ -130,7 +130,7 @@ def test_libraries_do_not_retry_a_wrong_address(server: MakeServer, name: str) -
 def test_write_continues_at_the_next_address(server: MakeServer, name: str) -> None:
     proxy, node = server(FOREIGN[name]), server(OK)
     with Client([proxy.address, node.address]) as client:
-        client._calls.nodes.prefer(Target(proxy.address))
+        client._calls.nodes.prefer(NodeAddress(proxy.address))
         assert client.jobs.put("web", {}).revision == 1
     keys = {each.requests[0].split(b"Idempotency-Key: ")[1][:32] for each in (proxy, node)}
     assert len(keys) == 1
@@ -191,7 +191,9 @@ def test_429_is_retried_after_the_requested_pause(
     busy = response(429, extra=headers)
     with Client(server(busy, OK).address) as client:
         assert client.request("PUT", "/v1/acl/tokens/ci").body == {"revision": 1}
-    assert first_reachable([server(busy, OK).address]).get("/v1/jobs").body == {"revision": 1}
+    assert connect_to_first_reachable([server(busy, OK).address]).get("/v1/jobs").body == {
+        "revision": 1
+    }
     assert upload(command_line(server(busy, OK).address)) == {"revision": 1}
     assert [int(pause) for pause in pauses] == [seconds] * 3 and all(pauses)
 
@@ -203,7 +205,10 @@ def test_async_client_retries_429(server: MakeServer) -> None:
 
 def test_429_beyond_the_deadline_is_raised_at_once(server: MakeServer, pauses: list[float]) -> None:
     address = server(*[response(429, extra="Retry-After: 3600\r\n")] * 2).address
-    for call in (Client(address).status, lambda: first_reachable([address]).get("/v1/jobs")):
+    for call in (
+        Client(address).status,
+        lambda: connect_to_first_reachable([address]).get("/v1/jobs"),
+    ):
         with pytest.raises(Overloaded) as caught:
             call()
         assert caught.value.retry_after_s == 3600
@@ -213,13 +218,13 @@ def test_429_beyond_the_deadline_is_raised_at_once(server: MakeServer, pauses: l
 def test_429_after_a_lost_write_is_unknown(server: MakeServer) -> None:
     proxy = server(None, response(429, extra="Retry-After: 3600\r\n"))
     with pytest.raises(OutcomeUnknown):
-        first_reachable([proxy.address]).write("PUT", "/v1/jobs/web", {})
+        connect_to_first_reachable([proxy.address]).write("PUT", "/v1/jobs/web", {})
 
 
 @pytest.mark.usefixtures("pauses")
 def test_command_line_retries_the_429_of_a_node(server: MakeServer) -> None:
     node = server(problem(429, reason="overloaded"), OK)
-    assert first_reachable([node.address]).get("/v1/jobs").body == {"revision": 1}
+    assert connect_to_first_reachable([node.address]).get("/v1/jobs").body == {"revision": 1}
 
 
 @pytest.mark.parametrize(
@@ -236,7 +241,7 @@ def test_command_line_retries_the_429_of_a_node(server: MakeServer) -> None:
 def test_address_may_omit_the_port_and_have_a_path(
     text: str, host: str, port: int, path: str
 ) -> None:
-    target = Target(text)
+    target = NodeAddress(text)
     assert (target.host_and_port, target.url.base_path) == ((host, port), path)
 
 
@@ -256,7 +261,7 @@ def test_address_may_omit_the_port_and_have_a_path(
 )
 def test_bad_address_is_refused_without_showing_secrets(text: str) -> None:
     with pytest.raises(UsageError) as caught:
-        Target(text)
+        NodeAddress(text)
     assert "secret" not in str(caught.value)
 
 

@@ -6,9 +6,9 @@ from typing import TypeVar
 
 import pytest
 
-from heroctl_core.client.dialing import Target
-from heroctl_core.client.retry import CALL_S, Nodes, Tries
-from heroctl_core.client.wire import Call, Lost, Undialled, call_of
+from heroctl_core.client.dialing import NodeAddress
+from heroctl_core.client.retry import REQUEST_TIMEOUT_S, NodeSelector, RetryState
+from heroctl_core.client.wire import ApiCall, ConnectFailed, ResponseLost, build_call
 from heroctl_core.errors import (
     CommandRejected,
     HeroctlError,
@@ -22,17 +22,17 @@ from heroctl_core.errors import (
 
 E = TypeVar("E", bound=Exception)
 
-A, B, C = (Target(f"https://{name}:7100") for name in "abc")
-READ, WRITE = call_of("GET", "/v1/jobs"), call_of("PUT", "/v1/jobs/web", body={})
-ONCE = call_of("POST", "/v1/acl/reset")
-STATUS = call_of("GET", "/v1/status")
+A, B, C = (NodeAddress(f"https://{name}:7100") for name in "abc")
+READ, WRITE = build_call("GET", "/v1/jobs"), build_call("PUT", "/v1/jobs/web", body={})
+ONCE = build_call("POST", "/v1/acl/reset")
+STATUS = build_call("GET", "/v1/status")
 
 
-def tries_of(call: Call, *targets: Target) -> tuple[Tries, Nodes]:
+def tries_of(call: ApiCall, *targets: NodeAddress) -> tuple[RetryState, NodeSelector]:
     """Those of one call that began at the time 0."""
-    nodes = Nodes(targets or (A, B, C))
+    nodes = NodeSelector(targets or (A, B, C))
     nodes.order.sort(key=lambda node: node.text)
-    return Tries(call, nodes, CALL_S), nodes
+    return RetryState(call, nodes, REQUEST_TIMEOUT_S), nodes
 
 
 def late(error: E) -> E:
@@ -41,21 +41,21 @@ def late(error: E) -> E:
     return error
 
 
-def gone() -> Undialled:
-    return Undialled(Unreachable("nobody"))
+def gone() -> ConnectFailed:
+    return ConnectFailed(Unreachable("nobody"))
 
 
 def test_a_client_stays_with_the_node_that_answers() -> None:
     """And leaves one that fails alone for about a second, then has it as the last."""
     tries, nodes = tries_of(READ)
     assert tries.next_node(0) == A
-    assert tries.undialled(A, gone(), 0) == 0
+    assert tries.handle_connect_failure(A, gone(), 0) == 0
     assert tries.next_node(0) == B == nodes.choose(0.5) == nodes.choose(2)
-    nodes.leave(B, 2)
-    nodes.leave(C, 2)
+    nodes.mark_failed(B, 2)
+    nodes.mark_failed(C, 2)
     assert nodes.choose(2.5) == A
     for node in (A, B, C):
-        nodes.leave(node, 3)
+        nodes.mark_failed(node, 3)
     assert nodes.choose(3) in (A, B, C)
 
 
@@ -66,11 +66,11 @@ def test_each_try_waits_twice_as_long() -> None:
     with pytest.raises(Unreachable, match=r"https://a:7100 did not respond: hangs; .*b:.*c:"):
         while True:
             node = tries.next_node(now_s)
-            waited.append(tries.silence_s(now_s))
+            waited.append(tries.first_byte_timeout_s(now_s))
             now_s += waited[-1]
-            now_s += tries.lost(node, late(Lost("hangs")), now_s)
+            now_s += tries.handle_lost_response(node, late(ResponseLost("hangs")), now_s)
     assert waited[:3] == [1, 2, 4]
-    assert now_s == pytest.approx(CALL_S, abs=1.1)
+    assert now_s == pytest.approx(REQUEST_TIMEOUT_S, abs=1.1)
 
 
 def test_a_connection_that_takes_its_time_gets_it() -> None:
@@ -78,25 +78,25 @@ def test_a_connection_that_takes_its_time_gets_it() -> None:
     tries, _ = tries_of(WRITE, A)
     given = []
     for now_s in range(4):
-        given.append(tries.dial_s(now_s))
-        tries.undialled(tries.next_node(now_s), late(gone()), now_s)
+        given.append(tries.connect_timeout_s(now_s))
+        tries.handle_connect_failure(tries.next_node(now_s), late(gone()), now_s)
     assert given == [1, 2, 4, 8]
-    assert tries.dial_s(CALL_S - 1) == 1
+    assert tries.connect_timeout_s(REQUEST_TIMEOUT_S - 1) == 1
 
 
 def test_who_hangs_up_does_not_make_others_slower() -> None:
     """A node that restarts says nothing of how long the next one may hang."""
     tries, _ = tries_of(READ)
-    tries.undialled(tries.next_node(0), gone(), 0)
-    tries.lost(tries.next_node(0), Lost("reset"), 0)
-    assert tries.silence_s(0) == tries.dial_s(0) == 1
+    tries.handle_connect_failure(tries.next_node(0), gone(), 0)
+    tries.handle_lost_response(tries.next_node(0), ResponseLost("reset"), 0)
+    assert tries.first_byte_timeout_s(0) == tries.connect_timeout_s(0) == 1
 
 
 def test_who_reaches_no_node_learns_how_to_name_others() -> None:
     """A program that finds none by itself is most often one whose environment names none."""
     tries, _ = tries_of(READ, A)
     with pytest.raises(Unreachable) as caught:
-        tries.undialled(tries.next_node(CALL_S), gone(), CALL_S)
+        tries.handle_connect_failure(tries.next_node(REQUEST_TIMEOUT_S), gone(), REQUEST_TIMEOUT_S)
     assert caught.value.hint is not None and "HEROCTL_ADDR" in caught.value.hint
 
 
@@ -104,7 +104,7 @@ def test_who_reaches_no_node_learns_how_to_name_others() -> None:
 def test_what_passes_is_repeated_after_a_growing_pause(error: HeroctlError) -> None:
     """From 50 ms to a second, by chance."""
     tries, _ = tries_of(WRITE)
-    pauses = [tries.refused(tries.next_node(0), error, 0) for _ in range(8)]
+    pauses = [tries.handle_error_response(tries.next_node(0), error, 0) for _ in range(8)]
     assert 0.05 <= pauses[0] <= 0.1
     assert all(0.05 <= pause <= 1 for pause in pauses)
 
@@ -115,104 +115,114 @@ def test_a_node_says_when_to_come_back() -> None:
     tries, nodes = tries_of(WRITE)
     busy = Overloaded("slow down")
     busy.retry_after_s = 3
-    assert tries.refused(A, busy, 0) == 3
+    assert tries.handle_error_response(A, busy, 0) == 3
     assert nodes.choose(0) == A
     with pytest.raises(Overloaded):
-        tries.refused(A, busy, CALL_S - 2)
+        tries.handle_error_response(A, busy, REQUEST_TIMEOUT_S - 2)
 
 
 def test_a_refusal_is_final() -> None:
     """It would be the same everywhere."""
     tries, _ = tries_of(WRITE)
     with pytest.raises(CommandRejected, match="no"):
-        tries.refused(A, CommandRejected("denied", "no"), 0)
+        tries.handle_error_response(A, CommandRejected("denied", "no"), 0)
 
 
 def test_a_write_that_may_be_done_is_not_called_undone() -> None:
     """Whatever the last node says: the caller gets the id under which it may be repeated."""
     tries, _ = tries_of(WRITE)
-    assert tries.lost(tries.next_node(0), Lost("hangs"), 0) == 0
+    assert tries.handle_lost_response(tries.next_node(0), ResponseLost("hangs"), 0) == 0
     with pytest.raises(OutcomeUnknown, match="request id") as caught:
-        tries.refused(tries.next_node(0), NotApplied("no quorum"), CALL_S)
+        tries.handle_error_response(tries.next_node(0), NotApplied("no quorum"), REQUEST_TIMEOUT_S)
     assert caught.value.request_id == WRITE.request_id
 
 
 def test_who_loses_their_rights_meanwhile_does_not_hear_that_nothing_was_done() -> None:
     """The refusal is of the second try."""
     tries, _ = tries_of(WRITE)
-    tries.lost(tries.next_node(0), Lost("hangs"), 0)
+    tries.handle_lost_response(tries.next_node(0), ResponseLost("hangs"), 0)
     with pytest.raises(OutcomeUnknown, match="expired, request id"):
-        tries.refused(tries.next_node(0), CommandRejected("denied", "the token expired"), 0)
+        tries.handle_error_response(
+            tries.next_node(0), CommandRejected("denied", "the token expired"), 0
+        )
 
 
 def test_what_must_not_be_done_twice_is_sent_once() -> None:
     """The node has all the time of the call. Where it certainly did nothing it is asked again."""
     tries, _ = tries_of(ONCE)
-    assert tries.silence_s(2) == CALL_S - 2
-    assert tries.undialled(A, gone(), 0) == 0
-    assert tries.refused(tries.next_node(0), NoLeader("none"), 0) > 0
+    assert tries.first_byte_timeout_s(2) == REQUEST_TIMEOUT_S - 2
+    assert tries.handle_connect_failure(A, gone(), 0) == 0
+    assert tries.handle_error_response(tries.next_node(0), NoLeader("none"), 0) > 0
     with pytest.raises(OutcomeUnknown) as caught:
-        tries.lost(tries.next_node(0), Lost("reset"), 0)
+        tries.handle_lost_response(tries.next_node(0), ResponseLost("reset"), 0)
     assert "twice" not in str(caught.value.hint)
 
 
 def test_what_concerns_one_node_stays_there() -> None:
     """Until something was sent any node will do."""
     tries, nodes = tries_of(STATUS)
-    tries.undialled(tries.next_node(0), gone(), 0)
+    tries.handle_connect_failure(tries.next_node(0), gone(), 0)
     assert tries.next_node(0) == B
-    nodes.leave(B, 0)
+    nodes.mark_failed(B, 0)
     assert tries.next_node(0) == B
     with pytest.raises(Unreachable, match="b:7100"):
-        tries.lost(B, Lost("hangs"), 0)
+        tries.handle_lost_response(B, ResponseLost("hangs"), 0)
 
 
 def test_an_old_connection_says_nothing_of_its_node() -> None:
     """The node closed it because nobody used it."""
     tries, _ = tries_of(READ)
-    assert tries.lost(tries.next_node(0), Lost("closed", is_old=True), 0) == 0
+    assert (
+        tries.handle_lost_response(tries.next_node(0), ResponseLost("closed", is_old=True), 0) == 0
+    )
     assert tries.next_node(0) == A
 
 
 def test_a_wrong_certificate_ends_the_call_at_once() -> None:
     """When all nodes show one: time does not mend that."""
     tries, _ = tries_of(READ, A, B)
-    tries.undialled(A, Undialled(Unreachable("refused a"), is_lasting=True), 0)
+    tries.handle_connect_failure(A, ConnectFailed(Unreachable("refused a"), is_lasting=True), 0)
     with pytest.raises(Unreachable, match="refused a; refused b"):
-        tries.undialled(B, Undialled(Unreachable("refused b"), is_lasting=True), 0)
+        tries.handle_connect_failure(B, ConnectFailed(Unreachable("refused b"), is_lasting=True), 0)
 
 
 def test_who_may_not_be_asked_is_nobody_to_hurry_to() -> None:
     """The only node that is left is asked again after a pause, not ten thousand times a second."""
     tries, _ = tries_of(READ, A, B)
-    tries.undialled(A, Undialled(Unreachable("refused"), is_lasting=True), 0)
-    assert tries.undialled(B, gone(), 5) > 0
+    tries.handle_connect_failure(A, ConnectFailed(Unreachable("refused"), is_lasting=True), 0)
+    assert tries.handle_connect_failure(B, gone(), 5) > 0
 
 
 def test_over_a_socket_comes_another_caller() -> None:
     """Whose request ids are their own: what may be done is not sent there again."""
-    tries, _ = tries_of(WRITE, Target("https://a:7100"), Target("unix:/run/x.sock"))
-    tries.lost(tries.next_node(0), Lost("hangs"), 0)
-    assert tries.next_node(0) == Target("https://a:7100")
+    tries, _ = tries_of(WRITE, NodeAddress("https://a:7100"), NodeAddress("unix:/run/x.sock"))
+    tries.handle_lost_response(tries.next_node(0), ResponseLost("hangs"), 0)
+    assert tries.next_node(0) == NodeAddress("https://a:7100")
 
 
 def test_a_person_is_told_soon() -> None:
     """Each node is asked once, and again only when it hung up. Who said something is asked next."""
-    nodes = Nodes([A, B], is_shuffled=False)
-    tries = Tries(READ, nodes, CALL_S, is_patient=False)
-    reset = Lost("reset")
+    nodes = NodeSelector([A, B], is_shuffled=False)
+    tries = RetryState(READ, nodes, REQUEST_TIMEOUT_S, is_patient=False)
+    reset = ResponseLost("reset")
     reset.__cause__ = ConnectionResetError()
-    assert [tries.next_node(0), tries.lost(A, reset, 0), tries.next_node(0)] == [A, 0, A]
-    assert [tries.lost(A, reset, 0), tries.next_node(0)] == [0, B]
-    assert tries.silence_s(0) == CALL_S  # nobody else is left
-    assert tries.dial_s(0) == 5
+    assert [tries.next_node(0), tries.handle_lost_response(A, reset, 0), tries.next_node(0)] == [
+        A,
+        0,
+        A,
+    ]
+    assert [tries.handle_lost_response(A, reset, 0), tries.next_node(0)] == [0, B]
+    assert tries.first_byte_timeout_s(0) == REQUEST_TIMEOUT_S  # nobody else is left
+    assert tries.connect_timeout_s(0) == 5
     with pytest.raises(NoLeader):
-        tries.refused(B, NoLeader("none"), 0)
+        tries.handle_error_response(B, NoLeader("none"), 0)
     assert nodes.choose(0) == B
 
 
 def test_a_person_asks_one_node_only_for_what_concerns_it() -> None:
     """Its silence is the answer."""
-    tries = Tries(STATUS, Nodes([A, B], is_shuffled=False), CALL_S, is_patient=False)
+    tries = RetryState(
+        STATUS, NodeSelector([A, B], is_shuffled=False), REQUEST_TIMEOUT_S, is_patient=False
+    )
     with pytest.raises(Unreachable, match="a:7100"):
-        tries.lost(tries.next_node(0), Lost("hangs"), 0)
+        tries.handle_lost_response(tries.next_node(0), ResponseLost("hangs"), 0)

@@ -6,8 +6,14 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.client.response_parser import BadAnswer, Head, Reader
-from heroctl_core.client.wire import Events, Lost, answer_of, call_of, new_request_id
+from heroctl_core.client.response_parser import MalformedResponse, ResponseHead, ResponseParser
+from heroctl_core.client.wire import (
+    EventParser,
+    ResponseLost,
+    build_call,
+    new_request_id,
+    parse_response,
+)
 from heroctl_core.errors import CommandRejected, HeroctlError, NoLeader, UsageError
 from heroctl_core.server.route import Route
 from heroctl_core.server.routes import ROUTES
@@ -26,7 +32,7 @@ SENT_ONCE = {("PUT", "/v1/acl/tokens/{name:.+}"), ("POST", "/v1/task-run/{name:.
 @pytest.mark.parametrize("route", ROUTES, ids=lambda route: f"{route.method} {route.template}")
 def test_only_what_is_done_once_is_repeated(route: Route) -> None:
     """A client's rule for each request is what the server's table of routes says."""
-    call = call_of(route.method, route.path.partition("{")[0] + "x" * ("{" in route.path))
+    call = build_call(route.method, route.path.partition("{")[0] + "x" * ("{" in route.path))
     is_safe = route.method == "GET" or route.is_idempotent or (route.method, route.path) in HARMLESS
     assert call.may_repeat == (is_safe and (route.method, route.path) not in SENT_ONCE)
 
@@ -44,7 +50,7 @@ def test_only_what_is_done_once_is_repeated(route: Route) -> None:
 def test_what_http_cannot_carry_is_refused(method: str, given: dict[str, Any], why: str) -> None:
     """Before anything is sent."""
     with pytest.raises(HeroctlError, match=why):
-        call_of(method, "/v1/jobs/web", **given)
+        build_call(method, "/v1/jobs/web", **given)
 
 
 def test_a_request_id_carries_no_time() -> None:
@@ -57,7 +63,7 @@ def test_a_request_id_carries_no_time() -> None:
 def test_a_path_is_quoted_before_it_is_sent(path: str) -> None:
     """What a user wrote is part of a request, never a line of its own."""
     with pytest.raises(UsageError, match="path_of"):
-        call_of("GET", path)
+        build_call("GET", path)
 
 
 @pytest.mark.parametrize("size", [1, 7, 10_000])
@@ -67,7 +73,7 @@ def test_events_are_read_from_any_pieces(size: int) -> None:
         b':\n\nevent: bookmark\nid: 1.2\ndata: {"cursor":"1.2"}\n\n'
         b'event: put\nid: 1.3\ndata: {"name":"\xc3\xa4: b"}\n\n'
     )
-    events = Events()
+    events = EventParser()
     found = [e for at in range(0, len(sent), size) for e in events.feed(sent[at : at + size])]
     assert [(each.name, each.cursor) for each in found] == [("bookmark", "1.2"), ("put", "1.3")]
     assert found[1].body == {"name": "ä: b"}
@@ -75,25 +81,25 @@ def test_events_are_read_from_any_pieces(size: int) -> None:
 
 def test_answers_are_read_one_after_another() -> None:
     """Also when the node asks for a body first, and when the last one has no length."""
-    reader = Reader()
+    reader = ResponseParser()
     reader.feed(b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{")
     assert reader.is_continued
-    assert reader.head == Head(200, {"content-length": "2"})
-    assert not reader.is_whole
+    assert reader.head == ResponseHead(200, {"content-length": "2"})
+    assert not reader.is_complete
     reader.feed(b"}")
-    assert reader.is_whole and reader.keeps_alive
-    assert reader.take() == b"{}"
-    reader.begin()
+    assert reader.is_complete and reader.keeps_alive
+    assert reader.take_body() == b"{}"
+    reader.reset()
     reader.feed(b"HTTP/1.1 404 Not Found\r\nConnection: close\r\n\r\nno")
     reader.feed(b"")
-    assert (reader.take(), reader.is_whole, reader.keeps_alive) == (b"no", True, False)
+    assert (reader.take_body(), reader.is_complete, reader.keeps_alive) == (b"no", True, False)
 
 
 def test_half_an_answer_is_none() -> None:
     """The connection broke off."""
-    reader = Reader()
+    reader = ResponseParser()
     reader.feed(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf")
-    with pytest.raises(BadAnswer, match="closed unexpectedly"):
+    with pytest.raises(MalformedResponse, match="closed unexpectedly"):
         reader.feed(b"")
 
 
@@ -101,14 +107,14 @@ def test_a_problem_is_its_error() -> None:
     """With the pause that the node asks for, and its status."""
     told = b'{"reason": "no_leader", "detail": "none", "hint": "wait"}'
     with pytest.raises(NoLeader, match="none") as caught:
-        answer_of(Head(503, {"retry-after": "2"}), told)
+        parse_response(ResponseHead(503, {"retry-after": "2"}), told)
     assert (caught.value.retry_after_s, caught.value.http_status) == (2, 503)
     with pytest.raises(CommandRejected) as denied:
-        answer_of(Head(401, {}), b'{"reason": "denied", "detail": "no"}')
+        parse_response(ResponseHead(401, {}), b'{"reason": "denied", "detail": "no"}')
     assert denied.value.http_status == 401
 
 
 def test_a_proxy_without_its_node_gives_no_answer() -> None:
     """Nobody knows what became of the request."""
-    with pytest.raises(Lost, match="502"):
-        answer_of(Head(502, {}), b"<html>Bad Gateway")
+    with pytest.raises(ResponseLost, match="502"):
+        parse_response(ResponseHead(502, {}), b"<html>Bad Gateway")

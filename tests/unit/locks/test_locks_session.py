@@ -15,7 +15,7 @@ from heroctl_core.errors import CommandRejected, LockLost, NotApplied, OutcomeUn
 from heroctl_core.locks import election, lock, session
 from heroctl_core.locks.election import Election
 from heroctl_core.locks.lock import Lock
-from heroctl_core.locks.session import Session
+from heroctl_core.locks.session import LockSession
 from heroctl_core.raft.interface import Renewal, Waiter
 from tests.harness.clock import ManualClock
 from tests.harness.polling import wait
@@ -26,7 +26,7 @@ HELD = CommandRejected("conflict", "lock a is held by web-2")
 class Desk:
     """Gives locks as the test says, and notes what it was asked."""
 
-    look_s = 0.01
+    poll_interval_s = 0.01
 
     def __init__(self, clock: ManualClock) -> None:
         self.clock = clock
@@ -62,7 +62,7 @@ class Desk:
     def new_request_id(self) -> bytes:
         return os.urandom(16)
 
-    def changes(self) -> int:
+    def count_changes(self) -> int:
         return self.seen
 
 
@@ -80,21 +80,21 @@ def desk(clock: ManualClock) -> Desk:
 
 
 @pytest.fixture
-def locks(desk: Desk) -> Iterator[Session]:
-    found = Session(desk, "web-1")
+def locks(desk: Desk) -> Iterator[LockSession]:
+    found = LockSession(desk, "web-1")
     yield found
     found.close()
 
 
-def later(locks: Session, clock: ManualClock, seconds: float) -> None:
+def later(locks: LockSession, clock: ManualClock, seconds: float) -> None:
     """Lets time go by, which the session's thread notices."""
     clock.advance(seconds)
     locks._wake.set()
 
 
-def test_one_message_renews_all_locks(desk: Desk, locks: Session, clock: ManualClock) -> None:
+def test_one_message_renews_all_locks(desk: Desk, locks: LockSession, clock: ManualClock) -> None:
     """From the moment when it was sent, not when the answer came."""
-    held = [locks.take(name) for name in ("a", "b", "c")]
+    held = [locks.acquire(name) for name in ("a", "b", "c")]
     later(locks, clock, 3.0)
     wait(lambda: desk.asked)
     leases, _, answer = desk.asked[0]
@@ -104,9 +104,11 @@ def test_one_message_renews_all_locks(desk: Desk, locks: Session, clock: ManualC
     assert {each.until_s for each in held} == {3.0 + 12.0}
 
 
-def test_the_holders_own_clock_ends_a_lock(desk: Desk, locks: Session, clock: ManualClock) -> None:
+def test_the_holders_own_clock_ends_a_lock(
+    desk: Desk, locks: LockSession, clock: ManualClock
+) -> None:
     """A fifth before its ttl is over; what is confirmed later does not bring it back."""
-    held = locks.take("a")
+    held = locks.acquire("a")
     later(locks, clock, 11.9)
     wait(lambda: desk.asked)
     assert held.is_held and not held.lost.is_set()
@@ -118,9 +120,9 @@ def test_the_holders_own_clock_ends_a_lock(desk: Desk, locks: Session, clock: Ma
     assert not held.is_held and held.lost.is_set()
 
 
-def test_who_waits_for_the_loss_is_told(desk: Desk, locks: Session, clock: ManualClock) -> None:
+def test_who_waits_for_the_loss_is_told(desk: Desk, locks: LockSession, clock: ManualClock) -> None:
     """Without asking; also when the cluster says that it is gone."""
-    held = locks.take("a"), locks.take("b")
+    held = locks.acquire("a"), locks.acquire("b")
     later(locks, clock, 3.0)
     wait(lambda: desk.asked)
     leases, _, answer = desk.asked[0]
@@ -130,30 +132,30 @@ def test_who_waits_for_the_loss_is_told(desk: Desk, locks: Session, clock: Manua
     assert held[0].lost.wait(10)
 
 
-def test_a_lost_answer_is_asked_for_again(desk: Desk, locks: Session) -> None:
+def test_a_lost_answer_is_asked_for_again(desk: Desk, locks: LockSession) -> None:
     """By the same lease and request: it is one attempt."""
     desk.answers = [OutcomeUnknown("lost"), OutcomeUnknown("lost")]
-    assert locks.take("a").fence == 3
+    assert locks.acquire("a").fence == 3
     assert len(set(desk.taken)) == 1 and not desk.released
 
 
 def test_an_answer_that_comes_too_late_is_worth_nothing(
-    desk: Desk, locks: Session, clock: ManualClock
+    desk: Desk, locks: LockSession, clock: ManualClock
 ) -> None:
     """The lock could be another's by then. It is let go, and the next attempt has its own lease."""
     desk.answers = [12.0]
     with pytest.raises(NotApplied, match="lock a was granted too late"):
-        locks.take("a", wait_s=0)
-    assert locks.take("a").is_held
+        locks.acquire("a", wait_s=0)
+    assert locks.acquire("a").is_held
     (_, first, request), (_, second, other) = desk.taken
     assert desk.released == [first] and first != second and request != other
 
 
-def test_who_waits_tries_when_it_is_his_turn(desk: Desk, locks: Session) -> None:
+def test_who_waits_tries_when_it_is_his_turn(desk: Desk, locks: LockSession) -> None:
     """The leader says so; nobody hammers at it."""
     desk.answers = [HELD, HELD]
     found: list[Lock] = []
-    thread = threading.Thread(target=lambda: found.append(locks.take("a")))
+    thread = threading.Thread(target=lambda: found.append(locks.acquire("a")))
     thread.start()
     for turn in (1, 2):
         wait(lambda turn=turn: len(desk.asked) == turn)  # type: ignore[misc]
@@ -166,7 +168,7 @@ def test_who_waits_tries_when_it_is_his_turn(desk: Desk, locks: Session) -> None
     assert found[0].is_held
 
 
-def test_who_may_not_have_the_lock_any_more_waits_no_more(desk: Desk, locks: Session) -> None:
+def test_who_may_not_have_the_lock_any_more_waits_no_more(desk: Desk, locks: LockSession) -> None:
     """A token can lose its right, or end, while somebody waits with it."""
     denied = CommandRejected("denied", "web-1 may not write lock a")
     desk.answers = [HELD, denied]
@@ -174,7 +176,7 @@ def test_who_may_not_have_the_lock_any_more_waits_no_more(desk: Desk, locks: Ses
 
     def take() -> None:
         try:
-            locks.take("a")
+            locks.acquire("a")
         except CommandRejected as error:
             ended.append(error)
 
@@ -187,32 +189,32 @@ def test_who_may_not_have_the_lock_any_more_waits_no_more(desk: Desk, locks: Ses
 
 
 def test_a_question_that_is_dropped_at_the_end_is_no_defect(
-    desk: Desk, locks: Session, clock: ManualClock, caplog: pytest.LogCaptureFixture
+    desk: Desk, locks: LockSession, clock: ManualClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Whoever ends while he waits saw a traceback."""
-    locks.take("a")
+    locks.acquire("a")
     later(locks, clock, 3.0)
     wait(lambda: desk.asked)
     assert desk.asked[0][2].cancel()
     assert caplog.text == ""
 
 
-def test_the_wait_ends_with_the_holders_name(desk: Desk, locks: Session) -> None:
+def test_the_wait_ends_with_the_holders_name(desk: Desk, locks: LockSession) -> None:
     """After one last try."""
     desk.answers, desk.takes_s = [HELD, HELD], 1.0
     with pytest.raises(CommandRejected, match="lock a is held by web-2"):
-        locks.take("a", wait_s=1.01)
+        locks.acquire("a", wait_s=1.01)
     assert len(desk.taken) == 2
     with pytest.raises(UsageError, match="wait_s is -1"):
-        locks.take("a", wait_s=-1)
+        locks.acquire("a", wait_s=-1)
     desk.answers = [CommandRejected("invalid", "no")]
     with pytest.raises(CommandRejected, match="no"):
-        locks.take("a")  # waiting would not help
+        locks.acquire("a")  # waiting would not help
 
 
-def test_a_lock_is_given_back_once(desk: Desk, locks: Session) -> None:
+def test_a_lock_is_given_back_once(desk: Desk, locks: LockSession) -> None:
     """By the end of the block, whatever ended it."""
-    with pytest.raises(KeyError), locks.take("a") as held:
+    with pytest.raises(KeyError), locks.acquire("a") as held:
         raise KeyError
     held.release()
     assert len(desk.released) == 1 and not held.is_held and not held.lost.is_set()
@@ -220,15 +222,15 @@ def test_a_lock_is_given_back_once(desk: Desk, locks: Session) -> None:
         held.check()
 
 
-def test_a_closed_session_has_no_locks(desk: Desk, locks: Session) -> None:
+def test_a_closed_session_has_no_locks(desk: Desk, locks: LockSession) -> None:
     """They are not given back: what was begun under them may still go on."""
-    held = locks.take("a")
+    held = locks.acquire("a")
     desk.answers = [HELD] * 9
     ended: list[BaseException] = []
 
     def take() -> None:
         try:
-            locks.take("a")
+            locks.acquire("a")
         except CommandRejected as error:
             ended.append(error)
 
@@ -240,9 +242,9 @@ def test_a_closed_session_has_no_locks(desk: Desk, locks: Session) -> None:
     assert ended and held.lost.is_set() and not desk.released
 
 
-def test_a_fork_has_no_locks(locks: Session) -> None:
+def test_a_fork_has_no_locks(locks: LockSession) -> None:
     """Its parent has them still."""
-    held = locks.take("a")
+    held = locks.acquire("a")
     if not (child := os.fork()):
         os._exit(0 if held.lost.is_set() and not held.is_held else 1)
     assert os.waitpid(child, 0)[1] == 0
@@ -251,7 +253,7 @@ def test_a_fork_has_no_locks(locks: Session) -> None:
 
 @pytest.mark.parametrize("error", [ValueError("a mistake"), SystemExit(3), CancelledError()])
 def test_an_elected_process_works_until_it_loses(
-    desk: Desk, locks: Session, monkeypatch: pytest.MonkeyPatch, error: BaseException
+    desk: Desk, locks: LockSession, monkeypatch: pytest.MonkeyPatch, error: BaseException
 ) -> None:
     """Work that fails or returns is begun anew, under another lock, also when it would end a
     program; closing ends it."""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from stopped_nodes import KEY, StoppedNode, life_after_the_snapshot
 
-from heroctl_core.client.local_socket import login_name
+from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.node import offline
 from heroctl_core.raft.datadir.directory import DataFolder
 from heroctl_core.raft.datadir.stored_state import read_stored
@@ -51,7 +51,7 @@ def test_the_log_of_the_folder_goes_on(tmp_path: Path) -> None:
     assert [list(record) for record in before.newest()] == older
     sha256 = hashlib.sha256(archive.read_bytes()).hexdigest()
     assert words_of(*newest[5:7]) == [f"restore archive {sha256}"]
-    assert newest[3:5] == [login_name()] * 2
+    assert newest[3:5] == [get_login_name()] * 2
     assert after.fault(before.head()) is after.fault(head_in(archive)) is None
     assert next(after.rights.newest()) == newest
 

@@ -24,7 +24,7 @@ def test_a_listener_is_private_and_knows_its_caller(tmp_path: Path) -> None:
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
         accepted, _ = listener.accept()
         with accepted:
-            assert local_socket.peer_uid(accepted) == os.getuid()
+            assert local_socket.get_peer_uid(accepted) == os.getuid()
 
 
 def test_a_path_longer_than_a_socket_address_works(tmp_path: Path) -> None:

@@ -15,11 +15,11 @@ from heroctl_core.alerts.alert import Alert, Severity
 from heroctl_core.alerts.notifier import Delivery
 from heroctl_core.backup.continuous.lag import Exposure, Outlook
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RestoreTest, Verdict
-from heroctl_core.catalogue.backups import TESTS
+from heroctl_core.catalogue.backups import TEST_PREFIX
 from heroctl_core.server.metrics import FAMILIES
 from heroctl_core.server.status import Status, TlsStatus
 from heroctl_core.state.commands import PutTask
-from heroctl_core.tasks.records import Record
+from heroctl_core.tasks.records import TaskRecord
 from tests.harness.memory_node import ServedNode
 
 DEPLOY = Path(__file__).parents[3] / "examples" / "deploy"
@@ -43,8 +43,8 @@ def eventful(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
         RestoreTest(7_000, 8_000, Verdict.PASSED),
         RestoreTest(9_000, 9_500, Verdict.FAILED),
     ):
-        backups.change(TESTS + test.name, lambda _, test=test: test)
-    task = Record("0 3 * * *", "UTC", settled_ms=0, noted_ms=0)
+        backups.change(TEST_PREFIX + test.name, lambda _, test=test: test)
+    task = TaskRecord("0 3 * * *", "UTC", settled_ms=0, noted_ms=0)
     node.submit(PutTask("mails", task.to_bytes())).result()
     status: Callable[[], Status] = node.status
     monkeypatch.setattr(

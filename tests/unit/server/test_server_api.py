@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.client.http_client import new_request_id, path_of
+from heroctl_core.client.http_client import build_path, new_request_id
 from heroctl_core.errors import (
     CommandRejected,
     OutcomeUnknown,
@@ -101,10 +101,10 @@ def test_a_list_never_shows_the_value_of_a_secret(served: ServedNode) -> None:
 def test_a_name_survives_the_path(served: ServedNode, name: str) -> None:
     """Whatever the state allows as a name can be written, read and deleted by it."""
     client = served.client()
-    client.write("PUT", path_of("jobs", name), WEB)
-    assert client.get(path_of("jobs", name)).body["name"] == name
+    client.write("PUT", build_path("jobs", name), WEB)
+    assert client.get(build_path("jobs", name)).body["name"] == name
     assert [job.name for job in served.node.jobs.list()] == [name]
-    client.write("DELETE", path_of("jobs", name))
+    client.write("DELETE", build_path("jobs", name))
 
 
 def test_lists_are_paged_in_order(served: ServedNode) -> None:

@@ -9,7 +9,7 @@ import os
 import pytest
 
 from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
-from heroctl_core.catalogue.audit import verify
+from heroctl_core.catalogue.audit import verify_chain
 from heroctl_core.client import credentials
 from heroctl_core.errors import CommandRejected, UsageError
 from tests.harness.memory_node import ServedNode
@@ -23,7 +23,7 @@ def test_a_record_tells_a_token_from_the_operator(
 ) -> None:
     """The token's name and address over TCP, over the socket who logged in and the user's id;
     nothing secret."""
-    monkeypatch.setattr(credentials, "login_name", lambda: "local:1234")
+    monkeypatch.setattr(credentials, "get_login_name", lambda: "local:1234")
     token = served.token(AUDITOR, WRITER)
     served.node.secrets.put("first", "makes the keyring too")
     served.client(token).write("PUT", "/v1/jobs/web", {"spec": {"image": "shop"}})
@@ -104,4 +104,4 @@ def test_who_asks_can_verify_it(served: ServedNode) -> None:
     served.node.replicator.go_read_only()
     answer = served.client().get("/v1/audit/chain", {"consistency": "stale"})
     assert answer.age_s is not None
-    assert verify(base64.b64decode(answer.body["chain"])) == 1
+    assert verify_chain(base64.b64decode(answer.body["chain"])) == 1

@@ -14,21 +14,21 @@ from test_server_api import raw
 from heroctl_core import limits
 from heroctl_core.base.codec import pack, unpack
 from heroctl_core.catalogue.access_control.authorization import Rule
-from heroctl_core.catalogue.writes import written
-from heroctl_core.client.documents import value_in
+from heroctl_core.catalogue.writes import unwrap_outcome
+from heroctl_core.client.documents import parse_value
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected
 from heroctl_core.server.http import events
 from heroctl_core.state import commands as c
 from heroctl_core.state.cluster_commands import PutBackupRecord
 from heroctl_core.state.lock_commands import TakeLock
-from heroctl_core.tasks.records import Record
-from heroctl_core.tasks.scheduling import Holder, plan_of
+from heroctl_core.tasks.records import TaskRecord
+from heroctl_core.tasks.scheduling import TaskHolder, build_plan
 from heroctl_core.values.tasks import Task
 from tests.harness.memory_node import ServedNode
 from tests.harness.old_rows import store
 
-GOOD = unpack(Record("0 3 * * *", "UTC", 0, 0).to_bytes())
+GOOD = unpack(TaskRecord("0 3 * * *", "UTC", 0, 0).to_bytes())
 BAD_TASKS = {
     "zone": ({"zone": "New/City"}, "time zone 'New/City' is not known on this node"),
     "never": ({"cron": "0 0 30 2 *"}, "never fires"),
@@ -60,7 +60,9 @@ def test_tasks_that_cannot_be_scheduled_are_listed_with_their_problem(served: Se
         for name, (fields, _) in {**BAD_TASKS, "good": ({}, "")}.items():
             store(served.node, c.PutTask(name, pack(GOOD | fields), None))
         assert next(iter(watch)).value.problem is not None
-    tasks = {item["name"]: value_in(Task, item) for item in client.get("/v1/tasks").body["items"]}
+    tasks = {
+        item["name"]: parse_value(Task, item) for item in client.get("/v1/tasks").body["items"]
+    }
     assert (tasks["good"].next_ms, tasks["good"].problem) == (3 * 3_600_000, None)
     metrics = scrape(served)
     assert 'heroctl_task_next_run_timestamp_seconds{task="good"} 10800.0' in metrics
@@ -74,9 +76,11 @@ def test_tasks_that_cannot_be_scheduled_are_listed_with_their_problem(served: Se
 def test_a_valid_schedule_replaces_one_with_an_unknown_zone(served: ServedNode) -> None:
     node = served.node
     store(node, c.PutTask("t", pack(GOOD | {"zone": "New/City"}), None))
-    fence = written(node.submit(TakeLock("task/t", b"l" * 16, "h", 15_000)).result()).revision
+    fence = unwrap_outcome(
+        node.submit(TakeLock("task/t", b"l" * 16, "h", 15_000)).result()
+    ).revision
     assert (
-        node.tasks.claim("t", plan_of("0 3 * * *", "UTC", None, "leave"), Holder("h", fence))
+        node.tasks.claim("t", build_plan("0 3 * * *", "UTC", None, "leave"), TaskHolder("h", fence))
         is None
     )
     task = node.tasks.get("t")
@@ -144,7 +148,7 @@ def test_backup_records_that_cannot_be_decoded(served: ServedNode) -> None:
 def test_a_failing_collector_is_reported_and_the_others_are_scraped(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(served.node.tasks, "here", lambda: 1 / 0)
+    monkeypatch.setattr(served.node.tasks, "list_local", lambda: 1 / 0)
     metrics = scrape(served)
     assert 'heroctl_metrics_collector_failed{collector="tasks"} 1' in metrics
     assert "process_open_fds" in metrics
@@ -160,7 +164,7 @@ def test_a_slow_scrape_does_not_block_other_requests(
         outcomes.append(answered.wait(5))
         return ()
 
-    monkeypatch.setattr(served.node.tasks, "here", wait_for_the_other_request)
+    monkeypatch.setattr(served.node.tasks, "list_local", wait_for_the_other_request)
     with ThreadPoolExecutor(1) as pool:
         scraping = pool.submit(scrape, served)
         assert started.wait(10)

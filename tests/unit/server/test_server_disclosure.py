@@ -22,7 +22,7 @@ from heroctl_core.server.metrics import render_exposition
 from heroctl_core.state.commands import PutTask
 from heroctl_core.state.extensions import Extension
 from heroctl_core.state.outcome import Rejected
-from heroctl_core.tasks.records import Record
+from heroctl_core.tasks.records import TaskRecord
 from tests.harness.memory_node import ServedNode, serve
 
 LEASE = bytes(range(16))
@@ -105,7 +105,9 @@ def test_acknowledging_an_alert_does_not_reveal_its_text(troubled: ServedNode) -
 def test_metrics_can_require_a_token_and_follow_its_permissions(tmp_path: Path) -> None:
     with serve(tmp_path, metrics_require_token=True) as served:
         for name in ("payroll", "shop"):
-            served.node.submit(PutTask(name, Record("0 3 * * *", "UTC", 0, 0).to_bytes())).result()
+            served.node.submit(
+                PutTask(name, TaskRecord("0 3 * * *", "UTC", 0, 0).to_bytes())
+            ).result()
         token, _ = grant(served, "list task shop")
         assert raw(served, "GET", "/metrics")[0] == 401
         served.node.acl.put_policy("anonymous", EVERYTHING)
@@ -241,7 +243,9 @@ def write_two_hours_later(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -
 def test_http_watch_sends_nothing_after_its_token_expired(
     served: ServedNode, expiring: tuple[str, Actor], monkeypatch: pytest.MonkeyPatch, rows: str
 ) -> None:
-    stream = served.client(expiring[0]).events("/v1/watch", {"prefix": "settings/", "rows": rows})
+    stream = served.client(expiring[0]).stream_events(
+        "/v1/watch", {"prefix": "settings/", "rows": rows}
+    )
     next(event for event in stream if event.name == "bookmark")
     write_two_hours_later(served, monkeypatch)
     with pytest.raises(CommandRejected, match="token bot expired"):
@@ -261,7 +265,7 @@ def test_library_watch_delivers_nothing_after_its_token_expired(
 
 def test_watch_delivers_nothing_after_its_token_was_revoked(served: ServedNode) -> None:
     token, actor = grant(served, "read setting *")
-    stream = served.client(token).events("/v1/watch", {"prefix": "settings/"})
+    stream = served.client(token).stream_events("/v1/watch", {"prefix": "settings/"})
     next(stream)
     with served.node.watches.open("settings/", actor=actor) as watch:
         served.node.acl.delete_token("bot")

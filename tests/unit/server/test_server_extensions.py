@@ -67,7 +67,7 @@ def test_a_table_is_watched(served: ServedNode) -> None:
     """With all rows first, as any other."""
     client = served.client()
     client.write("POST", FLAGS, said(b"dark=on"))
-    stream = served.client().events("/v1/watch", {"prefix": "ext-flags/", "rows": "1"})
+    stream = served.client().stream_events("/v1/watch", {"prefix": "ext-flags/", "rows": "1"})
     assert [next(stream).name for _ in range(3)] == ["rows", "put", "bookmark"]
     client.write("POST", FLAGS, said(b"dark="))
     gone = next(event for event in stream if event.name != "bookmark")

@@ -14,7 +14,7 @@ from test_server_api import raw
 from heroctl_core import Client, CommandRejected
 from heroctl_core.catalogue.backup_records import RunState
 from heroctl_core.state.commands import PutTask
-from heroctl_core.tasks.records import Record
+from heroctl_core.tasks.records import TaskRecord
 from tests.harness.memory_node import ServedNode
 
 KEY = "8e03978e-40d5-43e8-bc93-6894a57f9324"
@@ -68,7 +68,7 @@ def test_key_means_the_same_in_the_header_the_client_and_the_library(served: Ser
 
 
 def test_task_run_with_a_key_is_requested_once(served: ServedNode) -> None:
-    served.node.submit(PutTask("mail", Record("0 3 * * *", "UTC", 0, 0).to_bytes())).result()
+    served.node.submit(PutTask("mail", TaskRecord("0 3 * * *", "UTC", 0, 0).to_bytes())).result()
     first = served.node.tasks.run("mail", request_id=KEY)
     revision = served.node.revision
     assert served.node.tasks.run("mail", request_id=KEY) == first

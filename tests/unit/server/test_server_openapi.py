@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from test_server_api import DOCUMENTS, WEB, raw
 
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import CommandRejected, UsageError
 from heroctl_core.server.routes import ROUTES
 from tests.harness.memory_node import ServedNode
@@ -138,7 +138,7 @@ def test_a_condition_without_meaning_is_refused(served: ServedNode) -> None:
     """It must not be dropped: the caller relies on it."""
     served.node.jobs.put("web", {})
     with pytest.raises(UsageError, match="If-Match"):
-        served.client().write("PUT", path_of("job-status", "web"), {"status": {}}, expect=1)
+        served.client().write("PUT", build_path("job-status", "web"), {"status": {}}, expect=1)
 
 
 def test_labels_narrow_as_they_are_described(served: ServedNode, document: dict[str, Any]) -> None:
@@ -203,5 +203,5 @@ def test_the_events_of_a_watch_are_described(served: ServedNode, document: dict[
     schema = document["paths"]["/v1/watch"]["get"]["responses"]["200"]["content"]
     told = set(re.findall(r"`(\w+)`", schema["text/event-stream"]["schema"].get("description", "")))
     served.node.jobs.put("web", {})
-    event = next(served.client().events("/v1/watch", {"prefix": "jobs/", "since": "1.0"}))
+    event = next(served.client().stream_events("/v1/watch", {"prefix": "jobs/", "since": "1.0"}))
     assert told >= {event.name, "delete", "bookmark", "end", *event.body}

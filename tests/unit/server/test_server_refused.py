@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from test_server_api import DOCUMENTS, WEB, raw
 
-from heroctl_core.client.http_client import Client, path_of
+from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.errors import (
     CommandRejected,
     HeroctlError,
@@ -28,7 +28,7 @@ from tests.harness.memory_node import ServedNode
 def test_a_bad_name_is_refused(served: ServedNode, name: str) -> None:
     """Empty, too long, or trying to leave a folder: never a row."""
     with pytest.raises(HeroctlError) as caught:
-        served.client().write("PUT", path_of("jobs", name), WEB)
+        served.client().write("PUT", build_path("jobs", name), WEB)
     assert caught.value.exit_code in (2, 6)
     assert served.node.jobs.list() == []
 

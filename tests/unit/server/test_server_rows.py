@@ -12,7 +12,7 @@ import pytest
 
 from heroctl_core import limits
 from heroctl_core.catalogue.watching.registry import Watches
-from heroctl_core.client.http_client import Event
+from heroctl_core.client.http_client import ServerSentEvent
 from heroctl_core.errors import (
     CommandRejected,
     EpochChanged,
@@ -38,7 +38,7 @@ class Copy:
         self.count_of_reads = 0  # of all rows
         self._next: dict[str, Any] | None = None  # until they are whole
 
-    def take(self, stream: Iterator[Event], until: Callable[[], bool]) -> None:
+    def take(self, stream: Iterator[ServerSentEvent], until: Callable[[], bool]) -> None:
         """Events, as docs/api.md says, until `until` is true at a bookmark."""
         for event in stream:
             if event.name == "rows":
@@ -63,10 +63,10 @@ def follow(
     copy: Copy,
     until: Callable[[], bool] = lambda: True,
     token: str | None = None,
-) -> Iterator[Event]:
+) -> Iterator[ServerSentEvent]:
     """The stream of a reader who comes, or comes back."""
     query = {"prefix": "jobs/", "rows": "1", "since": copy.cursor or None}
-    stream = served.client(token).events("/v1/watch", query)
+    stream = served.client(token).stream_events("/v1/watch", query)
     copy.take(stream, until)
     return stream
 
@@ -81,7 +81,7 @@ def test_rows_come_first_then_changes(served: ServedNode) -> None:
     served.node.jobs.put("web", {"replicas": 1}, labels={"team": "shop"})
     served.node.secrets.put("db", b"fake")
     now = served.node.revision
-    stream = served.client().events("/v1/watch", {"prefix": "jobs/", "rows": "1"})
+    stream = served.client().stream_events("/v1/watch", {"prefix": "jobs/", "rows": "1"})
     begin, row, bookmark = (next(stream) for _ in range(3))
     assert (begin.name, begin.cursor, begin.body) == ("rows", "", {"cursor": "", "revision": now})
     shown = served.client().get("/v1/jobs/web").body
@@ -247,10 +247,10 @@ def test_what_must_not_be_read_is_refused_before_the_stream(served: ServedNode) 
     """With the status of a refusal."""
     text = served.token(READS_JOBS)
     with pytest.raises(CommandRejected, match="may not list secret") as caught:
-        next(served.client(text).events("/v1/watch", {"prefix": "secrets/", "rows": "1"}))
+        next(served.client(text).stream_events("/v1/watch", {"prefix": "secrets/", "rows": "1"}))
     assert caught.value.http_status == 403
     with pytest.raises(CommandRejected, match=r"EPOCH\.REVISION"):
-        next(served.client().events("/v1/watch", {"rows": "1", "since": "soon"}))
+        next(served.client().stream_events("/v1/watch", {"rows": "1", "since": "soon"}))
 
 
 def test_a_few_read_rows_at_a_time(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -306,7 +306,7 @@ def test_a_restore_ends_the_reading_of_rows(
     monkeypatch.setattr(initial_sync, "_CHUNK_BYTES", 1)
     for number in range(5):
         served.node.jobs.put(f"job-{number}", {"filling": "x" * 100_000})
-    stream = served.client().events("/v1/watch", {"rows": "1"})
+    stream = served.client().stream_events("/v1/watch", {"rows": "1"})
     assert next(stream).name == "rows"
     _restore(served)
     with pytest.raises(EpochChanged):
@@ -320,7 +320,7 @@ def test_a_server_that_stops_ends_the_reading_of_rows(
     monkeypatch.setattr(initial_sync, "_CHUNK_BYTES", 1)
     for number in range(50):
         served.node.jobs.put(f"job-{number}", {"filling": "x" * 100_000})
-    stream = served.client().events("/v1/watch", {"rows": "1"})
+    stream = served.client().stream_events("/v1/watch", {"rows": "1"})
     assert next(stream).name == "rows"
     with ThreadPoolExecutor(1) as pool:
         ends = pool.submit(lambda: list(stream))

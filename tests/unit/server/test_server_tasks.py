@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from test_server_api import raw
 
-from heroctl_core.client.http_client import path_of
+from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.tasks import LOCK
@@ -97,7 +97,7 @@ def test_an_end_that_makes_no_sense_is_refused(served: ServedNode, change: dict[
 def test_metrics_tell_when_a_task_was_done(served: ServedNode) -> None:
     """And when it is due; whatever it is called."""
     served.node.submit(TakeLock(LOCK + 'say "hi"', b"m" * 16, "batch:7", 120_000)).result()
-    served.client().write("POST", path_of("task-claim", 'say "hi"'), {**CLAIM, "fence": 2})
+    served.client().write("POST", build_path("task-claim", 'say "hi"'), {**CLAIM, "fence": 2})
     text = raw(served, "GET", "/metrics")[2].decode()
     assert 'heroctl_task_last_success_timestamp_seconds{task="say \\"hi\\""} 0' in text
     assert 'heroctl_task_next_run_timestamp_seconds{task="say \\"hi\\""} ' in text

@@ -98,7 +98,7 @@ def test_a_changed_byte_on_the_way_is_seen(
     """The client compares what came with the node's digest."""
     from heroctl_core.server.http import transfers
 
-    monkeypatch.setattr(transfers, "repr_digest", lambda _: "sha-256=:AAAA:")
+    monkeypatch.setattr(transfers, "format_repr_digest", lambda _: "sha-256=:AAAA:")
     with pytest.raises(Damaged, match="digest") as caught:
         served.client().download("/v1/snapshot", None, io.BytesIO())
     assert caught.value.exit_code == 7

@@ -17,7 +17,7 @@ import pytest
 
 from heroctl_core import limits
 from heroctl_core.catalogue.watching.watch import Change, Watch
-from heroctl_core.client.http_client import Client, Event
+from heroctl_core.client.http_client import Client, ServerSentEvent
 from heroctl_core.errors import (
     CommandRejected,
     Compacted,
@@ -35,14 +35,14 @@ from tests.harness.polling import wait
 LONG_S = 10.0
 
 
-def changes(stream: Iterator[Event], count: int) -> list[Event]:
+def changes(stream: Iterator[ServerSentEvent], count: int) -> list[ServerSentEvent]:
     """The next `count` events that are no bookmarks."""
     return list(islice((e for e in stream if e.name != "bookmark"), count))
 
 
-def opened(client: Client, **query: str) -> Iterator[Event]:
+def opened(client: Client, **query: str) -> Iterator[ServerSentEvent]:
     """A stream whose first bookmark has come: what happens from now on will come too."""
-    stream = client.events("/v1/watch", query)
+    stream = client.stream_events("/v1/watch", query)
     assert next(stream).name == "bookmark"
     return stream
 
@@ -67,7 +67,7 @@ def test_a_watcher_goes_on_from_its_cursor(served: ServedNode) -> None:
     client = served.client()
     for name in ("a", "b", "c"):
         client.write("PUT", f"/v1/jobs/{name}", {"spec": {}})
-    again = served.client().events("/v1/watch", {"prefix": "jobs/", "since": "1.1"})
+    again = served.client().stream_events("/v1/watch", {"prefix": "jobs/", "since": "1.1"})
     assert [e.body["name"] for e in changes(again, 2)] == ["b", "c"]
     connection = http.client.HTTPConnection(served.address, timeout=LONG_S)
     token = served.token()
@@ -95,7 +95,7 @@ def test_what_cannot_be_watched_is_a_problem(
 ) -> None:
     """Before the stream begins."""
     with pytest.raises(HeroctlError) as caught:
-        next(served.client().events("/v1/watch", query))
+        next(served.client().stream_events("/v1/watch", query))
     assert (caught.value.reason, caught.value.http_status) == (reason, status)
 
 
@@ -106,18 +106,18 @@ def test_a_forgotten_cursor_is_said(served: ServedNode, monkeypatch: pytest.Monk
     for number in range(40):
         served.node.jobs.put(f"job-{number}", {})
     with pytest.raises(Compacted) as caught:
-        next(served.client().events("/v1/watch", {"since": "1.1"}))
+        next(served.client().stream_events("/v1/watch", {"since": "1.1"}))
     assert "list the watched rows" in str(caught.value.hint)
 
 
 def test_a_token_watches_what_it_may_see(served: ServedNode) -> None:
     """Nothing without one; with one, rows that it may not see do not come."""
     with pytest.raises(CommandRejected) as caught:
-        next(Client(served.address).events("/v1/watch", {"prefix": "jobs/"}))
+        next(Client(served.address).stream_events("/v1/watch", {"prefix": "jobs/"}))
     assert caught.value.reason == "denied"
     token = served.token({"resource": "job", "name": "web*", "actions": ["read"]})
     with pytest.raises(CommandRejected, match="may not list secret"):
-        next(served.client(token).events("/v1/watch", {"prefix": "secrets/"}))
+        next(served.client(token).stream_events("/v1/watch", {"prefix": "secrets/"}))
     stream = opened(served.client(token))
     for name in ("hidden", "web-1", "hidden-too", "web-2"):
         served.node.jobs.put(name, {})
@@ -146,7 +146,7 @@ def test_a_token_that_is_gone_watches_nothing_more(
     with pytest.raises(RightsChanged):
         list(stream)
     with pytest.raises(CommandRejected, match="not valid"):
-        next(served.client(text).events("/v1/watch"))
+        next(served.client(text).stream_events("/v1/watch"))
     monkeypatch.setattr(watching, "_BOOKMARK_INTERVAL_S", 0.01)
     short = served.node.acl.put_token("short", ["test"], expires_ms=int(time.time() * 1000) + 300)
     assert short.text is not None
@@ -169,7 +169,7 @@ def test_rights_that_change_while_a_watch_opens_count(
 
     monkeypatch.setattr(node.watches, "open", open_late)
     with pytest.raises(RightsChanged):
-        next(served.client(text).events("/v1/watch"))
+        next(served.client(text).stream_events("/v1/watch"))
 
 
 def test_a_quiet_stream_has_bookmarks(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -259,7 +259,7 @@ def test_watchers_far_behind_take_turns(
     monkeypatch.setattr(Watch, "take", counted)
     probe = asyncio.run_coroutine_threadsafe(others(), served.server._loop)
     with ThreadPoolExecutor(12) as pool:
-        streams = [served.client().events("/v1/watch", {"since": "1.0"}) for _ in range(12)]
+        streams = [served.client().stream_events("/v1/watch", {"since": "1.0"}) for _ in range(12)]
         for seen in pool.map(lambda stream: changes(stream, 200), streams):
             assert len(seen) == 200
     probe.cancel()
@@ -279,7 +279,7 @@ def test_who_comes_while_a_server_stops_hears_it_too(served: ServedNode) -> None
     """All watchers come back at that moment, and the node would wait for each."""
     served.server._dispatcher.end_watches()  # what `close` does first
     with pytest.raises(NodeFault, match="this node is stopping"):
-        list(served.client().events("/v1/watch"))
+        list(served.client().stream_events("/v1/watch"))
 
 
 def test_many_watchers_over_http(served: ServedNode) -> None:

@@ -26,7 +26,7 @@ from heroctl_core.state.commands import (
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Stamp
-from heroctl_core.tasks.records import Record
+from heroctl_core.tasks.records import TaskRecord
 
 KEYRING = Keyring.create()
 T0 = 1_780_000_000_000
@@ -151,7 +151,7 @@ def test_a_row_that_makes_no_sense_is_named(row: bytes) -> None:
 
 def test_values_that_are_not_json_do_not_end_the_comparison() -> None:
     """Every task that was run manually has bytes in its record."""
-    requested = Record("0 3 * * *", "UTC", 0, 0, asked=((b"\xff", 1),))
+    requested = TaskRecord("0 3 * * *", "UTC", 0, 0, asked=((b"\xff", 1),))
     before = state(PutTask("t", replace(requested, asked=()).to_bytes(), None), job("a"), job("b"))
     after = state(
         PutTask("t", requested.to_bytes(), None),

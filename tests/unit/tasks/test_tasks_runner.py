@@ -17,9 +17,9 @@ from heroctl_core.errors import CommandRejected, HeroctlError, LockLost, NotAppl
 from heroctl_core.tasks import runner
 from heroctl_core.tasks.records import TaskRun, TaskRunState
 from heroctl_core.tasks.runner import ActiveRun, TaskRunner
-from heroctl_core.tasks.scheduling import Holder, Plan, plan_of
+from heroctl_core.tasks.scheduling import TaskHolder, TaskPlan, build_plan
 
-PLAN = plan_of("0 3 * * *", "Europe/Berlin", None, "leave")
+PLAN = build_plan("0 3 * * *", "Europe/Berlin", None, "leave")
 DUE_MS = 1_792_882_800_000
 RUN = TaskRun(DUE_MS, DUE_MS, DUE_MS, runner="n1", fence=5)
 
@@ -52,14 +52,14 @@ class FakeDesk:
         self.faults: list[HeroctlError] = []
         self.ends: list[tuple[TaskRunState, str | None]] = []
 
-    def claim(self, name: str, plan: Plan, holder: Holder) -> TaskRun | None:
-        assert (name, plan, holder) == ("invoices", PLAN, Holder("n1", 5))
+    def claim(self, name: str, plan: TaskPlan, holder: TaskHolder) -> TaskRun | None:
+        assert (name, plan, holder) == ("invoices", PLAN, TaskHolder("n1", 5))
         if not self._runs:
             self._lock.lose("nothing is left to do")
             return None
         return self._runs.pop(0)
 
-    def note_end(self, _: str, run: TaskRun, state: TaskRunState, error: str | None) -> None:
+    def record_end(self, _: str, run: TaskRun, state: TaskRunState, error: str | None) -> None:
         assert run.fence == 5
         if self.faults:
             raise self.faults.pop()
@@ -81,7 +81,7 @@ def lock() -> Iterator[FakeLock]:
 def hold(
     lock: FakeLock, desk: FakeDesk, work: Callable[[ActiveRun], object], max_s: float | None = None
 ) -> list[tuple[TaskRunState, str | None]]:
-    TaskRunner("invoices", work, PLAN, max_s, desk, "n1").hold(lock)
+    TaskRunner("invoices", work, PLAN, max_s, desk, "n1").run_while_held(lock)
     return desk.ends
 
 
