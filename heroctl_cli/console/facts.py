@@ -55,12 +55,12 @@ def summarize_nodes(status: Status) -> SummaryTile:
             "Nodes", value, "Writes have stopped, although a majority is reachable.", "bad"
         )
     if online < len(members):
-        outlook = (
+        tolerance = (
             f"{spell_out_number(spare)} more can fail."
             if spare
             else "They stop if one more node fails."
         )
-        return SummaryTile("Nodes", value, f"Writes continue. {outlook}", "warn")
+        return SummaryTile("Nodes", value, f"Writes continue. {tolerance}", "warn")
     if not spare:
         single_node_note = "This is the only voter, so writes stop while it is down."
         return SummaryTile(

@@ -98,7 +98,7 @@ def _run_permission_check(cluster: ClusterApi, request: PageRequest) -> Permissi
     query = {"token": token, "action": action, "resource": kind, "name": name}
     try:
         decision = cluster.get(build_path("acl", "can"), query)
-    except CommandRejected as error:  # as for a token that does not exist
+    except CommandRejected as error:  # For example, the token does not exist.
         return PermissionCheck(token, action, what, None, error.message)
     return PermissionCheck(token, action, what, decision["allowed"], decision["why"])
 

@@ -144,7 +144,7 @@ class HttpExchange:
         return self._body
 
     def build_call(self, names: Mapping[str, str], body: Any = None) -> wire.ApiCall:
-        """Build the `Call` that is passed to the route's handler."""
+        """Build the `ApiCall` that is passed to the route's handler."""
         get_header = self.request.headers.get
         # For reads, If-None-Match refers to the response instead.
         is_read = self.request.method in ("GET", "HEAD")

@@ -68,7 +68,7 @@ def test_who_wrote_a_version_is_for_who_may_read_the_audit_log(served: ServedNod
     revision = version["meta"]["revision"]
     answer = served.client().get("/v1/audit/authors", {"revisions": f"{revision},999"})
     assert answer.body == {"authors": {str(revision): "ana"}}
-    with pytest.raises(UsageError, match="as in 17,42"):
+    with pytest.raises(UsageError, match="such as 17,42"):
         served.client().get("/v1/audit/authors", {"revisions": "1,,2"})
 
 

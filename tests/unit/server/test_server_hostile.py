@@ -78,7 +78,8 @@ def test_an_encoded_body_is_refused(served: ServedNode, encoding: str) -> None:
     response = connection.getresponse()
     said = response.read()
     connection.close()
-    assert (response.status, f"application/json in {encoding}".encode() in said) == (415, True)
+    expected = f"application/json with encoding {encoding}".encode()
+    assert (response.status, expected in said) == (415, True)
 
 
 def test_nothing_is_unpacked_on_the_way(served: ServedNode) -> None:

@@ -182,7 +182,7 @@ def test_a_long_request_line_is_a_problem_document(served: ServedNode) -> None:
     """As every other refusal."""
     status, headers, body = raw(served, "GET", "/v1/jobs?prefix=" + "x" * 9000)
     assert (status, headers["Content-Type"]) == (400, "application/problem+json")
-    assert "more than 8190 bytes" in json.loads(body)["detail"]
+    assert "longer than 8190 bytes" in json.loads(body)["detail"]
 
 
 def test_a_request_is_one_line_in_the_log(

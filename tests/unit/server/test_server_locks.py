@@ -67,7 +67,12 @@ def test_a_transaction_may_need_a_lock(client: Client) -> None:
         ("POST", "lock-renewals", {"waiting": [{**WAITS, "waited_ms": True}]}, "is a boolean"),
         ("POST", "lock-renewals", {"waiting": [{**WAITS, "lock": "a//b"}]}, "lock name 'a//b'"),
         ("POST", "lock-renewals", {"waiting": [{**WAITS, "holder": "x" * 999}]}, "is too long"),
-        ("POST", "task-end/a", {**END, "due_ms": 1 << 60}, "due_ms, attempt and fence are those"),
+        (
+            "POST",
+            "task-end/a",
+            {**END, "due_ms": 1 << 60},
+            "due_ms, attempt and fence must be those",
+        ),
         ("POST", "task-end/a", {**END, "attempt": 1 << 70}, "attempt is outside the range"),
         ("DELETE", "lock-leases/a", None, "lease: 'None' is not 32 hex digits"),
         ("DELETE", "locks/a", None, "lock a does not exist"),

@@ -54,7 +54,7 @@ def test_orders_need_the_operators_rights(served: ServedNode) -> None:
 def test_without_tls_there_is_no_certificate_to_revoke(served: ServedNode) -> None:
     """Nobody shall believe that it was done."""
     path = "/v1/cluster/members/memory?revoke=1"
-    with pytest.raises(UsageError, match="without TLS"):
+    with pytest.raises(UsageError, match="does not use TLS"):
         served.client().write("DELETE", path, retry=False)
 
 
