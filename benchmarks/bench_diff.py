@@ -19,7 +19,7 @@ from typing import Final
 
 from benchmarks.filled import CLUSTER, filled_machine, job_name, secret_name
 from benchmarks.report import Line, show
-from heroctl_core.backup.save import keyring_of, write_view
+from heroctl_core.backup.save import unwrap_keyring, write_view
 from heroctl_core.base.codec import pack, pack_canonical, unpack
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
 from heroctl_core.snapshot.manifest import ManifestHeader
@@ -59,7 +59,7 @@ def _make_archives(folder: Path, key: BackupKey) -> None:
     for number in range(CHANGED):
         _apply(machine, PutJob(job_name(number), pack_canonical({"image": "another"}), {}))
     _save(machine, folder / "changed", key)
-    keyring = keyring_of(machine.view(), [key])
+    keyring = unwrap_keyring(machine.view(), [key])
     assert keyring is not None
     for number in range(SECRETS):
         name = secret_name(number)
@@ -83,7 +83,7 @@ def _save(machine: StateMachine, target: Path, key: BackupKey) -> None:
         *(CLUSTER, "0" * 32, ((1, "0" * 16),), view.epoch, view.revision),
         *(1, 1, now_ms, view.time_ms, "node"),
     )
-    write_view(target, view, head, [key], keyring_of(view, [key]), target.parent, b"")
+    write_view(target, view, head, [key], unwrap_keyring(view, [key]), target.parent, b"")
 
 
 def _diff(folder: Path, after: str) -> float:

@@ -7,7 +7,7 @@ import time
 from typing import Final
 
 from benchmarks.report import Line, show
-from heroctl_core.backup.names import archive_name
+from heroctl_core.backup.names import build_archive_name
 from heroctl_core.backup.retention import DAY_MS, plan_retention
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import Policy
@@ -22,7 +22,9 @@ LINES: Final = (Line("plan_s", "plan over 10 000 objects, median", "s", at_most=
 def main(as_json: bool) -> int:
     """Prints the figure for one archive an hour, with every sort of period."""
     names = [
-        archive_name("prod", CLUSTER_ID, 1, OBJECTS - age, NOW_MS - age * DAY_MS // 24, "ab" * 32)
+        build_archive_name(
+            "prod", CLUSTER_ID, 1, OBJECTS - age, NOW_MS - age * DAY_MS // 24, "ab" * 32
+        )
         for age in range(OBJECTS)
     ]
     policy = Policy(30, 3, Keep(daily=60, weekly=8, monthly=12, yearly=3))

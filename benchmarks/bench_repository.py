@@ -28,11 +28,11 @@ from benchmarks.day import DAY_S, EVERY_S
 from benchmarks.filled import CLUSTER, job_name, job_spec
 from benchmarks.report import Line, show
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.backup.continuous.segment_writer import cut, piece_of
-from heroctl_core.backup.names import piece_name
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
+from heroctl_core.backup.continuous.segment_writer import build_segment, capture_changes
+from heroctl_core.backup.names import build_segment_name
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.save import write_view
-from heroctl_core.backup.storage.factory import open_changes, open_storage
+from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.base.codec import pack_canonical
 from heroctl_core.client.http_client import Client
 from heroctl_core.config.values import tree
@@ -40,7 +40,7 @@ from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import HeroctlError
 from heroctl_core.snapshot.archive import outline
-from heroctl_core.snapshot.change_segment import PieceHead, write_piece
+from heroctl_core.snapshot.change_segment import SegmentHeader, encode_segment
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
@@ -145,7 +145,7 @@ def _write_jobs(socket: Path, acknowledged_s: list[float]) -> None:
 def _measure_week(directory: Path, bucket: S3Server) -> dict[str, float]:
     directory.mkdir()
     generate_key_file(directory / "key")
-    config, changes = _write_config(directory, bucket), open_changes(bucket.storage())
+    config, changes = _write_config(directory, bucket), open_segment_storage(bucket.storage())
     placeholders, segments = _generate_history(directory)
     _store_placeholders(bucket, placeholders)
     with ThreadPoolExecutor(8) as pool:
@@ -155,7 +155,9 @@ def _measure_week(directory: Path, bucket: S3Server) -> dict[str, float]:
     for key, snapshots in (("long", daily), ("short", [recent])):
         for path in snapshots:
             found = outline(path)
-            open_storage(bucket.storage()).put(archive_of(found).name, path, metadata_of(found))
+            open_storage(bucket.storage()).put(
+                build_archive_record(found).name, path, build_metadata(found)
+            )
         figures |= _measure_command(key, config, *RESTORE, "--dry-run", expect=f"{SEGMENTS}")
     figures |= _measure_command("doctor", config, "backup", "doctor", "--config", str(config))
     figures["segments"] = sum(1 for _ in changes.list())
@@ -181,20 +183,22 @@ def _generate_history(directory: Path) -> tuple[list[str], dict[str, bytes]]:
         envelope = Envelope(os.urandom(16), now_ms, "bench", "local", put)
         outcome = machine.apply(encode(envelope), Stamp(1, now_ms))
         assert isinstance(outcome, Applied), outcome
-        head = PieceHead(cluster_id, lineage, machine.epoch, before, machine.revision)
+        head = SegmentHeader(cluster_id, lineage, machine.epoch, before, machine.revision)
         if number < SEGMENTS - LONG_TAIL:
-            placeholders.append(piece_name(head, "0" * 64))
+            placeholders.append(build_segment_name(head, "0" * 64))
             continue
-        segment = replace(piece_of(cut(replicator, journal, before)), head=head, real_ms=now_ms)
-        data = write_piece(segment, None, [key], lambda _: None)
-        segments[piece_name(head, sha256(data).hexdigest())] = data
+        segment = replace(
+            build_segment(capture_changes(replicator, journal, before)), head=head, real_ms=now_ms
+        )
+        data = encode_segment(segment, None, [key], lambda _: None)
+        segments[build_segment_name(head, sha256(data).hexdigest())] = data
     return placeholders, segments
 
 
 def _store_placeholders(bucket: S3Server, names: list[str]) -> None:
     """Upload one object and copy its directory on MinIO's disk, which saves minutes of requests."""
     storage = bucket.storage()
-    open_changes(storage).put_bytes(names[0], b"placeholder")
+    open_segment_storage(storage).put_bytes(names[0], b"placeholder")
     directory = bucket.folder / bucket.bucket / storage.prefix / "changes"
     content = (directory / names[0] / "xl.meta").read_bytes()  # a small object is inline
     for name in names[1:]:

@@ -22,7 +22,7 @@ from typing import Any, Final
 from benchmarks.cluster import serving
 from benchmarks.filled import job_name, job_spec, secret_name
 from benchmarks.report import Line
-from heroctl_core.backup.names import archive_name, parse_name
+from heroctl_core.backup.names import build_archive_name, parse_archive_name
 from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.client.http_client import Client
@@ -140,13 +140,13 @@ def _count(address: str) -> None:
 def _add_old_copies(folder: Path) -> None:
     """Copies of the backup that is there, as if one had been made each hour until a year ago."""
     newest = max(folder.glob("*.tar.gz"))  # the names sort by time
-    says, beside = parse_name(newest.name), folder / "metadata"
+    says, beside = parse_archive_name(newest.name), folder / "metadata"
     assert says is not None
     facts = json.loads((beside / f"{newest.name}.json").read_text())
     for hours in range(COPIES):
         created_ms = says.created_ms - 365 * DAY_MS - hours * DAY_MS // 24
         where = says.cluster, says.cluster_id, says.generation, says.revision
-        name = archive_name(*where, created_ms, says.sha256)
+        name = build_archive_name(*where, created_ms, says.sha256)
         told = json.dumps({**facts, "created-at": rfc3339(created_ms)})
         (beside / f"{name}.json").write_text(told)
         shutil.copy(newest, folder / name)

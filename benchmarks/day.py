@@ -11,15 +11,15 @@ from typing import Final
 
 from benchmarks.bench_online import saved_machine
 from benchmarks.filled import NEARLY_FULL, job_name, job_spec
-from heroctl_core.backup.continuous.segment_writer import cut, piece_of
-from heroctl_core.backup.names import piece_name
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
-from heroctl_core.backup.storage.factory import open_changes, open_storage
+from heroctl_core.backup.continuous.segment_writer import build_segment, capture_changes
+from heroctl_core.backup.names import build_segment_name
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
+from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.base.codec import pack_canonical
 from heroctl_core.config.model import Storage
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.snapshot.archive import outline
-from heroctl_core.snapshot.change_segment import write_piece
+from heroctl_core.snapshot.change_segment import encode_segment
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.outcome import Applied, Stamp
@@ -34,9 +34,11 @@ def fill(folder: Path, storage: Storage, per_s: int) -> int:
     key = load_key_file(folder / "key")
     machine, head = saved_machine(folder)
     found = outline(folder / "archive")
-    open_storage(storage).put(archive_of(found).name, folder / "archive", metadata_of(found))
+    open_storage(storage).put(
+        build_archive_record(found).name, folder / "archive", build_metadata(found)
+    )
     replicator, journal = InMemoryReplicator(machine=machine), machine.keep_journal()
-    changes, start_ms = open_changes(storage), time.time_ns() // 1_000_000 - DAY_S * 1000
+    changes, start_ms = open_segment_storage(storage), time.time_ns() // 1_000_000 - DAY_S * 1000
     for number in range(DAY_S // EVERY_S):
         before = machine.revision
         for row in range(number * EVERY_S * per_s, (number + 1) * EVERY_S * per_s):
@@ -45,8 +47,8 @@ def fill(folder: Path, storage: Storage, per_s: int) -> int:
             envelope = Envelope(os.urandom(16), now_ms, "bench", "local", put)
             outcome = machine.apply(encode(envelope), Stamp(1, now_ms))
             assert isinstance(outcome, Applied), outcome
-        piece = piece_of(cut(replicator, journal, before))
+        piece = build_segment(capture_changes(replicator, journal, before))
         own = replace(piece.head, cluster_id=head.cluster_id, lineage=head.lineage)
-        data = write_piece(replace(piece, head=own), None, [key], lambda _: None)
-        changes.put_bytes(piece_name(own, sha256(data).hexdigest()), data)
+        data = encode_segment(replace(piece, head=own), None, [key], lambda _: None)
+        changes.put_bytes(build_segment_name(own, sha256(data).hexdigest()), data)
     return machine.revision

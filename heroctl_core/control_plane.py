@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from .alerts.alerts import Alerts
     from .backup.continuous.flush import ContinuousBackup
     from .backup.planned import Planned
-    from .backup.save import Snapshots as Saving
+    from .backup.save import SnapshotSaver as Saving
     from .backup.stored_archives import StoredBackups
     from .base.periodic import Duties, Duty
     from .catalogue.watching.watch import Watch
@@ -218,7 +218,7 @@ class ControlPlane(Coordination):
 
     @cached_property
     def _snapshot_saver(self) -> Saving:
-        from .backup.save import Snapshots as Saving
+        from .backup.save import SnapshotSaver as Saving
 
         return Saving(
             self._runtime,

@@ -14,7 +14,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final
 
-from .backup.save import keyring_of
+from .backup.save import unwrap_keyring
 from .backup.segments import SegmentStore
 from .backup.storage.directory import DirectoryStorage
 from .catalogue.backup_records import Check
@@ -64,7 +64,7 @@ def restore_and_ask(path: Path, keys: Sequence[BackupKey], directory: Path) -> D
         return DrillResult((Check("restore", False, str(error)),), {})
     restored_s, started_s, written_s = (b - a for a, b in pairwise(times))
     return DrillResult(
-        check_state(view, examined.rows, keyring_of(view, [wrapping_key]), examined.metrics_ms),
+        check_state(view, examined.rows, unwrap_keyring(view, [wrapping_key]), examined.metrics_ms),
         {"restore": restored_s, "start": started_s, "write": written_s},
     )
 

@@ -15,13 +15,13 @@ from heroctl_core.base.files import faults
 from heroctl_core.base.formatting import in_command, size
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import UsageError
-from heroctl_core.snapshot.archive import Outline, called
+from heroctl_core.snapshot.archive import Outline, report_errors_as
 
 from ..cluster import local
 from ..terminal import output
 
 if TYPE_CHECKING:
-    from heroctl_core.backup.storage.sources import Source
+    from heroctl_core.backup.storage.sources import ObjectLocation
 
 FILE: Final = "FILE is a path, DESTINATION/OBJECT, s3://BUCKET/KEY, or - for stdin."
 _NAME_MAX: Final = 500  # The name is also sent in an HTTP request line.
@@ -43,7 +43,7 @@ def refuse_data_folder(file: str) -> None:
             )
 
 
-def _find_source(file: str) -> Source | None:
+def _find_source(file: str) -> ObjectLocation | None:
     """Parse `s3://BUCKET/KEY` or `DESTINATION/OBJECT`. An existing file is always a path."""
     if "/" not in file or os.path.lexists(file):
         return None
@@ -51,9 +51,9 @@ def _find_source(file: str) -> Source | None:
 
     machine = local.resolve(None)
     if machine.config is None:
-        return sources.source_of(file, ())
-    local_storage = sources.own_folder(machine.config.node.name, machine.data_dir)
-    return sources.source_of(file, [*machine.config.backup.storage, local_storage])
+        return sources.resolve_location(file, ())
+    local_storage = sources.local_backup_destination(machine.config.node.name, machine.data_dir)
+    return sources.resolve_location(file, [*machine.config.backup.storage, local_storage])
 
 
 def _is_destination(name: str) -> bool:
@@ -110,7 +110,7 @@ def as_file(file: str) -> Iterator[Path]:
         path = Path(directory) / "stdin"
         with faults(path), path.open("xb") as copy:
             shutil.copyfileobj(sys.stdin.buffer, copy)
-        with called("stdin", path):
+        with report_errors_as("stdin", path):
             yield path
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager
 
-from heroctl_core.backup.storage.base import Progress
+from heroctl_core.backup.storage.base import ProgressCallback
 from heroctl_core.recovery.downloads import Reporter
 
 from ..terminal import output, progress
@@ -20,5 +20,7 @@ class TerminalReporter(Reporter):
     def note(self, text: str) -> None:
         output.say(text)
 
-    def track(self, label: str, total_bytes: int | None = None) -> AbstractContextManager[Progress]:
+    def track(
+        self, label: str, total_bytes: int | None = None
+    ) -> AbstractContextManager[ProgressCallback]:
         return progress.shown(label, total_bytes)

@@ -90,7 +90,7 @@ def export(
     for note in summary["notes"]:
         output.say(note)
     key = summary["file_key"]
-    return summary["name"], None if key is None else FileKeys.of(b64decode(key))
+    return summary["name"], None if key is None else FileKeys.from_file_key(b64decode(key))
 
 
 def find_snapshot_on_old_node(client: Client, request: RecoveryRequest) -> str:

@@ -15,7 +15,7 @@ import click
 from heroctl_core.base.clock import SystemClock, rfc3339
 from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client
 from heroctl_core.errors import Unreachable, UsageError
-from heroctl_core.snapshot.archive import FileKeys, called
+from heroctl_core.snapshot.archive import FileKeys, report_errors_as
 
 from ..cluster import connection, local
 from ..terminal import output
@@ -207,7 +207,7 @@ def choose(
             path = Path(directory, "export")
             with connect_or_explain(connect) as client:
                 name, file_keys = running.export(client, wanted, path, with_key=with_key)
-            with called(name, path):
+            with report_errors_as(name, path):
                 yield Chosen(name, path, file_keys)
 
 

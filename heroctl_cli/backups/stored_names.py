@@ -13,7 +13,7 @@ from typing import Final
 import click
 from click.shell_completion import CompletionItem
 
-from heroctl_core.backup.names import parse_name
+from heroctl_core.backup.names import parse_archive_name
 from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import HeroctlError
 
@@ -46,7 +46,7 @@ class File(click.Path):
 
 def is_stored(text: str) -> bool:
     """Check whether `text` is a backup name from `snapshot list` and not a local file."""
-    return parse_name(text) is not None and not os.path.lexists(text)
+    return parse_archive_name(text) is not None and not os.path.lexists(text)
 
 
 def archives(context: click.Context, _: click.Parameter, prefix: str) -> list[str]:

@@ -22,7 +22,7 @@ from ..terminal import output
 if TYPE_CHECKING:
     from heroctl_core.node.offline import Local
     from heroctl_core.recovery.restore import Probe
-    from heroctl_core.snapshot.archive import Wrapper
+    from heroctl_core.snapshot.archive import KeyWrapper
 
 data_dir_option = click.option(
     "--data-dir",
@@ -67,7 +67,7 @@ class Here:
         """Load the backup keys. Raise NoKey if a key file is unusable."""
         return [load_key_file(path) for path in self.key_files]
 
-    def wrappers(self) -> list[Wrapper]:
+    def wrappers(self) -> list[KeyWrapper]:
         """Return the keys that new archives are encrypted for: the first key and recipients."""
         return [*self.keys()[:1], *self.recipients()]
 

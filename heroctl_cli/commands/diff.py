@@ -18,7 +18,7 @@ from ..documents.plan import changed
 from ..terminal import output, progress
 
 if TYPE_CHECKING:
-    from heroctl_core.snapshot.diff import Change, Side
+    from heroctl_core.snapshot.diff import DiffSide, ObjectChange
 
 _LIVE: Final = "live"
 _COUNT_ONLY_KIND: Final = "metrics"
@@ -55,7 +55,7 @@ def diff(
     before, after = states.shifted(moment, before, after)
     with ExitStack() as stack:
 
-        def open_side(name: str | None) -> Side:
+        def open_side(name: str | None) -> DiffSide:
             if name == _LIVE:
                 directory = stack.enter_context(TemporaryDirectory(prefix="heroctl-"))
                 name = str(Path(directory, _LIVE))
@@ -84,7 +84,7 @@ def diff(
     output.emit(result, text=lambda: _print_differences(listed_changes, counts))
 
 
-def _count_changes_by_kind(changes: list[Change]) -> dict[str, dict[str, int]]:
+def _count_changes_by_kind(changes: list[ObjectChange]) -> dict[str, dict[str, int]]:
     """Count the added, removed and changed objects of each kind that has differences."""
     counts = Counter((change.kind, change.action) for change in changes)
     return {
@@ -93,7 +93,7 @@ def _count_changes_by_kind(changes: list[Change]) -> dict[str, dict[str, int]]:
     }
 
 
-def _print_differences(changes: list[Change], counts: dict[str, dict[str, int]]) -> None:
+def _print_differences(changes: list[ObjectChange], counts: dict[str, dict[str, int]]) -> None:
     for change in changes:
         output.line(f"{change.action:<7} {change.kind} {change.name}")
         if change.problem is not None:

@@ -134,11 +134,11 @@ def _request_archive_rescan() -> None:
 def _rewrap_storage(
     storage: Storage, machine: local.Here, errors: list[ArchiveError | StorageDenied]
 ) -> dict[str, str]:
-    from heroctl_core.backup.names import parse_name
+    from heroctl_core.backup.names import parse_archive_name
     from heroctl_core.backup.run import rewrap_object
 
     renamed: dict[str, str] = {}
-    parsed_objects = [(listed, parse_name(listed.name)) for listed in storage.list()]
+    parsed_objects = [(listed, parse_archive_name(listed.name)) for listed in storage.list()]
     archives = [
         listed for listed, parsed in parsed_objects if parsed and parsed.cluster == machine.cluster
     ]

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from heroctl_core.backup.names import parse_name
+from heroctl_core.backup.names import parse_archive_name
 from heroctl_core.base.clock import rfc3339
 
 from . import facts
@@ -91,7 +91,7 @@ def _format_sentence(text: str, now_ms: int, name: str = "") -> str:
 
 
 def _extract_creation_time(name: str) -> str:
-    parsed = parse_name(name)
+    parsed = parse_archive_name(name)
     return name if parsed is None else rfc3339(parsed.created_ms)
 
 

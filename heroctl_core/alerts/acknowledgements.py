@@ -19,7 +19,7 @@ class Acknowledgements:
         self._records = records
         self._node = node
 
-    def with_them(self, alerts: Iterable[Alert]) -> tuple[Alert, ...]:
+    def attach_to_alerts(self, alerts: Iterable[Alert]) -> tuple[Alert, ...]:
         """Return the alerts with their acknowledgements. Does not block or need a quorum."""
         active_by_key = {
             self._record_key(a): a for a in self._records.acknowledgements() if not a.is_over
@@ -38,7 +38,7 @@ class Acknowledgements:
         self._write_record(acknowledgement)
         return acknowledgement
 
-    def end(
+    def end_resolved(
         self, active_keys: Collection[tuple[str, str]], before_ms: int, *, is_leader: bool
     ) -> None:
         """End the acknowledgements made before `before_ms` whose alerts are no longer active.

@@ -76,7 +76,7 @@ def _strip_suffix(suffix: str, text: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Fault:
+class AlertProblem:
     """A problem that an alert rule found with one subject.
 
     `since_ms` is None if the start of the problem is known only from when it was first observed.
@@ -92,9 +92,9 @@ class Fault:
         return _SEPARATOR.join(filter(None, (self.what, self.cause)))
 
 
-Found = Mapping[str, Fault]  # The keys are alert subjects.
+ProblemsBySubject = Mapping[str, AlertProblem]  # The keys are alert subjects.
 
 
-def action_of(advice: str, commands: tuple[str, ...]) -> str:
+def format_action(advice: str, commands: tuple[str, ...]) -> str:
     """Join the advice and the commands into an alert's `action` text."""
     return _SEPARATOR.join(filter(None, (advice, _COMMAND_SEPARATOR.join(commands))))

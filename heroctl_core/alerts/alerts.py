@@ -27,35 +27,39 @@ from ..errors import CommandRejected
 from ..raft.interface import RaftStatus, Replicator
 from .acknowledgements import Acknowledgements
 from .alert import Alert, Severity
-from .facts import Facts
-from .message import QUIET_MS, Channel, Event, Message, one_line
-from .notifier import Delivery, Evaluation, Teller
-from .rules import holding
+from .facts import AlertFacts
+from .message import QUIET_MS, AlertMessage, Event, NotificationChannel, to_single_line
+from .notifier import Delivery, Evaluation, Notifier
+from .rules import evaluate_rules
 from .visibility import redact_alert
 
-SETTLED_S: Final = 60.0  # A starting node that has no contact by then will not catch up soon.
+STARTUP_GRACE_S: Final = 60.0  # A starting node that has no contact by then will not catch up soon.
 LEADERLESS_S: Final = 60.0  # This is longer than any election.
 FAILING_MS: Final = 300_000  # After this time, a failing channel is reported through the others.
 TEST_TIMEOUT_S: Final = 25.0  # This is shorter than the client's timeout.
 log = logging.getLogger("heroctl.alerts")
 
 
-class Log:
+class LogChannel:
     """The built-in channel, which writes one line per notice to the node's log."""
 
     name: Final = "log"
 
-    def send(self, message: Message) -> None:
+    def send(self, message: AlertMessage) -> None:
         """Log each notice at the level that matches its severity."""
         for notice in message.notices:
             alert, is_over = notice.alert, notice.event is Event.ENDED
             is_critical = alert.severity is Severity.CRITICAL
             level = logging.INFO if is_over else logging.ERROR if is_critical else logging.WARNING
-            line = f"resolved: {alert.name}" if is_over else f"{alert.name}: {one_line(alert.text)}"
+            line = (
+                f"resolved: {alert.name}"
+                if is_over
+                else f"{alert.name}: {to_single_line(alert.text)}"
+            )
             log.log(level, "%s", line)
 
 
-def speaker(status: RaftStatus, leaderless_s: float) -> str | None:
+def choose_sender(status: RaftStatus, leaderless_s: float) -> str | None:
     """Return the id of the member that sends notifications for cluster-wide alerts.
 
     This is the leader. After a while without a leader, it is the lowest id among this node and the
@@ -77,9 +81,9 @@ class Alerts:
     def __init__(
         self,
         replicator: Replicator,
-        facts: Callable[[Mapping[str, str]], Facts | None],
+        facts: Callable[[Mapping[str, str]], AlertFacts | None],
         acknowledged: Acknowledgements,
-        channels: Iterable[Channel],
+        channels: Iterable[NotificationChannel],
         folder: Path,
         clock: Clock,
         *,
@@ -106,8 +110,8 @@ class Alerts:
         self._acknowledgements = acknowledged
         self._clock = clock
         self._started_s = self._leader_seen_s = clock.monotonic_s()
-        self._log_notifier = Teller(Log(), cluster, node)
-        self._notifiers = [Teller(c, cluster, node, folder / f"{c.name}.json") for c in channels]
+        self._log_notifier = Notifier(LogChannel(), cluster, node)
+        self._notifiers = [Notifier(c, cluster, node, folder / f"{c.name}.json") for c in channels]
         self._last_evaluation = Evaluation(0, (), "", None)
         delivery_threads = [
             Duties(self._make_delivery_task(notifier), every_s=every_s)
@@ -162,19 +166,21 @@ class Alerts:
         status, now_s = self._replicator.status(), self._clock.monotonic_s()
         if status.leader_id is not None:
             self._leader_seen_s = now_s
-        if not math.isfinite(status.last_contact_s) and now_s - self._started_s < SETTLED_S:
+        if not math.isfinite(status.last_contact_s) and now_s - self._started_s < STARTUP_GRACE_S:
             return  # The node has not caught up yet, so its records predate its start.
         facts = self._gather_facts(self._find_failing_channels())
         if facts is None:
             return
-        active = holding(facts, self._last_evaluation.alerts)
+        active = evaluate_rules(facts, self._last_evaluation.alerts)
         # The cluster is paused after a restore that may be unintended.
         if self._replicator.machine.is_paused:
             active = tuple(alert for alert in active if alert.is_local)
         own_id, others = status.member_id, (m.member_id for m in status.members if m.connected)
-        sender_id = speaker(status, now_s - self._leader_seen_s)
-        self._log_notifier.tell(Evaluation(facts.now_ms, active, own_id, own_id))
-        active = self._acknowledgements.with_them(map(self._log_notifier.dated, active))
+        sender_id = choose_sender(status, now_s - self._leader_seen_s)
+        self._log_notifier.notify(Evaluation(facts.now_ms, active, own_id, own_id))
+        active = self._acknowledgements.attach_to_alerts(
+            map(self._log_notifier.with_start_time, active)
+        )
         self._last_evaluation = Evaluation(
             facts.now_ms, active, own_id, sender_id, frozenset(others) - {own_id}
         )
@@ -233,7 +239,9 @@ class Alerts:
                 self._replicator.status().role == "leader",
                 newest.now_ms - QUIET_MS,
             )
-            self._acknowledgements.end(self._log_notifier.known, before_ms, is_leader=is_leader)
+            self._acknowledgements.end_resolved(
+                self._log_notifier.recent_alert_keys, before_ms, is_leader=is_leader
+            )
 
     def test(self, *, actor: Actor = OPERATOR) -> Mapping[str, str | None]:
         """Send a test notification through all of this node's channels in parallel.
@@ -269,10 +277,10 @@ class Alerts:
             for notifier, thread in threads.items()
         }
 
-    def _make_delivery_task(self, notifier: Teller) -> Duty:
+    def _make_delivery_task(self, notifier: Notifier) -> Duty:
         def deliver_due() -> None:
             if self._last_evaluation.now_ms and not self._replicator.machine.is_rehearsal:
-                notifier.tell(self._last_evaluation)
+                notifier.notify(self._last_evaluation)
 
         return deliver_due
 

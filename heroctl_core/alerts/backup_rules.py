@@ -6,40 +6,40 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final
 
-from ..backup.recovery_point import verified_ms
+from ..backup.recovery_point import find_last_verified_ms
 from ..base.clock import is_misdated, rfc3339
 from ..base.formatting import age, counted
 from ..catalogue.backup_records import Archive, Copy, CopyState, RunState, Verdict
-from .alert import Fault, Found
-from .facts import HOUR_MS, Backups, Facts
+from .alert import AlertProblem, ProblemsBySubject
+from .facts import HOUR_MS, AlertFacts, BackupFacts
 
 COPY_LATE_MS: Final = HOUR_MS  # This is longer than a brief provider outage.
-EXPOSED_S: Final = 900  # This is longer than a brief provider outage.
+LAG_LIMIT_S: Final = 900  # This is longer than a brief provider outage.
 UNCONFIRMED_MS: Final = 300_000  # This leaves time to start the other nodes after a restore.
 
 
-def backup_blocked(facts: Facts) -> Found:
+def check_backup_blocked(facts: AlertFacts) -> ProblemsBySubject:
     """Report a restored generation that makes no backups because it is still unconfirmed."""
     since_ms = facts.backups.unconfirmed_ms if facts.backups else None
     if since_ms is None or facts.now_ms - since_ms < UNCONFIRMED_MS:
         return {}
     text = "no backups are made, because the restored generation is not confirmed"
-    return {"": Fault(text, since_ms=since_ms)}
+    return {"": AlertProblem(text, since_ms=since_ms)}
 
 
-def backup_overdue(facts: Facts) -> Found:
+def check_backup_overdue(facts: AlertFacts) -> ProblemsBySubject:
     """Report that no snapshot has been verified for too long, whatever the reason."""
     backups = facts.backups
     if backups is None:
         return {}
-    newest = verified_ms(backups.archives, backups.destinations, facts.now_ms)
+    newest = find_last_verified_ms(backups.archives, backups.destinations, facts.now_ms)
     cause = "; ".join(_list_upload_errors(backups))
     if backups.are_off:
         cause = "automatic backups are off (backup.enabled)"
     return _check_overdue(facts, newest, backups.max_age_ms, "snapshot was verified", cause)
 
 
-def _list_upload_errors(backups: Backups) -> Iterator[str]:
+def _list_upload_errors(backups: BackupFacts) -> Iterator[str]:
     """Yield the error of each destination that failed to store the newest snapshot."""
     for archive in backups.archives[:1]:
         for name in backups.destinations:
@@ -48,7 +48,7 @@ def _list_upload_errors(backups: Backups) -> Iterator[str]:
                 yield f"{name}: {copy.error.removeprefix(f'{name}: ')}"
 
 
-def test_overdue(facts: Facts) -> Found:
+def check_restore_test_overdue(facts: AlertFacts) -> ProblemsBySubject:
     """Report that no restore test has passed for too long."""
     tests = facts.tests
     if tests is None or tests.max_age_ms is None:
@@ -61,37 +61,37 @@ def test_overdue(facts: Facts) -> Found:
 
 
 def _check_overdue(
-    facts: Facts, last_ms: int | None, max_age_ms: int, event: str, cause: str = ""
-) -> Found:
+    facts: AlertFacts, last_ms: int | None, max_age_ms: int, event: str, cause: str = ""
+) -> ProblemsBySubject:
     """Report a last success that is older than `max_age_ms`, even if no cause is known."""
     since_ms = facts.since_ms if last_ms is None else last_ms
     if facts.now_ms - since_ms <= max_age_ms:
         return {}
     last = "" if last_ms is None else f", the last one was at {rfc3339(last_ms)}"
     message = f"no {event} for {age((facts.now_ms - since_ms) // 1000)}{last}"
-    return {"": Fault(message, cause, since_ms + max_age_ms)}
+    return {"": AlertProblem(message, cause, since_ms + max_age_ms)}
 
 
-def backup_failed(facts: Facts) -> Found:
+def check_backup_failed(facts: AlertFacts) -> ProblemsBySubject:
     """Report a failed backup run until a later run succeeds."""
     runs = facts.backups.runs if facts.backups else ()
     last = next((run for run in runs if run.state in (RunState.DONE, RunState.FAILED)), None)
     if last is None or last.state is RunState.DONE:
         return {}
     message = f"the backup started at {rfc3339(last.started_ms)} on {last.node} failed"
-    return {"": Fault(message, last.error or "", last.ended_ms or last.started_ms)}
+    return {"": AlertProblem(message, last.error or "", last.ended_ms or last.started_ms)}
 
 
-def secret_closed(facts: Facts) -> Found:
+def check_undecryptable_secrets(facts: AlertFacts) -> ProblemsBySubject:
     """Report that the last backup omitted secret versions that could not be decrypted."""
     runs = facts.backups.runs if facts.backups else ()
     last = next((run for run in runs if run.state is RunState.DONE), None)
     if last is None or last.error is None:
         return {}
-    return {"": Fault(last.error, since_ms=last.ended_ms or last.started_ms)}
+    return {"": AlertProblem(last.error, since_ms=last.ended_ms or last.started_ms)}
 
 
-def copy_failed(facts: Facts) -> Found:
+def find_failed_uploads(facts: AlertFacts) -> ProblemsBySubject:
     """Report destinations that failed to store the newest snapshot or got none for too long."""
     backups, problems = facts.backups, {}
     if backups is None or not backups.archives:
@@ -99,21 +99,21 @@ def copy_failed(facts: Facts) -> Found:
     for name in backups.destinations:
         last = next((a for a in backups.archives if name in a.copies), None)
         copy = last.copies[name] if last is not None else None
-        newest_ms = verified_ms(backups.archives, [name], facts.now_ms)
+        newest_ms = find_last_verified_ms(backups.archives, [name], facts.now_ms)
         from_ms = newest_ms or _estimate_added_ms(name, facts, backups.archives)
         late_ms = facts.now_ms - from_ms
         if last is not None and copy is not None and _is_upload_failing(copy, last, facts.now_ms):
             since_ms = copy.failing_ms or last.created_ms
-            problems[name] = Fault(
+            problems[name] = AlertProblem(
                 f"{last.name} could not be stored at {name}", str(copy.error), since_ms
             )
         elif late_ms > backups.max_age_ms:
             message = f"no snapshot was verified at {name} for {age(late_ms // 1000)}"
-            problems[name] = Fault(message, since_ms=from_ms + backups.max_age_ms)
+            problems[name] = AlertProblem(message, since_ms=from_ms + backups.max_age_ms)
     return problems
 
 
-def _estimate_added_ms(destination: str, facts: Facts, archives: Iterable[Archive]) -> int:
+def _estimate_added_ms(destination: str, facts: AlertFacts, archives: Iterable[Archive]) -> int:
     """Estimate when a destination was added to the configuration.
 
     The last archive that has no copy planned for the destination was made before it was added.
@@ -128,32 +128,32 @@ def _is_upload_failing(copy: Copy, archive: Archive, now_ms: int) -> bool:
     return copy.state is CopyState.FAILED or (copy.error is not None and is_late)
 
 
-def changes_late(facts: Facts) -> Found:
+def find_lagging_destinations(facts: AlertFacts) -> ProblemsBySubject:
     """Report destinations whose continuous backup lag is too large."""
-    lag_s = facts.backups.exposed if facts.backups else {}
+    lag_s = facts.backups.lag_s if facts.backups else {}
     return {
-        name: Fault(
+        name: AlertProblem(
             f"{name} is missing the changes of the last {age(int(seconds))}",
             since_ms=facts.now_ms - int(seconds * 1000),
         )
         for name, seconds in lag_s.items()
-        if seconds >= EXPOSED_S
+        if seconds >= LAG_LIMIT_S
     }
 
 
-def changes_wrong(facts: Facts) -> Found:
+def find_segment_problems(facts: AlertFacts) -> ProblemsBySubject:
     """Report destinations whose change segments are missing or were written by another cluster."""
-    troubles = facts.backups.troubles if facts.backups else {}
-    return {name: Fault(f"{name}: {text}") for name, text in troubles.items()}
+    troubles = facts.backups.segment_problems if facts.backups else {}
+    return {name: AlertProblem(f"{name}: {text}") for name, text in troubles.items()}
 
 
-def timeline_conflict(facts: Facts) -> Found:
+def check_timeline_conflict(facts: AlertFacts) -> ProblemsBySubject:
     """Report that the leader's last check found a competing timeline at a destination."""
     conflict = facts.backups.conflict if facts.backups else None
-    return {} if conflict is None else {"": Fault(conflict)}
+    return {} if conflict is None else {"": AlertProblem(conflict)}
 
 
-def copy_missing(facts: Facts) -> Found:
+def find_missing_copies(facts: AlertFacts) -> ProblemsBySubject:
     """Report destinations from which stored snapshots have disappeared."""
     archives = facts.backups.archives if facts.backups else ()
     missing_counts: dict[str, int] = {}
@@ -162,49 +162,49 @@ def copy_missing(facts: Facts) -> Found:
             if copy.state is CopyState.MISSING:
                 missing_counts[destination] = missing_counts.get(destination, 0) + 1
     return {
-        name: Fault(
+        name: AlertProblem(
             f"{counted(count, 'snapshot')} previously stored at {name} cannot be found there"
         )
         for name, count in missing_counts.items()
     }
 
 
-def retention_blocked(facts: Facts) -> Found:
+def find_blocked_retention(facts: AlertFacts) -> ProblemsBySubject:
     """Report destinations where retention cannot delete old snapshots."""
-    retention_warnings = facts.backups.kept if facts.backups else {}
+    retention_warnings = facts.backups.retention_warnings if facts.backups else {}
     return {
-        name: Fault(f"old snapshots at {name} are not being deleted", cause)
+        name: AlertProblem(f"old snapshots at {name} are not being deleted", cause)
         for name, cause in retention_warnings.items()
     }
 
 
-def find_unreadable_records(facts: Facts) -> Found:
+def find_unreadable_records(facts: AlertFacts) -> ProblemsBySubject:
     """Find the backup records that this node cannot decode."""
     return {
-        name: Fault(
+        name: AlertProblem(
             f"{facts.node} cannot decode backup record {name}", "it is omitted from listings"
         )
         for name in facts.unreadable_records
     }
 
 
-def key_missing(facts: Facts) -> Found:
+def check_key_missing(facts: AlertFacts) -> ProblemsBySubject:
     """Report that no backup key is configured, so no snapshots can be made."""
     if facts.backups is None or facts.backups.has_key:
         return {}
-    return {"": Fault("no backup key is configured, so no snapshots are made")}
+    return {"": AlertProblem("no backup key is configured, so no snapshots are made")}
 
 
-def key_not_copied(facts: Facts) -> Found:
+def check_key_not_copied(facts: AlertFacts) -> ProblemsBySubject:
     """Report a backup key that has no confirmed copy outside the cluster."""
     key_id = facts.backups.uncopied_key if facts.backups else None
     if key_id is None:
         return {}
     message = f"backup key {key_id} may exist on the nodes only"
-    return {"": Fault(message, "backups cannot be restored without it")}
+    return {"": AlertProblem(message, "backups cannot be restored without it")}
 
 
-def test_failed(facts: Facts) -> Found:
+def check_restore_test_failed(facts: AlertFacts) -> ProblemsBySubject:
     """Report the newest restore test if it did not pass, or else a failure that still counts."""
     tests = facts.tests
     if tests is None:
@@ -220,4 +220,4 @@ def test_failed(facts: Facts) -> Found:
         outcome = "could not be run"
     source = f" from {last.destination}" if last.destination else ""
     message = f"the restore test started at {rfc3339(last.started_ms)}{source} {outcome}"
-    return {"": Fault(message, last.error or "", last.ended_ms)}
+    return {"": AlertProblem(message, last.error or "", last.ended_ms)}

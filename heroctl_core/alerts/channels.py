@@ -30,7 +30,7 @@ from typing import Any, Final
 from ..client.dialing import describe_error
 from ..config.model import split_address
 from ..errors import ChannelError
-from .message import SILENCE_MAX_S, Message
+from .message import CHANNEL_TIMEOUT_S, AlertMessage
 
 RETRY_AFTER_MAX_S: Final = 3_600  # A bad Retry-After must not silence a channel for days.
 # Slack treats these characters as markup.
@@ -49,10 +49,10 @@ class Webhook:
 
     name: str
     url: Callable[[], str] = field(repr=False)
-    body: Callable[[Message], Mapping[str, Any]] = Message.to_json
+    body: Callable[[AlertMessage], Mapping[str, Any]] = AlertMessage.to_json
     key: Callable[[], bytes] | None = field(default=None, repr=False)
 
-    def send(self, message: Message) -> None:
+    def send(self, message: AlertMessage) -> None:
         """POST the message, and raise ChannelError unless the response status is 2xx.
 
         Redirects are not followed, because the body would be lost.
@@ -60,7 +60,9 @@ class Webhook:
         content = json.dumps(self.body(message)).encode()
         headers = {"Content-Type": "application/json", "User-Agent": "heroctl"}
         if self.key is not None:
-            headers |= signature(self.key(), message.message_id, int(time.time()), content)
+            headers |= build_signature_headers(
+                self.key(), message.message_id, int(time.time()), content
+            )
         url = self.url()
         if not url.startswith(("https://", "http://")):
             raise ChannelError("its url does not begin with https:// or http://")
@@ -72,7 +74,7 @@ class Webhook:
             raise error
 
 
-def slack(message: Message) -> Mapping[str, str]:
+def build_slack_body(message: AlertMessage) -> Mapping[str, str]:
     """Return the webhook body for Slack, Mattermost, Rocket.Chat and compatible services."""
     text = f"*{message.title}*\n{message.text}"
     for character, escaped in _SLACK_ESCAPES:
@@ -80,7 +82,9 @@ def slack(message: Message) -> Mapping[str, str]:
     return {"text": text}
 
 
-def signature(key: bytes, message_id: str, time_s: int, content: bytes) -> dict[str, str]:
+def build_signature_headers(
+    key: bytes, message_id: str, time_s: int, content: bytes
+) -> dict[str, str]:
     """Return the Standard Webhooks headers that authenticate the sender and the send time."""
     signed = f"{message_id}.{time_s}.".encode() + content
     digest = base64.b64encode(hmac.digest(key, signed, "sha256")).decode()
@@ -105,7 +109,7 @@ def _post(url: str, content: bytes, headers: Mapping[str, str]) -> tuple[int, st
         opener.add_handler(handler)
     try:
         request = urllib.request.Request(url, content, dict(headers), method="POST")  # noqa: S310
-        with opener.open(request, timeout=SILENCE_MAX_S) as response:
+        with opener.open(request, timeout=CHANNEL_TIMEOUT_S) as response:
             retry_after = response.headers.get("Retry-After", "")
             return int(response.status), retry_after if re.fullmatch(
                 "[0-9]{1,9}", retry_after
@@ -136,7 +140,7 @@ class Mail:
     user: str | None = None
     password: Callable[[], str] = field(default=str, repr=False)
 
-    def send(self, message: Message) -> str | None:
+    def send(self, message: AlertMessage) -> str | None:
         """Send the message as an email, and describe any recipients that were rejected."""
         try:
             with self._connect() as server:
@@ -159,8 +163,8 @@ class Mail:
         host, port = split_address(self.server)
         tls_context = ssl.create_default_context()
         if port == TLS_PORT:
-            return smtplib.SMTP_SSL(host, port, timeout=SILENCE_MAX_S, context=tls_context)
-        server = smtplib.SMTP(host, port, timeout=SILENCE_MAX_S)
+            return smtplib.SMTP_SSL(host, port, timeout=CHANNEL_TIMEOUT_S, context=tls_context)
+        server = smtplib.SMTP(host, port, timeout=CHANNEL_TIMEOUT_S)
         try:
             self._start_tls(server, tls_context)
         except BaseException:
@@ -177,7 +181,7 @@ class Mail:
                 "the server does not offer STARTTLS, which is required to send a password"
             )
 
-    def _build_email(self, message: Message) -> EmailMessage:
+    def _build_email(self, message: AlertMessage) -> EmailMessage:
         mail = EmailMessage(_SEVEN_BIT)
         mail["Subject"] = message.title
         mail["From"] = self.sender
@@ -190,10 +194,10 @@ class Mail:
         return mail
 
 
-Refused = dict[str, tuple[int, bytes]]
+RejectedRecipients = dict[str, tuple[int, bytes]]
 
 
-def _describe_rejections(refused: Refused) -> str:
+def _describe_rejections(refused: RejectedRecipients) -> str:
     """List the rejected recipients with the SMTP server's reason for each."""
     return ", ".join(
         f"{recipient}: {code} {_decode_reply(reply)}"
@@ -212,7 +216,7 @@ class Apprise:
     name: str
     url: Callable[[], str] = field(repr=False)
 
-    def send(self, message: Message) -> None:
+    def send(self, message: AlertMessage) -> None:
         """Send the message through Apprise, or raise ChannelError."""
         try:
             import apprise

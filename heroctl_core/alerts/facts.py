@@ -14,7 +14,7 @@ DAY_MS: Final = 24 * HOUR_MS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RestoreTests:
+class RestoreTestFacts:
     """The restore test history, newest first. Present if tests are scheduled or one failed."""
 
     max_age_ms: int | None  # None if no tests are scheduled.
@@ -24,7 +24,7 @@ class RestoreTests:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Backups:
+class BackupFacts:
     """The state of scheduled backups, if they are or once were enabled. Lists are newest first.
 
     Attributes:
@@ -51,14 +51,14 @@ class Backups:
     uncopied_key: str | None = None
     runs: tuple[Run, ...] = ()
     archives: tuple[Archive, ...] = ()
-    exposed: Mapping[str, float] = field(default_factory=dict)
-    troubles: Mapping[str, str] = field(default_factory=dict)
+    lag_s: Mapping[str, float] = field(default_factory=dict)
+    segment_problems: Mapping[str, str] = field(default_factory=dict)
     conflict: str | None = None
-    kept: Mapping[str, str] = field(default_factory=dict)
+    retention_warnings: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
+class AlertFacts:
     """One node's view of itself and its cluster at `now_ms`.
 
     `since_ms` is when monitoring started. Nothing counts as overdue from before then.
@@ -80,8 +80,8 @@ class Facts:
     data_dir: str = ""
     has_unit: bool = True  # Whether systemd runs this node, and so presumably the others.
     failing: Mapping[str, str] = field(default_factory=dict)  # The error of each failing channel.
-    backups: Backups | None = None
-    tests: RestoreTests | None = None
+    backups: BackupFacts | None = None
+    tests: RestoreTestFacts | None = None
     tasks: tuple[Task, ...] = ()
     # The number of seconds for which no process has held each task.
     unheld: Mapping[str, float] = field(default_factory=dict)

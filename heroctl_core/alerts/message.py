@@ -23,8 +23,10 @@ _TEXT_MAX: Final = 500  # A destination's error may contain a whole web page.
 _TITLE_MAX: Final = 150
 _BREAKS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]+")
 
-TEST: Final = Alert("test", "", Severity.WARNING, "this is a test, nothing is wrong", "nothing")
-SILENCE_MAX_S: Final = 10.0
+TEST_ALERT: Final = Alert(
+    "test", "", Severity.WARNING, "this is a test, nothing is wrong", "nothing"
+)
+CHANNEL_TIMEOUT_S: Final = 10.0
 QUIET_MS: Final = 15 * 60_000
 REMIND_MS: Final = {Severity.CRITICAL: 4 * HOUR_MS, Severity.WARNING: 24 * HOUR_MS}
 
@@ -45,8 +47,8 @@ class Episode:
     alert: Alert
     since_ms: int
     gone_ms: int | None = None  # When the alert became inactive, or None while it is active.
-    told_ms: int | None = None  # When the last notification was sent.
-    teller: str = ""  # The id of the member that sent it, or "" if unknown.
+    notified_ms: int | None = None  # When the last notification was sent.
+    notified_by: str = ""  # The id of the member that sent it, or "" if unknown.
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,23 +64,23 @@ class Notice:
 Episodes = Mapping[tuple[str, str], Episode]
 
 
-def observed(episodes: Episodes, active: Iterable[Alert], now_ms: int) -> Episodes:
+def update_episodes(episodes: Episodes, active: Iterable[Alert], now_ms: int) -> Episodes:
     """Return the episodes updated with the alerts that are active now."""
     updated = {key: _mark_inactive(episode, now_ms) for key, episode in episodes.items()}
     for alert in active:
         existing = updated.get(alert.key) or Episode(alert, now_ms)
         updated[alert.key] = replace(existing, alert=alert, gone_ms=None)
-    return {key: e for key, e in updated.items() if e.told_ms is not None or e.gone_ms is None}
+    return {key: e for key, e in updated.items() if e.notified_ms is not None or e.gone_ms is None}
 
 
-def due(episodes: Episodes, now_ms: int) -> tuple[Notice, ...]:
+def find_due_notices(episodes: Episodes, now_ms: int) -> tuple[Notice, ...]:
     """Return the notices that are due now, critical ones first."""
     candidates = (_find_due_notice(episode, now_ms) for episode in episodes.values())
     notices = [notice for notice in candidates if notice is not None]
     return tuple(sorted(notices, key=lambda n: n.alert.severity is not Severity.CRITICAL))
 
 
-def told(
+def mark_delivered(
     episodes: Episodes, notices: Iterable[Notice], now_ms: int, notified_by: str = ""
 ) -> Episodes:
     """Return the episodes after `notices` were delivered, dropping the resolved ones."""
@@ -86,32 +88,34 @@ def told(
     for notice in notices:
         episode = updated.pop(notice.alert.key)
         if notice.event is not Event.ENDED:
-            updated[notice.alert.key] = replace(episode, told_ms=now_ms, teller=notified_by)
+            updated[notice.alert.key] = replace(
+                episode, notified_ms=now_ms, notified_by=notified_by
+            )
     return updated
 
 
 def _mark_inactive(episode: Episode, now_ms: int) -> Episode:
     """Return the episode marked as inactive, with any future times clamped to `now_ms`."""
     gone_ms = now_ms if episode.gone_ms is None else min(episode.gone_ms, now_ms)
-    told_ms = None if episode.told_ms is None else min(episode.told_ms, now_ms)
+    told_ms = None if episode.notified_ms is None else min(episode.notified_ms, now_ms)
     return replace(
-        episode, since_ms=min(episode.since_ms, now_ms), gone_ms=gone_ms, told_ms=told_ms
+        episode, since_ms=min(episode.since_ms, now_ms), gone_ms=gone_ms, notified_ms=told_ms
     )
 
 
 def _find_due_notice(episode: Episode, now_ms: int) -> Notice | None:
     alert, since_ms, gone_ms = episode.alert, episode.since_ms, episode.gone_ms
-    if episode.told_ms is None:
+    if episode.notified_ms is None:
         return Notice(Event.BEGINS, alert, since_ms)
     if gone_ms is not None:
         is_over = now_ms - gone_ms >= QUIET_MS
         return Notice(Event.ENDED, alert, since_ms, gone_ms) if is_over else None
-    is_late = now_ms - episode.told_ms >= REMIND_MS[alert.severity]
+    is_late = now_ms - episode.notified_ms >= REMIND_MS[alert.severity]
     return Notice(Event.HOLDS, alert, since_ms) if is_late else None
 
 
 @dataclass(frozen=True, slots=True)
-class Message:
+class AlertMessage:
     """One or more notices that are delivered together."""
 
     cluster: str
@@ -135,7 +139,9 @@ class Message:
         """A one-line summary of the message."""
         first, *others = self.notices
         more = f" (and {len(others)} more)" if others else ""
-        return f"[heroctl {self.cluster}] {one_line(_format_headline(first), _TITLE_MAX)}{more}"
+        return (
+            f"[heroctl {self.cluster}] {to_single_line(_format_headline(first), _TITLE_MAX)}{more}"
+        )
 
     @property
     def text(self) -> str:
@@ -154,14 +160,14 @@ class Message:
         }
 
 
-def one_line(text: str, max_length: int = _TEXT_MAX) -> str:
+def to_single_line(text: str, max_length: int = _TEXT_MAX) -> str:
     """Replace line breaks and control characters with spaces, and truncate to `max_length`."""
     plain = _BREAKS.sub(" ", text)
     return plain if len(plain) <= max_length else plain[: max_length - 3] + "..."
 
 
 def _format_headline(notice: Notice) -> str:
-    text = one_line(notice.alert.text)
+    text = to_single_line(notice.alert.text)
     if notice.event is Event.ENDED:
         return f"resolved: {text}"
     if notice.event is Event.TEST:
@@ -181,33 +187,33 @@ def _serialize_notice(notice: Notice) -> dict[str, Any]:
     until_ms = notice.until_ms
     return {
         "event": str(notice.event),
-        **shown(notice.alert),
+        **serialize_alert(notice.alert),
         "since": rfc3339(notice.since_ms),
         "until": None if until_ms is None else rfc3339(until_ms),
     }
 
 
-def shown(alert: Alert) -> dict[str, str]:
+def serialize_alert(alert: Alert) -> dict[str, str]:
     """Serialize an alert for a webhook payload."""
     return {
         "name": alert.name,
         "subject": alert.subject,
         "severity": str(alert.severity),
-        "text": one_line(alert.text),
+        "text": to_single_line(alert.text),
         "action": alert.action,
     }
 
 
-def told_of(alert: Alert) -> dict[str, Any]:
+def serialize_active_alert(alert: Alert) -> dict[str, Any]:
     """Serialize an active alert for the API, with its start time and acknowledgement.
 
     `text` combines `what` and `cause`, and `action` combines `advice` and `commands`.
     """
     acknowledgement = alert.acknowledged
     return {
-        **shown(alert),
-        "what": one_line(alert.what),
-        "cause": one_line(alert.cause),
+        **serialize_alert(alert),
+        "what": to_single_line(alert.what),
+        "cause": to_single_line(alert.cause),
         "advice": alert.advice,
         "commands": list(alert.commands),
         "since": None if alert.since_ms is None else rfc3339(alert.since_ms),
@@ -217,14 +223,14 @@ def told_of(alert: Alert) -> dict[str, Any]:
     }
 
 
-class Channel(Protocol):
+class NotificationChannel(Protocol):
     """A destination for alert notifications. Implementations are thread-safe."""
 
     @property
     def name(self) -> str:
         """The name of the channel in the configuration."""
 
-    def send(self, message: Message) -> str | None:
+    def send(self, message: AlertMessage) -> str | None:
         """Deliver a message, blocking until the receiver has accepted it.
 
         Returns None, or a description of the rejected recipients if only some were reached. Raises

@@ -9,26 +9,26 @@ from .. import limits
 from ..base.clock import rfc3339
 from ..base.files import is_nearly_full
 from ..base.formatting import age, size
-from .alert import Fault, Found
-from .facts import DAY_MS, Facts
+from .alert import AlertProblem, ProblemsBySubject
+from .facts import DAY_MS, AlertFacts
 
 READ_ONLY_MS: Final = 60_000  # An election takes about a second.
 SILENT_S: Final = 300.0  # This is longer than a reboot.
-CERTIFICATE_MS: Final = 14 * DAY_MS
-CLOCK_S: Final = limits.LEADER_TIME_SLACK_MS / 1000
+CERTIFICATE_WARNING_MS: Final = 14 * DAY_MS
+CLOCK_SKEW_MAX_S: Final = limits.LEADER_TIME_SLACK_MS / 1000
 STATE_AHEAD_S: Final = 180.0  # A brief clock jump causes a smaller offset.
 
 
-def read_only(facts: Facts) -> Found:
+def check_read_only(facts: AlertFacts) -> ProblemsBySubject:
     """Report that this node has not accepted writes for at least READ_ONLY_MS."""
     since_ms = facts.read_only_ms
     if since_ms is None or facts.now_ms - since_ms < READ_ONLY_MS:
         return {}
     message = f"{facts.node} has not accepted writes since {rfc3339(since_ms)}"
-    return {facts.node: Fault(message, since_ms=since_ms)}
+    return {facts.node: AlertProblem(message, since_ms=since_ms)}
 
 
-def member_missing(facts: Facts) -> Found:
+def find_unresponsive_members(facts: AlertFacts) -> ProblemsBySubject:
     """Report voters that have not responded for at least SILENT_S."""
     return {
         name: _describe_unresponsive_member(name, facts.now_ms, seconds)
@@ -37,68 +37,70 @@ def member_missing(facts: Facts) -> Found:
     }
 
 
-def _describe_unresponsive_member(name: str, now_ms: int, seconds: float) -> Fault:
+def _describe_unresponsive_member(name: str, now_ms: int, seconds: float) -> AlertProblem:
     if math.isinf(seconds):
-        return Fault(f"{name} has not responded")
+        return AlertProblem(f"{name} has not responded")
     message = f"{name} has not responded for {age(int(seconds))}"
-    return Fault(message, since_ms=now_ms - int(seconds * 1000))
+    return AlertProblem(message, since_ms=now_ms - int(seconds * 1000))
 
 
-def clock_wrong(facts: Facts) -> Found:
+def find_wrong_clocks(facts: AlertFacts) -> ProblemsBySubject:
     """Report members whose clocks differ from the majority's."""
     return {
-        name: Fault(
+        name: AlertProblem(
             f"the clock of {name} is {age(int(abs(ahead_s)))} "
             f"{'ahead of' if ahead_s > 0 else 'behind'} the others"
         )
         for name, ahead_s in facts.clocks.items()
-        if abs(ahead_s) > CLOCK_S
+        if abs(ahead_s) > CLOCK_SKEW_MAX_S
     }
 
 
-def time_ahead(facts: Facts) -> Found:
+def check_state_time_ahead(facts: AlertFacts) -> ProblemsBySubject:
     """Report a state time that a wrong clock has pushed into the future."""
     if facts.state_ahead_s <= STATE_AHEAD_S:
         return {}
     ahead = f"the state's time is {age(int(facts.state_ahead_s))} ahead of the clocks"
-    return {"": Fault(ahead, "tokens expire early, and writes get future timestamps")}
+    return {"": AlertProblem(ahead, "tokens expire early, and writes get future timestamps")}
 
 
-def time_behind(facts: Facts) -> Found:
+def check_state_time_behind(facts: AlertFacts) -> ProblemsBySubject:
     """Report a state time that has not yet followed clocks that were set forward."""
     if -facts.state_ahead_s <= STATE_AHEAD_S:
         return {}
     behind = f"the state's time is {age(int(-facts.state_ahead_s))} behind the clocks"
-    return {"": Fault(behind, "writes get old dates, and current metric samples may be refused")}
-
-
-def state_differs(facts: Facts) -> Found:
-    """Report that nodes with the same log have different states."""
-    return {} if facts.diverged is None else {"": Fault(facts.diverged)}
-
-
-def contested(facts: Facts) -> Found:
-    """Report a split-brain conflict between the restored generation and other nodes."""
-    message = f"the generation that was restored on {facts.node} is contested by other nodes"
-    return {facts.node: Fault(message)} if facts.contested else {}
-
-
-def certificate_expires(facts: Facts) -> Found:
-    """Report certificates that expire within CERTIFICATE_MS."""
     return {
-        path: Fault(
-            f"{path} of {facts.node} expires in {age((end_ms - facts.now_ms) // 1000)}",
-            since_ms=end_ms - CERTIFICATE_MS,
-        )
-        for path, end_ms in facts.certificates.items()
-        if 0 < end_ms - facts.now_ms < CERTIFICATE_MS
+        "": AlertProblem(behind, "writes get old dates, and current metric samples may be refused")
     }
 
 
-def certificate_expired(facts: Facts) -> Found:
+def check_state_divergence(facts: AlertFacts) -> ProblemsBySubject:
+    """Report that nodes with the same log have different states."""
+    return {} if facts.diverged is None else {"": AlertProblem(facts.diverged)}
+
+
+def check_split_brain(facts: AlertFacts) -> ProblemsBySubject:
+    """Report a split-brain conflict between the restored generation and other nodes."""
+    message = f"the generation that was restored on {facts.node} is contested by other nodes"
+    return {facts.node: AlertProblem(message)} if facts.contested else {}
+
+
+def find_expiring_certificates(facts: AlertFacts) -> ProblemsBySubject:
+    """Report certificates that expire within CERTIFICATE_WARNING_MS."""
+    return {
+        path: AlertProblem(
+            f"{path} of {facts.node} expires in {age((end_ms - facts.now_ms) // 1000)}",
+            since_ms=end_ms - CERTIFICATE_WARNING_MS,
+        )
+        for path, end_ms in facts.certificates.items()
+        if 0 < end_ms - facts.now_ms < CERTIFICATE_WARNING_MS
+    }
+
+
+def find_expired_certificates(facts: AlertFacts) -> ProblemsBySubject:
     """Report certificates that have expired."""
     return {
-        path: Fault(
+        path: AlertProblem(
             f"{path} of {facts.node} has expired", "new connections are refused", since_ms=end_ms
         )
         for path, end_ms in facts.certificates.items()
@@ -106,26 +108,26 @@ def certificate_expired(facts: Facts) -> Found:
     }
 
 
-def disk_nearly_full(facts: Facts) -> Found:
+def check_disk_space(facts: AlertFacts) -> ProblemsBySubject:
     """Report that the disk of the data directory is nearly full."""
     free, total = facts.disk
     if not is_nearly_full(free, total):
         return {}
     where = f"the disk of {facts.data_dir} on {facts.node}"
-    return {facts.node: Fault(f"{where} has {size(free)} left of {size(total)}")}
+    return {facts.node: AlertProblem(f"{where} has {size(free)} left of {size(total)}")}
 
 
-def find_evaluation_failures(facts: Facts) -> Found:
+def find_evaluation_failures(facts: AlertFacts) -> ProblemsBySubject:
     """Find the facts and rules that could not be evaluated."""
     return {
-        part: Fault(f"{facts.node} cannot evaluate {part}", cause)
+        part: AlertProblem(f"{facts.node} cannot evaluate {part}", cause)
         for part, cause in facts.failures.items()
     }
 
 
-def channel_failing(facts: Facts) -> Found:
+def find_failing_channels(facts: AlertFacts) -> ProblemsBySubject:
     """Report notification channels that keep failing."""
     return {
-        name: Fault(f"channel {name} cannot deliver alerts from {facts.node}", cause)
+        name: AlertProblem(f"channel {name} cannot deliver alerts from {facts.node}", cause)
         for name, cause in facts.failing.items()
     }

@@ -21,17 +21,17 @@ from ..base.files import faults, read_private, write_atomic
 from ..errors import FileFault, HeroctlError
 from .alert import Alert, Severity
 from .message import (
-    TEST,
-    Channel,
+    TEST_ALERT,
+    AlertMessage,
     Episode,
     Episodes,
     Event,
-    Message,
     Notice,
-    due,
-    observed,
-    one_line,
-    told,
+    NotificationChannel,
+    find_due_notices,
+    mark_delivered,
+    to_single_line,
+    update_episodes,
 )
 
 # Other nodes assume that an alert of this age has been sent by the leader.
@@ -58,9 +58,9 @@ class Evaluation:
 
     now_ms: int
     alerts: tuple[Alert, ...]
-    own: str
-    speaker: str | None
-    others: frozenset[str] = frozenset()
+    own_id: str
+    sender_id: str | None
+    peer_ids: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,20 +78,22 @@ class Delivery:
     at_ms: int = 0
 
 
-class Teller:
+class Notifier:
     """A sender of alert notifications to one channel.
 
     Delivery state is saved to `path`, or kept only in memory if `path` is None. Only one thread may
     call `notify`. The other methods are thread-safe.
     """
 
-    def __init__(self, channel: Channel, cluster: str, node: str, path: Path | None = None) -> None:
+    def __init__(
+        self, channel: NotificationChannel, cluster: str, node: str, path: Path | None = None
+    ) -> None:
         self.channel = channel
         self.delivery = Delivery()
         self.sending_ms = math.inf  # When the delivery in progress started.
         self._origin = cluster, node
         self._path = path
-        self._episodes: Episodes = {} if path is None else read_told(path)
+        self._episodes: Episodes = {} if path is None else load_episodes(path)
         self._lock = threading.Lock()
         self._is_closed = False
         self._to_skip = self._skipped = 0
@@ -102,12 +104,12 @@ class Teller:
         with self._lock:
             self._is_closed = True
 
-    def tell(self, evaluation: Evaluation) -> None:
+    def notify(self, evaluation: Evaluation) -> None:
         """Send the notices that are due. After a failure, a later evaluation derives them again."""
-        episodes = observed(self._episodes, evaluation.alerts, evaluation.now_ms)
-        notices = due(episodes, evaluation.now_ms)
+        episodes = update_episodes(self._episodes, evaluation.alerts, evaluation.now_ms)
+        notices = find_due_notices(episodes, evaluation.now_ms)
         own_notices = tuple(
-            n for n in notices if _is_own_notice(n, episodes[n.alert.key].teller, evaluation)
+            n for n in notices if _is_own_notice(n, episodes[n.alert.key].notified_by, evaluation)
         )
         own_keys = {n.alert.key for n in own_notices}
         delivered_by_peers = [
@@ -115,24 +117,26 @@ class Teller:
             for n in notices
             if n.alert.key not in own_keys and _is_presumed_delivered(n, evaluation.now_ms)
         ]
-        episodes = told(episodes, delivered_by_peers, evaluation.now_ms, evaluation.speaker or "")
+        episodes = mark_delivered(
+            episodes, delivered_by_peers, evaluation.now_ms, evaluation.sender_id or ""
+        )
         is_sent = (
             bool(own_notices)
             and self._should_attempt_delivery(evaluation.now_ms)
             and self.send(own_notices, evaluation.now_ms)
         )
-        self._episodes = told(
-            episodes, own_notices if is_sent else (), evaluation.now_ms, evaluation.own
+        self._episodes = mark_delivered(
+            episodes, own_notices if is_sent else (), evaluation.now_ms, evaluation.own_id
         )
         if delivered_by_peers or is_sent:
             self._save_state()
 
     @property
-    def known(self) -> Collection[tuple[str, str]]:
+    def recent_alert_keys(self) -> Collection[tuple[str, str]]:
         """The keys of the alerts that are active or were active until recently."""
         return self._episodes.keys()
 
-    def dated(self, alert: Alert) -> Alert:
+    def with_start_time(self, alert: Alert) -> Alert:
         """Return the alert with its start time defaulted to when it was first observed."""
         episode = self._episodes.get(alert.key)
         if alert.since_ms is not None or episode is None:
@@ -141,13 +145,13 @@ class Teller:
 
     def test(self, now_ms: int) -> bool:
         """Send a test notification, and return whether the channel accepted it."""
-        return self.send((Notice(Event.TEST, TEST, now_ms),), now_ms)
+        return self.send((Notice(Event.TEST, TEST_ALERT, now_ms),), now_ms)
 
     def send(self, notices: tuple[Notice, ...], now_ms: int) -> bool:
         """Send `notices` and return whether they were accepted. `delivery` records any error."""
         self.sending_ms = now_ms
         try:
-            problem = self.channel.send(Message(*self._origin, now_ms, notices))
+            problem = self.channel.send(AlertMessage(*self._origin, now_ms, notices))
             is_accepted = True
         except HeroctlError as error:
             problem, is_accepted = _format_error_with_hint(error), False
@@ -156,7 +160,7 @@ class Teller:
         finally:
             self.sending_ms = math.inf
         self._to_skip = 0 if is_accepted else min(2 * self._to_skip + 1, SKIPPED_MAX)
-        self._record_delivery(None if problem is None else one_line(problem), now_ms)
+        self._record_delivery(None if problem is None else to_single_line(problem), now_ms)
         return is_accepted
 
     def _should_attempt_delivery(self, now_ms: int) -> bool:
@@ -181,7 +185,7 @@ class Teller:
     def _save_state(self) -> None:
         with self._lock:
             if self._path is not None and not self._is_closed:
-                write_told(self._path, self._episodes)
+                save_episodes(self._path, self._episodes)
 
 
 def _format_error_with_hint(error: HeroctlError) -> str:
@@ -194,10 +198,12 @@ def _is_own_notice(notice: Notice, notified_by: str, evaluation: Evaluation) -> 
     A resolution is sent by the member that sent the earlier notices, if it is still connected,
     because the current sender may never have seen the alert.
     """
-    is_sender = evaluation.speaker == evaluation.own
+    is_sender = evaluation.sender_id == evaluation.own_id
     if notice.alert.is_local or notice.event is not Event.ENDED:
         return notice.alert.is_local or is_sender
-    return notified_by == evaluation.own or (is_sender and notified_by not in evaluation.others)
+    return notified_by == evaluation.own_id or (
+        is_sender and notified_by not in evaluation.peer_ids
+    )
 
 
 def _is_presumed_delivered(notice: Notice, now_ms: int) -> bool:
@@ -205,7 +211,7 @@ def _is_presumed_delivered(notice: Notice, now_ms: int) -> bool:
     return notice.event is not Event.BEGINS or now_ms - notice.since_ms >= HAND_OVER_MS
 
 
-def read_told(path: Path) -> Episodes:
+def load_episodes(path: Path) -> Episodes:
     """Load the episodes that `save_episodes` wrote.
 
     If the file is missing or unreadable, this returns no episodes, so that active alerts are sent
@@ -222,10 +228,12 @@ def read_told(path: Path) -> Episodes:
     return {episode.alert.key: episode for episode in episodes}
 
 
-def write_told(path: Path, episodes: Episodes) -> None:
+def save_episodes(path: Path, episodes: Episodes) -> None:
     """Durably save the episodes for which notifications were sent. Raises FileFault."""
     records = [
-        _serialize_episode(episode) for episode in episodes.values() if episode.told_ms is not None
+        _serialize_episode(episode)
+        for episode in episodes.values()
+        if episode.notified_ms is not None
     ]
     with faults(path.parent):
         path.parent.mkdir(mode=0o700, exist_ok=True)
@@ -240,8 +248,8 @@ def _serialize_episode(episode: Episode) -> dict[str, Any]:
         "alert": alert,
         "since_ms": episode.since_ms,
         "gone_ms": episode.gone_ms,
-        "told_ms": episode.told_ms,
-        "teller": episode.teller,
+        "told_ms": episode.notified_ms,
+        "teller": episode.notified_by,
     }
 
 
@@ -250,4 +258,4 @@ def _parse_episode(value: dict[str, Any]) -> Episode:
     fields = value["alert"]
     alert = Alert(**{**fields, "severity": Severity(fields["severity"])})
     since_ms, told_ms = int(value["since_ms"]), int(value["told_ms"])
-    return Episode(alert, since_ms, told_ms=told_ms, teller=str(value["teller"]))
+    return Episode(alert, since_ms, notified_ms=told_ms, notified_by=str(value["teller"]))

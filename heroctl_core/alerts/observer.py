@@ -21,7 +21,7 @@ from ..config.model import Backup
 from ..raft.interface import Mode, Replicator
 from ..state.rows import LOCKS
 from ..state.tasks import LOCK
-from .facts import DAY_MS, HOUR_MS, Backups, Facts, RestoreTests
+from .facts import DAY_MS, HOUR_MS, AlertFacts, BackupFacts, RestoreTestFacts
 
 if TYPE_CHECKING:
     from ..base.schedule import Schedule
@@ -45,7 +45,7 @@ class Observer:
     records: Records
     uncopied_key: Callable[[], str | None]  # See `facts.BackupFacts`.
     uptime_s: Callable[[], float]  # This clock is monotonic.
-    exposed: Callable[[], Mapping[str, float]]  # The backup lag of each destination in seconds.
+    lag_s: Callable[[], Mapping[str, float]]  # The backup lag of each destination in seconds.
     scheduled: Tasks
     # The uptime at which each task was first seen without a holder.
     _unheld_since_s: dict[str, float] = field(default_factory=dict, init=False)
@@ -53,7 +53,7 @@ class Observer:
         default_factory=dict, init=False
     )  # The last value of each fact.
 
-    def facts(self, failing: Mapping[str, str]) -> Facts | None:
+    def gather_facts(self, failing: Mapping[str, str]) -> AlertFacts | None:
         """Return the current facts, or None while this node belongs to no cluster.
 
         `failing` maps each failing notification channel to its error.
@@ -73,7 +73,7 @@ class Observer:
             return value
 
         accepts_writes = status.mode in (Mode.NORMAL, Mode.DEGRADED)
-        return Facts(
+        return AlertFacts(
             now_ms=now_ms,
             since_ms=since_ms,
             node=self.node,
@@ -111,7 +111,7 @@ class Observer:
         self._unheld_since_s.update(since)
         return {name: now_s - at_s for name, at_s in since.items()}
 
-    def _gather_backup_facts(self) -> Backups | None:
+    def _gather_backup_facts(self) -> BackupFacts | None:
         if self.replicator.machine.is_rehearsal:  # A rehearsal cluster makes no backups.
             return None
         config, records = self.plan(), self.records
@@ -122,12 +122,12 @@ class Observer:
             return None
         max_age_ms = hours * HOUR_MS if hours else self._default_max_age_ms(config.schedule)
         if not config.enabled:
-            return Backups(max_age_ms=max_age_ms, are_off=True, archives=archives)
+            return BackupFacts(max_age_ms=max_age_ms, are_off=True, archives=archives)
         destinations = tuple(storage.name for storage in config.storage)
         members = self.replicator.status().members
         locations = list_active_locations(destinations, (member.name for member in members))
         pruned = {name: last for name, last in records.pruned().items() if name in locations}
-        return Backups(
+        return BackupFacts(
             max_age_ms=max_age_ms,
             destinations=destinations,
             has_key=bool(config.encryption_key_file or config.encryption_recipients),
@@ -135,8 +135,8 @@ class Observer:
             uncopied_key=self.uncopied_key(),
             runs=tuple(records.runs()),
             archives=tuple(filter_copies(archives, locations)),
-            exposed=self.exposed(),
-            troubles={
+            lag_s=self.lag_s(),
+            segment_problems={
                 name: str(record["text"])
                 for name in destinations
                 # Without continuous backup, nothing would ever clear this record.
@@ -144,7 +144,9 @@ class Observer:
                 and (record := records.record(PROBLEM_PREFIX + name)) is not None
             },
             conflict=(records.record(CONFLICT) or {}).get("text"),
-            kept={n: last.warning for n, last in pruned.items() if last.warning is not None},
+            retention_warnings={
+                n: last.warning for n, last in pruned.items() if last.warning is not None
+            },
         )
 
     def _unconfirmed_since_ms(self) -> int | None:
@@ -155,7 +157,7 @@ class Observer:
         started_ms, began_ms = now_ms - int(self.uptime_s() * 1000), self.since_ms() or 0
         return max(started_ms, began_ms) if began_ms <= now_ms else started_ms
 
-    def _gather_restore_test_facts(self) -> RestoreTests | None:
+    def _gather_restore_test_facts(self) -> RestoreTestFacts | None:
         if self.replicator.machine.is_rehearsal:
             return None
         plan, ended = self.plan().test_restore, tuple(self.records.restore_tests())
@@ -163,15 +165,15 @@ class Observer:
         readable = filter_readable(destinations, self.records.archives())
         failed = tuple(failure.test for failure in find_failures(ended, readable))
         if not plan.enabled:
-            return RestoreTests(max_age_ms=None, failed=failed) if failed else None
-        from ..backup.scheduling import retest_ms  # Load croniter only if it is needed.
+            return RestoreTestFacts(max_age_ms=None, failed=failed) if failed else None
+        from ..backup.scheduling import next_test_retry_ms  # Load croniter only if it is needed.
 
         days = plan.max_age_days
-        return RestoreTests(
+        return RestoreTestFacts(
             max_age_ms=days * DAY_MS if days else self._default_max_age_ms(plan.schedule),
             failed=failed,
             ended=ended,
-            again_ms=retest_ms(ended),
+            again_ms=next_test_retry_ms(ended),
         )
 
     def _default_max_age_ms(self, cron: str) -> int:

@@ -21,12 +21,12 @@ from ..base.isolation import Isolation
 from . import backup_rules as backups
 from . import node_rules as nodes
 from . import task_rules as tasks
-from .alert import Alert, Fault, Found, Severity, action_of
-from .facts import Facts
+from .alert import Alert, AlertProblem, ProblemsBySubject, Severity, format_action
+from .facts import AlertFacts
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
+class AlertRule:
     """An alert rule. `find` returns the problem of every subject for which the alert is active.
 
     In `commands`, `{}` is replaced by the subject.
@@ -34,12 +34,12 @@ class Rule:
 
     name: str
     severity: Severity
-    find: Callable[[Facts], Found]
+    find: Callable[[AlertFacts], ProblemsBySubject]
     advice: str
     commands: tuple[str, ...] = ()
     is_local: bool = False
 
-    def alert(self, subject: str, problem: Fault, *, has_unit: bool) -> Alert:
+    def build_alert(self, subject: str, problem: AlertProblem, *, has_unit: bool) -> Alert:
         """Build this rule's alert for one subject."""
         commands = [
             _START_MANUALLY if template == _START_WITH_SYSTEMD and not has_unit else template
@@ -51,7 +51,7 @@ class Rule:
             subject,
             self.severity,
             problem.text,
-            action_of(self.advice, rendered),
+            format_action(self.advice, rendered),
             self.is_local,
             problem.cause,
             rendered,
@@ -59,7 +59,7 @@ class Rule:
         )
 
 
-def holding(facts: Facts, previous: Collection[Alert] = ()) -> tuple[Alert, ...]:
+def evaluate_rules(facts: AlertFacts, previous: Collection[Alert] = ()) -> tuple[Alert, ...]:
     """Return all active alerts, in the order of RULES.
 
     A rule that fails is reported by `evaluation_failed`. It keeps its `previous` alerts, because
@@ -75,9 +75,11 @@ def holding(facts: Facts, previous: Collection[Alert] = ()) -> tuple[Alert, ...]
     return tuple(alerts)
 
 
-def _evaluate_rule(rule: Rule, facts: Facts) -> list[Alert]:
+def _evaluate_rule(rule: AlertRule, facts: AlertFacts) -> list[Alert]:
     problems = rule.find(facts).items()
-    return [rule.alert(subject, problem, has_unit=facts.has_unit) for subject, problem in problems]
+    return [
+        rule.build_alert(subject, problem, has_unit=facts.has_unit) for subject, problem in problems
+    ]
 
 
 _CRITICAL, _WARNING = Severity.CRITICAL, Severity.WARNING
@@ -87,224 +89,224 @@ _DOCTOR: Final = "heroctl backup doctor"
 
 # docs/monitoring.md has a row for each rule, and a test compares the two.
 RULES: Final = (
-    Rule(
+    AlertRule(
         "backup_overdue",
         _CRITICAL,
-        backups.backup_overdue,
+        backups.check_backup_overdue,
         "find and fix the cause, then run a backup",
         (_DOCTOR, "heroctl backup run"),
     ),
-    Rule(
+    AlertRule(
         "backup_blocked",
         _CRITICAL,
-        backups.backup_blocked,
+        backups.check_backup_blocked,
         "start the other nodes; if most of their disks are lost, confirm the generation yourself",
         (_START_WITH_SYSTEMD, "heroctl cluster resume --others-destroyed"),
     ),
-    Rule(
+    AlertRule(
         "backup_failed",
         _WARNING,
-        backups.backup_failed,
+        backups.check_backup_failed,
         "fix the reported error, then run a backup",
         (_DOCTOR, "heroctl backup run"),
     ),
-    Rule(
+    AlertRule(
         "secret_closed",
         _WARNING,
-        backups.secret_closed,
+        backups.check_undecryptable_secrets,
         "delete the secret and put it again",
         ("heroctl secret delete NAME", "heroctl secret put -f FILE"),
     ),
-    Rule(
+    AlertRule(
         "copy_failed",
         _WARNING,
-        backups.copy_failed,
+        backups.find_failed_uploads,
         "fix the destination's error; the upload is retried automatically or with the next backup",
         (_DOCTOR, "heroctl backup run"),
     ),
-    Rule(
+    AlertRule(
         "changes_late",
         _WARNING,
-        backups.changes_late,
+        backups.find_lagging_destinations,
         "find out why uploads to the destination fail",
         (_DOCTOR,),
     ),
-    Rule(
+    AlertRule(
         "changes_wrong",
         _CRITICAL,
-        backups.changes_wrong,
+        backups.find_segment_problems,
         "find what deletes the segments or runs a clone of this cluster; to keep this "
         "cluster's state",
         ("heroctl backup run --accept-older",),
     ),
-    Rule(
+    AlertRule(
         "timeline_conflict",
         _CRITICAL,
-        backups.timeline_conflict,
+        backups.check_timeline_conflict,
         "stop the other cluster that writes to the destination; then, if this one is the real one",
         ("heroctl backup run --accept-older",),
     ),
-    Rule(
+    AlertRule(
         "copy_missing",
         _WARNING,
-        backups.copy_missing,
+        backups.find_missing_copies,
         "find out what deleted the snapshots; if the disk was replaced, remove their records",
         ("heroctl snapshot delete NAME --dest {}",),
     ),
-    Rule(
+    AlertRule(
         "retention_blocked",
         _WARNING,
-        backups.retention_blocked,
+        backups.find_blocked_retention,
         "no data is lost, but the destination will fill up; find out what blocks retention",
         (_DOCTOR,),
     ),
-    Rule(
+    AlertRule(
         "backup_record_unreadable",
         _WARNING,
         backups.find_unreadable_records,
         "a newer release may have written it; upgrade this node",
         is_local=True,
     ),
-    Rule(
+    AlertRule(
         "key_missing",
         _CRITICAL,
-        backups.key_missing,
+        backups.check_key_missing,
         "generate a key and configure it in server.yaml on every node",
         ("heroctl key generate FILE",),
     ),
-    Rule(
+    AlertRule(
         "key_not_copied",
         _WARNING,
-        backups.key_not_copied,
+        backups.check_key_not_copied,
         "store a copy of the key outside the cluster, then confirm that copy",
         ("heroctl key confirm COPY",),
     ),
-    Rule(
+    AlertRule(
         "restore_test_overdue",
         _CRITICAL,
-        backups.test_overdue,
+        backups.check_restore_test_overdue,
         "run a restore test now",
         ("heroctl backup test --run",),
     ),
-    Rule(
+    AlertRule(
         "restore_test_failed",
         _CRITICAL,
-        backups.test_failed,
+        backups.check_restore_test_failed,
         "keep the older backups until a new one has passed a restore test",
         ("heroctl backup run", "heroctl backup test --run"),
     ),
-    Rule(
+    AlertRule(
         "task_failed",
         _WARNING,
-        tasks.failed,
+        tasks.find_failed_tasks,
         "check the task's history, then run it again",
         ("heroctl task history {}", "heroctl task run {}"),
     ),
-    Rule(
+    AlertRule(
         "task_overdue",
         _WARNING,
-        tasks.overdue,
+        tasks.find_overdue_tasks,
         "check the task's history to see what it is waiting for",
         ("heroctl task history {}",),
     ),
-    Rule(
+    AlertRule(
         "task_without_process",
         _WARNING,
-        tasks.unheld,
+        tasks.find_unheld_tasks,
         "start a process that runs the task, or delete the task if it is no longer needed",
         ("heroctl task delete {}",),
     ),
-    Rule(
+    AlertRule(
         "task_unreadable",
         _WARNING,
-        tasks.find_unreadable,
+        tasks.find_unreadable_tasks,
         "upgrade tzdata or HeroCtl on this node and restart it, change the schedule, or delete it",
         ("heroctl task delete {}",),
         is_local=True,
     ),
-    Rule(
+    AlertRule(
         "read_only",
         _CRITICAL,
-        nodes.read_only,
+        nodes.check_read_only,
         "start the missing nodes on their machines",
         (_START_WITH_SYSTEMD,),
         is_local=True,
     ),
-    Rule(
+    AlertRule(
         "member_missing",
         _WARNING,
-        nodes.member_missing,
+        nodes.find_unresponsive_members,
         "start the node; if its machine is permanently lost, remove the node and add a new one",
         (_START_WITH_SYSTEMD, "heroctl cluster remove {}"),
     ),
-    Rule(
+    AlertRule(
         "clock_wrong",
         _WARNING,
-        nodes.clock_wrong,
+        nodes.find_wrong_clocks,
         "correct the clock on that machine",
         ("timedatectl set-ntp true",),
     ),
-    Rule(
+    AlertRule(
         "time_ahead",
         _WARNING,
-        nodes.time_ahead,
+        nodes.check_state_time_ahead,
         "reset the state's time as described in docs/errors.md, A clock was wrong",
     ),
-    Rule(
+    AlertRule(
         "time_behind",
         _WARNING,
-        nodes.time_behind,
+        nodes.check_state_time_behind,
         "check that the clocks are right, then move the state's time forward",
         ("heroctl cluster sync-time",),
     ),
-    Rule(
+    AlertRule(
         "state_differs",
         _CRITICAL,
-        nodes.state_differs,
+        nodes.check_state_divergence,
         "save a snapshot of each node first",
         ("heroctl snapshot save FILE",),
     ),
-    Rule(
+    AlertRule(
         "contested",
         _CRITICAL,
-        nodes.contested,
+        nodes.check_split_brain,
         "decide which generation should continue (see docs/generations.md)",
         ("heroctl cluster resume", "heroctl cluster yield"),
         is_local=True,
     ),
-    Rule(
+    AlertRule(
         "certificate_expires",
         _WARNING,
-        nodes.certificate_expires,
+        nodes.find_expiring_certificates,
         "issue and install a new certificate",
         ("heroctl tls issue --node NODE",),
         is_local=True,
     ),
-    Rule(
+    AlertRule(
         "certificate_expired",
         _CRITICAL,
-        nodes.certificate_expired,
+        nodes.find_expired_certificates,
         "issue and install a new certificate immediately",
         ("heroctl tls issue --node NODE",),
         is_local=True,
     ),
-    Rule(
+    AlertRule(
         "disk_nearly_full",
         _WARNING,
-        nodes.disk_nearly_full,
+        nodes.check_disk_space,
         "free up disk space, because a node with a full disk cannot accept writes",
         is_local=True,
     ),
-    Rule(
+    AlertRule(
         "channel_failing",
         _WARNING,
-        nodes.channel_failing,
+        nodes.find_failing_channels,
         "fix the channel in server.yaml, then test it",
         ("heroctl alert test",),
         is_local=True,
     ),
     # This rule must be the last, because it reports the failures of the others.
-    Rule(
+    AlertRule(
         "evaluation_failed",
         _WARNING,
         nodes.find_evaluation_failures,

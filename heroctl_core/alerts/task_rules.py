@@ -7,8 +7,8 @@ from typing import Final
 from ..base.clock import rfc3339
 from ..base.formatting import age
 from ..values.tasks import TaskRun, TaskRunState
-from .alert import Fault, Found
-from .facts import Facts
+from .alert import AlertProblem, ProblemsBySubject
+from .facts import AlertFacts
 
 LATE_MS: Final = 300_000
 UNHELD_S: Final = 120.0  # This is longer than a failover to another process.
@@ -16,11 +16,11 @@ UNHELD_S: Final = 120.0  # This is longer than a failover to another process.
 _UNFINISHED_STATES: Final = (TaskRunState.REQUESTED, TaskRunState.RUNNING)
 
 
-def failed(facts: Facts) -> Found:
+def find_failed_tasks(facts: AlertFacts) -> ProblemsBySubject:
     """Report tasks whose last finished run did not succeed or has an unknown outcome."""
     last = {task.name: _find_last_finished_run(task.runs) for task in facts.tasks}
     return {
-        name: Fault(
+        name: AlertProblem(
             f"task {name}: the run due at {rfc3339(run.due_ms)} ended as {run.state}",
             run.error or "",
             run.due_ms,
@@ -39,10 +39,10 @@ def _find_last_finished_run(runs: tuple[TaskRun, ...]) -> TaskRun | None:
     return None if is_retrying else finished
 
 
-def overdue(facts: Facts) -> Found:
+def find_overdue_tasks(facts: AlertFacts) -> ProblemsBySubject:
     """Report tasks whose next run is late even though a process holds the task."""
     return {
-        task.name: Fault(
+        task.name: AlertProblem(
             f"task {task.name}: the run due at {rfc3339(task.next_ms)} has not started"
             + (", because the previous run is still in progress" if _is_running(task.runs) else ""),
             since_ms=task.next_ms,
@@ -55,10 +55,10 @@ def overdue(facts: Facts) -> Found:
     }
 
 
-def find_unreadable(facts: Facts) -> Found:
+def find_unreadable_tasks(facts: AlertFacts) -> ProblemsBySubject:
     """Find the tasks whose record or schedule this node cannot interpret."""
     return {
-        task.name: Fault(f"{facts.node} cannot schedule task {task.name}", task.problem)
+        task.name: AlertProblem(f"{facts.node} cannot schedule task {task.name}", task.problem)
         for task in facts.tasks
         if task.problem is not None
     }
@@ -68,11 +68,11 @@ def _is_running(runs: tuple[TaskRun, ...]) -> bool:
     return any(run.state is TaskRunState.RUNNING for run in runs)
 
 
-def unheld(facts: Facts) -> Found:
+def find_unheld_tasks(facts: AlertFacts) -> ProblemsBySubject:
     """Report unpaused tasks that no process has held for at least UNHELD_S."""
     paused = {task.name for task in facts.tasks if task.paused_by is not None}
     return {
-        name: Fault(
+        name: AlertProblem(
             f"no process has held task {name} for {age(int(seconds))}",
             "the task is not running",
             facts.now_ms - int(seconds * 1000),

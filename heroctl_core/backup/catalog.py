@@ -31,12 +31,12 @@ from ..errors import (
 )
 from ..snapshot.manifest import ManifestHeader
 from ..snapshot.reader import peek_manifest
-from .destination_contents import archive_at
-from .names import NamedArchive, PieceName, archive_name, parse_name
+from .destination_contents import read_archive_record
+from .names import ArchiveName, SegmentName, build_archive_name, parse_archive_name
 from .segments import SegmentStore, Warn, timeline_of
 from .storage.base import Storage
-from .storage.factory import open_changes, open_storage
-from .storage.sources import own_folder
+from .storage.factory import open_segment_storage, open_storage
+from .storage.sources import local_backup_destination
 from .timelines import Point, Timeline, group_timelines
 
 _THREADS: Final = 16
@@ -61,9 +61,11 @@ class Location:
 
 def open_locations(config: Config, data_dir: Path | None = None) -> list[Location]:
     """Return the node's own backup directory, if it exists, and the configured destinations."""
-    own = own_folder(config.node.name, data_dir or config.node.data_dir)
+    own = local_backup_destination(config.node.name, data_dir or config.node.data_dir)
     local = [Location(open_storage(own))] if own.path is not None and own.path.is_dir() else []
-    remote = (Location(open_storage(each), open_changes(each)) for each in config.backup.storage)
+    remote = (
+        Location(open_storage(each), open_segment_storage(each)) for each in config.backup.storage
+    )
     return [*local, *remote]
 
 
@@ -84,7 +86,7 @@ class StoredSnapshot:
     has the reason for each copy."""
 
     name: str
-    parsed: NamedArchive
+    parsed: ArchiveName
     storages: list[Storage] = field(default_factory=list)
     header: ManifestHeader | None = None
     errors: list[ArchiveError | StorageError] = field(default_factory=list)
@@ -126,7 +128,7 @@ class Catalog:
                 self.errors[storage.name] = error
                 continue
             for name in names:
-                parsed = parse_name(name)
+                parsed = parse_archive_name(name)
                 if parsed is not None and parsed.cluster == self.cluster:
                     found.setdefault(name, StoredSnapshot(name, parsed)).storages.append(storage)
                 elif parsed is not None:
@@ -173,7 +175,7 @@ class Catalog:
 
     def _find_tails(self, cluster_id: str, timelines: dict[str, Timeline]) -> Iterator[Point]:
         revisions = {key: timeline.last.revision for key, timeline in timelines.items()}
-        tails: dict[str, list[tuple[str, PieceName]]] = defaultdict(list)
+        tails: dict[str, list[tuple[str, SegmentName]]] = defaultdict(list)
         for name, segment in self.segments.list_tails(cluster_id, revisions).items():
             tails[timeline_of(segment)].append((name, segment))
         for key, tail in tails.items():
@@ -183,7 +185,7 @@ class Catalog:
                     yield point
                     break
 
-    def _read_end(self, name: str, segment: PieceName, timeline: Timeline | None) -> Point | None:
+    def _read_end(self, name: str, segment: SegmentName, timeline: Timeline | None) -> Point | None:
         """Return the end of a segment, or None if it is damaged or gone."""
         try:
             piece = self.segments.read(name, self._keys)
@@ -232,17 +234,17 @@ def read_header(storage: Storage, name: str) -> ManifestHeader:
         raise
     except ArchiveError as error:
         raise damaged from error
-    parsed = parse_name(name)
+    parsed = parse_archive_name(name)
     if parsed is None or not header.lineage:
         raise damaged
     facts = header.cluster_id, header.lineage[-1][0], header.revision, header.created_ms
-    if archive_name(header.cluster_name, *facts, parsed.sha256) != name:
+    if build_archive_name(header.cluster_name, *facts, parsed.sha256) != name:
         raise damaged
     return header
 
 
 def list_former_snapshots(
-    storages: Sequence[Storage], is_wanted: Callable[[NamedArchive], bool]
+    storages: Sequence[Storage], is_wanted: Callable[[ArchiveName], bool]
 ) -> list[tuple[Storage, str]]:
     """Return the newest deleted or overwritten snapshots that a versioned bucket still keeps.
 
@@ -253,11 +255,11 @@ def list_former_snapshots(
         with suppress(StorageError):
             wanted = [
                 ((parsed.state, parsed.created_ms, listed.modified_ms), listed.name)
-                for listed in storage.former()
-                if (parsed := parse_name(listed.name)) and is_wanted(parsed)
+                for listed in storage.list_versions()
+                if (parsed := parse_archive_name(listed.name)) and is_wanted(parsed)
             ]
             for order, name in sorted(wanted, reverse=True)[:_FORMER_MAX]:
-                if archive_at(storage, name) is not None:
+                if read_archive_record(storage, name) is not None:
                     found.append((order, storage, name))
     found.sort(key=lambda each: each[0], reverse=True)
     return [(storage, name) for _, storage, name in found]

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from operator import attrgetter
 
-from .names import PieceName
+from .names import SegmentName
 from .segments import timeline_of
 from .timelines import Point
 
@@ -18,7 +18,7 @@ class Span:
     """Snapshots and the unbroken chain of segments that follows the first, in revision order."""
 
     snapshots: tuple[Point, ...]
-    segments: tuple[tuple[str, PieceName], ...] = ()
+    segments: tuple[tuple[str, SegmentName], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,17 +43,17 @@ class Gap:
 class _Chain:
     after: int
     end: int
-    segments: list[tuple[str, PieceName]]
+    segments: list[tuple[str, SegmentName]]
 
 
 def measure_coverage(
-    snapshots: Sequence[Point], segments: Mapping[str, PieceName]
+    snapshots: Sequence[Point], segments: Mapping[str, SegmentName]
 ) -> tuple[list[Span], list[Gap]]:
     """Return the restorable spans and the gaps, by timeline and revision.
 
     A snapshot without segments is a span of one state. Retention leaves those, so they are no gap.
     """
-    epochs: dict[tuple[str, int], tuple[list[Point], dict[str, PieceName]]]
+    epochs: dict[tuple[str, int], tuple[list[Point], dict[str, SegmentName]]]
     epochs = defaultdict(lambda: ([], {}))
     for point in sorted(snapshots, key=attrgetter("revision", "state_ms")):
         epochs[point.timeline_id, point.epoch][0].append(point)
@@ -67,7 +67,7 @@ def measure_coverage(
     return spans, gaps
 
 
-def _join_segments(segments: Mapping[str, PieceName]) -> list[_Chain]:
+def _join_segments(segments: Mapping[str, SegmentName]) -> list[_Chain]:
     chains: list[_Chain] = []
     for name, segment in sorted(segments.items(), key=lambda item: item[1].after):
         if not chains or segment.after > chains[-1].end:

@@ -26,9 +26,9 @@ from ..config import model
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, ObjectMissing
 from ..snapshot.archive import open_archive, outline
-from .names import NamedArchive, parse_name, without_version
-from .object_metadata import archive_of, read_metadata
-from .storage.base import Head, Listed, Storage
+from .names import ArchiveName, parse_archive_name, strip_version
+from .object_metadata import build_archive_record, read_metadata
+from .storage.base import ListedObject, ObjectHead, Storage
 from .storage.sources import fetch
 
 # The other half is reserved for new runs, because the oldest record is evicted at the limit.
@@ -39,17 +39,17 @@ _REQUIRED_COPIES, _REQUIRED_MEDIA = 3, 2
 _DEFAULT_MEDIA: Final = {"local": "disk", "s3": "object store"}
 
 
-def is_there(copy: Copy) -> bool:
+def is_copy_stored(copy: Copy) -> bool:
     """Check whether the records show a copy as stored, verified or not."""
     return copy.state in (CopyState.OK, CopyState.UNVERIFIED)
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class ListedSnapshot:
     """A snapshot with the state of its copy at each destination. `says` is its parsed name."""
 
     name: str
-    says: NamedArchive
+    says: ArchiveName
     size_bytes: int
     copies: Mapping[str, CopyState]
 
@@ -66,14 +66,14 @@ class Found:
         }
 
 
-def archives_at(storage: Storage) -> dict[str, Listed]:
+def list_stored_archives(storage: Storage) -> dict[str, ListedObject]:
     """List the snapshots of all clusters at a destination, by name."""
-    return {listed.name: listed for listed in storage.list() if parse_name(listed.name)}
+    return {listed.name: listed for listed in storage.list() if parse_archive_name(listed.name)}
 
 
-def merged(
-    archives: Iterable[Archive], listings: Mapping[str, Mapping[str, Listed]]
-) -> list[Found]:
+def merge_listings(
+    archives: Iterable[Archive], listings: Mapping[str, Mapping[str, ListedObject]]
+) -> list[ListedSnapshot]:
     """Merge the backup records with destination listings into one list, newest first.
 
     `listings` takes precedence for the destinations that it covers. An object without a record is
@@ -89,7 +89,7 @@ def merged(
             if (
                 archive.name not in listing
                 and destination in states
-                and is_there(archive.copies[destination])
+                and is_copy_stored(archive.copies[destination])
             ):
                 states[destination] = CopyState.MISSING
     for destination, listing in listings.items():
@@ -99,9 +99,9 @@ def merged(
             if states.get(destination) not in (CopyState.OK, CopyState.PENDING):
                 states[destination] = CopyState.UNVERIFIED
     snapshots = [
-        Found(name, parsed, sizes[name], states)
+        ListedSnapshot(name, parsed, sizes[name], states)
         for name, states in copies.items()
-        if (parsed := parse_name(name)) is not None
+        if (parsed := parse_archive_name(name)) is not None
     ]
     return sorted(snapshots, key=lambda each: each.says.created_ms, reverse=True)
 
@@ -114,7 +114,7 @@ class Difference:
     orphans: tuple[str, ...]
 
 
-def compare(
+def compare_with_listing(
     archives: Iterable[Archive], destination: str, stored_names: Iterable[str]
 ) -> Difference:
     """Compare a destination's records with the names of the cluster's snapshots stored there."""
@@ -122,7 +122,7 @@ def compare(
     copies = {a.name: a.copies[destination] for a in archives if destination in a.copies}
     lost = {name for name, copy in copies.items() if copy.state is CopyState.MISSING}
     return Difference(
-        missing=tuple(n for n, copy in copies.items() if is_there(copy) and n not in names),
+        missing=tuple(n for n, copy in copies.items() if is_copy_stored(copy) and n not in names),
         orphans=tuple(n for n in names if n not in copies or n in lost),
     )
 
@@ -136,10 +136,10 @@ def reconcile(backups: Backups, storage: Storage, cluster_id: str, now_ms: int) 
     archives = backups.archives()
     stored = {
         name: parsed.created_ms
-        for name in archives_at(storage)
-        if (parsed := parse_name(name)) and parsed.cluster_id == cluster_id[:12]
+        for name in list_stored_archives(storage)
+        if (parsed := parse_archive_name(name)) and parsed.cluster_id == cluster_id[:12]
     }
-    difference = compare(archives, storage.name, stored)
+    difference = compare_with_listing(archives, storage.name, stored)
     renamed = _find_rewrapped_names(difference.missing, stored)
     for archive in reversed(archives):
         if new := renamed.get(archive.name):
@@ -156,7 +156,7 @@ def reconcile(backups: Backups, storage: Storage, cluster_id: str, now_ms: int) 
     )
     unknown = [name for name in orphans if name not in known][:free_slots]
     for name in (*(name for name in orphans if name in known), *reversed(unknown)):
-        orphan = archive_at(storage, name)
+        orphan = read_archive_record(storage, name)
         if orphan is not None and orphan.cluster_id == cluster_id:
             _record_found_copy(backups, orphan, storage.name, Copy(CopyState.UNVERIFIED, now_ms))
     return difference
@@ -164,9 +164,13 @@ def reconcile(backups: Backups, storage: Storage, cluster_id: str, now_ms: int) 
 
 def _find_rewrapped_names(missing: Iterable[str], stored_names: Iterable[str]) -> dict[str, str]:
     """Map old to new names for snapshots whose digest changed because they were rewrapped."""
-    new = {parsed.saved: name for name in stored_names if (parsed := parse_name(name))}
-    named = ((name, parse_name(name)) for name in missing)
-    return {name: new[parsed.saved] for name, parsed in named if parsed and parsed.saved in new}
+    new = {parsed.content_id: name for name in stored_names if (parsed := parse_archive_name(name))}
+    named = ((name, parse_archive_name(name)) for name in missing)
+    return {
+        name: new[parsed.content_id]
+        for name, parsed in named
+        if parsed and parsed.content_id in new
+    }
 
 
 def _move_copy_record(
@@ -174,17 +178,17 @@ def _move_copy_record(
 ) -> None:
     """Move a copy's record to the snapshot's new name, keeping its verification state."""
     copy = replace(old.copies[storage.name], tried_ms=now_ms, opened_ms=None)
-    stored = archive_at(storage, new)
+    stored = read_archive_record(storage, new)
     if stored is not None and stored.cluster_id == old.cluster_id:
         renamed = replace(stored, run=old.run, accepts_older=old.accepts_older)
         _record_found_copy(backups, renamed, storage.name, copy)
-    backups.change_archive(old.name, lambda kept: without_copy(kept, storage.name))
+    backups.change_archive(old.name, lambda kept: remove_copy_from_record(kept, storage.name))
     for run in backups.runs():
         if run.archive == old.name:
             backups.put_run(replace(run, archive=new), run)
 
 
-def without_copy(archive: Archive | None, destination: str) -> Archive | None:
+def remove_copy_from_record(archive: Archive | None, destination: str) -> Archive | None:
     """Return a snapshot's record without a deleted copy, or None if no stored copy remains.
 
     If no node has the file any longer, pending uploads are dropped too.
@@ -196,7 +200,9 @@ def without_copy(archive: Archive | None, destination: str) -> Archive | None:
         remaining = {
             name: copy for name, copy in remaining.items() if copy.state is not CopyState.PENDING
         }
-    return replace(archive, copies=remaining) if any(map(is_there, remaining.values())) else None
+    return (
+        replace(archive, copies=remaining) if any(map(is_copy_stored, remaining.values())) else None
+    )
 
 
 def _mark_copy_missing(archive: Archive | None, destination: str, now_ms: int) -> Archive | None:
@@ -217,17 +223,17 @@ def _record_found_copy(backups: Backups, archive: Archive, destination: str, cop
     backups.change_archive(archive.name, add_copy)
 
 
-def archive_at(storage: Storage, name: str) -> Archive | None:
+def read_archive_record(storage: Storage, name: str) -> Archive | None:
     """Return the snapshot that an object holds, or None if it is missing, truncated or invalid."""
     try:
         head = storage.head(name)
     except ObjectMissing:
         return None
-    archive = described(storage, name, head)
+    archive = identify_archive(storage, name, head)
     return archive if archive is not None and archive.size_bytes == head.size_bytes else None
 
 
-def described(storage: Storage, name: str, head: Head) -> Archive | None:
+def identify_archive(storage: Storage, name: str, head: ObjectHead) -> Archive | None:
     """Identify a snapshot from an object's metadata, or return None if it is not a snapshot.
 
     An object that was copied without its metadata is downloaded and identified from its manifest,
@@ -242,13 +248,13 @@ def described(storage: Storage, name: str, head: Head) -> Archive | None:
         storage.get(name, copy)
         copy.flush()
         try:
-            archive = archive_of(outline(copy.fileno()))
+            archive = build_archive_record(outline(copy.fileno()))
         except ArchiveError:
             return None
-    return archive if archive.name == without_version(name) else None
+    return archive if archive.name == strip_version(name) else None
 
 
-def why_unopened(storage: Storage, name: str, keys: Sequence[BackupKey]) -> str | None:
+def find_verification_error(storage: Storage, name: str, keys: Sequence[BackupKey]) -> str | None:
     """Download and verify a snapshot, and return why that failed, or None if it succeeded.
 
     The name and metadata are not trusted, because anyone with write access can set them.
@@ -265,20 +271,22 @@ def why_unopened(storage: Storage, name: str, keys: Sequence[BackupKey]) -> str 
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class DestinationTraits:
     """The properties of a destination that matter for the 3-2-1 rule."""
 
     medium: str
     offsite: bool
 
 
-def places_of(storages: Iterable[model.Storage]) -> dict[str, Place]:
+def describe_destinations(storages: Iterable[model.Storage]) -> dict[str, DestinationTraits]:
     """Return the medium and offsite flag of each configured destination, by name."""
-    return {s.name: Place(s.medium or _DEFAULT_MEDIA[s.type], s.offsite) for s in storages}
+    return {
+        s.name: DestinationTraits(s.medium or _DEFAULT_MEDIA[s.type], s.offsite) for s in storages
+    }
 
 
 @dataclass(frozen=True, slots=True)
-class Coverage:
+class CopyRedundancy:
     """The state of a snapshot's copy at each location, and the 3-2-1 requirements it misses."""
 
     archive: Archive
@@ -301,28 +309,34 @@ class Coverage:
         }
 
 
-def snapshots_of(archives: Iterable[Archive]) -> list[Archive]:
+def merge_rewrapped_records(archives: Iterable[Archive]) -> list[Archive]:
     """Merge the records that describe the same snapshot, combining their copies.
 
     Rewrapped copies have a different name and so a separate record.
     """
     by_content: dict[object, Archive] = {}
     for archive in archives:
-        parsed = parse_name(archive.name)
-        key = archive.name if parsed is None else parsed.saved
+        parsed = parse_archive_name(archive.name)
+        key = archive.name if parsed is None else parsed.content_id
         other = by_content.get(key, archive)
         good = {name: c for name, c in other.copies.items() if c.state is CopyState.OK}
         by_content[key] = replace(other, copies={**other.copies, **archive.copies, **good})
     return list(by_content.values())
 
 
-def cover(archive: Archive, destinations: Mapping[str, Place]) -> Coverage:
+def check_redundancy(
+    archive: Archive, destinations: Mapping[str, DestinationTraits]
+) -> CopyRedundancy:
     """Check the copies of a snapshot against the 3-2-1 rule.
 
     The nodes' own backup directories count as disks. A destination that is no longer configured
     does not count, because a restore would not look there.
     """
-    local = {name: Place("disk", False) for name in archive.copies if name.startswith(LOCAL_PREFIX)}
+    local = {
+        name: DestinationTraits("disk", False)
+        for name in archive.copies
+        if name.startswith(LOCAL_PREFIX)
+    }
     known = local | dict(destinations)
     copies = {name: _get_copy_state(archive, name) for name in known}
     good = [known[name] for name, state in copies.items() if state == CopyState.OK]
@@ -334,7 +348,7 @@ def cover(archive: Archive, destinations: Mapping[str, Place]) -> Coverage:
         lacks.append(f"{counted(len(media), 'medium', 'media')} of {_REQUIRED_MEDIA}")
     if not any(traits.offsite for traits in good):
         lacks.append("no copy offsite")
-    return Coverage(archive, copies, tuple(lacks))
+    return CopyRedundancy(archive, copies, tuple(lacks))
 
 
 def _get_copy_state(archive: Archive, destination: str) -> str:

@@ -28,9 +28,9 @@ from ..catalogue.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
 from ..config.model import Backup
 from ..config.retention_policy import Policy
 from ..errors import HeroctlError, StorageDenied, StorageError
-from .destination_contents import cover, places_of
+from .destination_contents import check_redundancy, describe_destinations
 from .former_keys import find_former_key_use
-from .names import VERSION, NamedArchive, parse_name
+from .names import VERSION_SEPARATOR, ArchiveName, parse_archive_name
 from .object_metadata import KEY_IDS
 from .retention import DAY_MS
 from .storage.base import Storage
@@ -82,12 +82,12 @@ class Finding:
         return asdict(self)
 
 
-def ok(subject: str, text: str) -> Finding:
+def ok_finding(subject: str, text: str) -> Finding:
     """Return a finding for a check that passed."""
     return Finding(Level.OK, subject, text)
 
 
-def refused(subject: str, error: HeroctlError, level: Level = Level.FAIL) -> Finding:
+def finding_from_error(subject: str, error: HeroctlError, level: Level = Level.FAIL) -> Finding:
     """Return a finding with the message and hint of an error."""
     return Finding(level, subject, error.message.removeprefix(f"{subject}: "), error.hint or "")
 
@@ -96,7 +96,7 @@ def check_destination(
     storage: Storage,
     key_ids: Iterable[str],
     clock: Clock,
-    is_ours: Callable[[NamedArchive], bool] = lambda _: True,
+    is_ours: Callable[[ArchiveName], bool] = lambda _: True,
     versions_rule: str = "",
 ) -> list[Finding]:
     """Test list, put, head, get and delete at a destination with a 1 MiB probe object.
@@ -129,7 +129,7 @@ def check_destination(
         finally:
             findings += delete_probe(storage, name)
     except HeroctlError as error:
-        findings.append(refused(destination, error))
+        findings.append(finding_from_error(destination, error))
     # List, get and delete are all denied.
     if all(finding.level is Level.WARN for finding in findings):
         return [_write_only_finding(destination, name)]
@@ -149,7 +149,7 @@ def _warn_if_denied(destination: str, check: Callable[[], list[Finding]]) -> lis
     try:
         return check()
     except StorageDenied as error:
-        return [refused(destination, error, Level.WARN)]
+        return [finding_from_error(destination, error, Level.WARN)]
 
 
 def _upload_probe(storage: Storage, name: str, data: bytes) -> float:
@@ -190,7 +190,9 @@ def _check_probe_download(
         return [Finding(Level.FAIL, destination, message, "do not use it for backups")]
     rates = [PROBE_BYTES / 1e6 / max(spent_s, 1e-6) for spent_s in (put_s, get_s)]
     findings = [
-        ok(destination, "put, head and get work: {:.1f} MB/s up, {:.1f} MB/s down".format(*rates))
+        ok_finding(
+            destination, "put, head and get work: {:.1f} MB/s up, {:.1f} MB/s down".format(*rates)
+        )
     ]
     ahead_ms = now_ms - head.modified_ms
     if abs(ahead_ms) > _SKEW_MAX_MS:
@@ -209,9 +211,9 @@ def _check_probe_download(
     if head.locked_until_ms is not None:
         until = rfc3339(head.locked_until_ms)
         findings.append(
-            ok(destination, f"objects are locked; the probe object is locked until {until}")
+            ok_finding(destination, f"objects are locked; the probe object is locked until {until}")
         )
-    elif head.version and (sees_locks := storage.sees_locks(name)) is not True:
+    elif head.version and (sees_locks := storage.can_read_locks(name)) is not True:
         findings.append(_unreadable_locks_finding(destination, is_known=sees_locks is not None))
     return findings
 
@@ -235,7 +237,7 @@ def _unreadable_locks_finding(destination: str, *, is_known: bool) -> Finding:
 
 
 def _check_newest_snapshot(
-    storage: Storage, key_ids: set[str], now_ms: int, is_ours: Callable[[NamedArchive], bool]
+    storage: Storage, key_ids: set[str], now_ms: int, is_ours: Callable[[ArchiveName], bool]
 ) -> list[Finding]:
     """Report the number of snapshots, and warn if no configured key decrypts the newest.
 
@@ -243,18 +245,18 @@ def _check_newest_snapshot(
     """
     destination = storage.name
     names = [listed.name for listed in storage.list()]
-    named = [(parsed, name) for name in names if (parsed := parse_name(name))]
+    named = [(parsed, name) for name in names if (parsed := parse_archive_name(name))]
     archives = [(parsed.created_ms, name) for parsed, name in named if is_ours(parsed)]
     others = len(named) - len(archives)
     others_text = f", and {counted(others, 'backup')} of other clusters" if others else ""
     if not archives:
-        return [ok(destination, f"list works; no backup is there yet{others_text}")]
+        return [ok_finding(destination, f"list works; no backup is there yet{others_text}")]
     present = [archive for archive in archives if not is_misdated(archive[0], now_ms)]
     created_ms, newest = max(present or archives)
     needed = storage.head(newest).metadata.get(KEY_IDS, "")
     text = f"list works: {counted(len(archives), 'backup')}, the newest from {rfc3339(created_ms)}"
     text += others_text
-    findings = [ok(destination, text)]
+    findings = [ok_finding(destination, text)]
     if needed and not key_ids & set(needed.split(",")):
         text = f"the newest backup needs key {needed.replace(',', ' or ')}, which is not configured"
         findings.append(
@@ -275,7 +277,8 @@ def delete_probe(storage: Storage, name: str) -> list[Finding]:
         storage.delete(name)
     except StorageDenied as error:
         text = (
-            f"{refused(storage.name, error).text}: old backups and the probe object {name} cannot "
+            f"{finding_from_error(storage.name, error).text}: old backups and the probe object "
+            f"{name} cannot "
             "be deleted"
         )
         action = "allow deletion, or add a lifecycle rule that deletes old backups"
@@ -283,8 +286,8 @@ def delete_probe(storage: Storage, name: str) -> list[Finding]:
     if version is not None:
         # If this is locked or denied, the bucket's lifecycle rules remove it.
         with suppress(StorageError):
-            storage.delete(name + VERSION + version)
-    return [ok(storage.name, "delete works")]
+            storage.delete(name + VERSION_SEPARATOR + version)
+    return [ok_finding(storage.name, "delete works")]
 
 
 def check_schedule(
@@ -301,7 +304,7 @@ def check_schedule(
         jitter_text = (
             f", or up to {age(backup.jitter_s)} later" if backup.jitter_s and not next_ms else ""
         )
-        findings = [ok("schedule", f"{schedule.words()}, next at {next_run}{jitter_text}")]
+        findings = [ok_finding("schedule", f"{schedule.words()}, next at {next_run}{jitter_text}")]
     else:
         off = "automatic backups are off: no scheduled backups are made"
         findings = [Finding(Level.WARN, "schedule", off, "set backup.enabled: true")]
@@ -312,13 +315,13 @@ def check_schedule(
         action = "keep backups for at least two runs: raise backup.retention_days"
         findings.append(Finding(Level.WARN, "retention", text, action))
     else:
-        findings.append(ok("retention", text))
+        findings.append(ok_finding("retention", text))
     good = Copy(CopyState.OK, now_ms)
     copies = dict.fromkeys(
         [LOCAL_PREFIX + node, *(storage.name for storage in backup.storage)], good
     )
-    redundancy = cover(
-        Archive("", "", 0, 0, now_ms, 0, "", copies=copies), places_of(backup.storage)
+    redundancy = check_redundancy(
+        Archive("", "", 0, 0, now_ms, 0, "", copies=copies), describe_destinations(backup.storage)
     )
     if redundancy.lacks:
         text = f"the rule cannot be met: {', '.join(redundancy.lacks)}"
@@ -339,7 +342,7 @@ def check_space(directory: Path, backup: Backup) -> Finding:
     needed = newest * (max(kept - len(sizes), 0) + _SPOOL_COPIES)
     text = f"{size(free)} free in {directory}, backups will take {size(needed)} more"
     if free >= needed and not is_nearly_full(free, disk.total):
-        return ok("disk", text)
+        return ok_finding("disk", text)
     level = Level.FAIL if free <= newest * _SPOOL_COPIES else Level.WARN
     return Finding(level, "disk", text, "free up disk space, or lower backup.retention_days")
 
@@ -355,7 +358,7 @@ def check_keys(
         copied: When a copy of each key was confirmed, or None if the cluster was not asked.
     """
     findings = [
-        ok("key", f"{key_id} is kept elsewhere and can also decrypt backups")
+        ok_finding("key", f"{key_id} is kept elsewhere and can also decrypt backups")
         for key_id in elsewhere
     ]
     if not own:
@@ -368,10 +371,12 @@ def check_keys(
     if copied and key_id in copied:
         return [
             *findings,
-            ok("key", f"{key_id} encrypts backups; a copy was confirmed at {copied[key_id]}"),
+            ok_finding(
+                "key", f"{key_id} encrypts backups; a copy was confirmed at {copied[key_id]}"
+            ),
         ]
     if elsewhere or copied is None:
-        return [*findings, ok("key", f"{key_id} encrypts backups")]
+        return [*findings, ok_finding("key", f"{key_id} encrypts backups")]
     text = (
         f"{key_id} encrypts backups and may exist on the nodes only: backups cannot be restored "
         "without it"
@@ -386,7 +391,7 @@ def check_keys(
     ]
 
 
-def check_changes(storage: Storage, backup: Backup) -> Finding:
+def check_segment_storage(storage: Storage, backup: Backup) -> Finding:
     """Test put, list and delete in a destination's location for change segments.
 
     Write-only credentials are treated as deliberate, but the bucket's lifecycle rule must then not
@@ -398,16 +403,16 @@ def check_changes(storage: Storage, backup: Backup) -> Finding:
         try:
             is_listed = _is_listed(storage, name)
         except StorageDenied as error:
-            is_listed, missing = True, refused(destination, error).text
+            is_listed, missing = True, finding_from_error(destination, error).text
         [deleted] = delete_probe(storage, name)
     except HeroctlError as error:
-        return refused(destination, error)
+        return finding_from_error(destination, error)
     if not is_listed:
         text = "stored change segments do not appear in listings, so a restore would not find them"
         return Finding(Level.FAIL, destination, text, "correct the prefix of this storage")
     if not missing and deleted.level is Level.OK:
-        return ok(destination, "changes can be stored, listed and deleted")
-    days = counted(days_to_keep(backup), "day")
+        return ok_finding(destination, "changes can be stored, listed and deleted")
+    days = counted(required_segment_retention_days(backup), "day")
     action = f"add a lifecycle rule that deletes objects in changes/ after {days}, no earlier"
     if missing and deleted.level is not Level.OK:
         return Finding(
@@ -426,7 +431,7 @@ def check_changes(storage: Storage, backup: Backup) -> Finding:
 def check_former_key(
     snapshots: Storage,
     segments: Storage,
-    is_ours: Callable[[NamedArchive], bool],
+    is_ours: Callable[[ArchiveName], bool],
     key_ids: Sequence[str],
     backup: Backup,
 ) -> list[Finding]:
@@ -442,7 +447,7 @@ def check_former_key(
         return []
     text = use.describe(Policy.of(backup).changes_days)
     if set(use.key_ids) & set(key_ids):
-        return [ok(snapshots.name, text)]
+        return [ok_finding(snapshots.name, text)]
     action = "that key is not configured: add it to backup.encryption_key_file, after the new one"
     return [Finding(Level.WARN, snapshots.name, text, action)]
 
@@ -452,7 +457,7 @@ def _is_listed(storage: Storage, name: str) -> bool:
     return name in (listed.name for listed in islice(storage.list(name[:-1]), 2))
 
 
-def days_to_keep(backup: Backup) -> int:
+def required_segment_retention_days(backup: Backup) -> int:
     """Return the days for which a bucket's lifecycle rule must keep change segments.
 
     A restore to the oldest point in the window starts from the snapshot before it, so the longest

@@ -13,7 +13,7 @@ from ..base.clock import rfc3339
 from ..base.formatting import counted
 from ..errors import ArchiveError, ObjectMissing
 from ..snapshot.change_segment import read_key_ids
-from .names import NamedArchive, names_up_to, parse_name, parse_piece_name
+from .names import ArchiveName, parse_archive_name, parse_segment_name, segment_listing_marker
 from .retention import DAY_MS
 from .storage.base import Storage
 
@@ -47,7 +47,7 @@ class FormerKeyUse:
 def find_former_key_use(
     snapshots: Storage,
     segments: Storage,
-    is_ours: Callable[[NamedArchive], bool],
+    is_ours: Callable[[ArchiveName], bool],
     key_ids: Sequence[str],
 ) -> FormerKeyUse | None:
     """Find the segments that the current key, the first of `key_ids`, cannot decrypt.
@@ -58,7 +58,7 @@ def find_former_key_use(
     Raises:
         StorageError: The destination denied a request or did not respond.
     """
-    parsed = (parse_name(listed.name) for listed in snapshots.list())
+    parsed = (parse_archive_name(listed.name) for listed in snapshots.list())
     own_snapshots = sorted((a for a in parsed if a and is_ours(a)), key=lambda a: a.created_ms)
     if not own_snapshots:
         return None
@@ -83,8 +83,8 @@ def find_former_key_use(
 
 def _read_next_key_ids(segments: Storage, cluster_id: str, revision: int) -> tuple[str, ...]:
     """Return the keys of the first readable segment above `revision`, or () if there is none."""
-    for listed in islice(segments.list(names_up_to(cluster_id, revision)), _ATTEMPTS):
-        name = parse_piece_name(listed.name)
+    for listed in islice(segments.list(segment_listing_marker(cluster_id, revision)), _ATTEMPTS):
+        name = parse_segment_name(listed.name)
         if name is not None and name.cluster_id == cluster_id:
             try:
                 return read_key_ids(segments.read_start(listed.name, limits.ARCHIVE_JSON_BYTES))

@@ -13,9 +13,11 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from ..snapshot.change_segment import PieceHead
+    from ..snapshot.change_segment import SegmentHeader
 
-VERSION: Final = "?versionId="  # Separates an object's name from the id of one of its versions.
+VERSION_SEPARATOR: Final = (
+    "?versionId="  # Separates an object's name from the id of one of its versions.
+)
 _TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 _ARCHIVE_NAME: Final = re.compile(
     r"heroctl-(?P<cluster>[A-Za-z0-9._-]{1,63})-(?P<created>\d{8}T\d{6}Z)"
@@ -33,7 +35,7 @@ _SEGMENT_NAME: Final = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class NamedArchive:
+class ArchiveName:
     """The fields in a snapshot's object name.
 
     `cluster_id` and `sha256` hold only the first 12 and 8 hex digits.
@@ -52,12 +54,12 @@ class NamedArchive:
         return self.generation, self.revision
 
     @property
-    def saved(self) -> tuple[object, ...]:
+    def content_id(self) -> tuple[object, ...]:
         """The identity of the snapshot's content, which rewrapping does not change."""
         return self.cluster_id, self.generation, self.revision, self.created_ms
 
 
-def archive_name(
+def build_archive_name(
     cluster: str, cluster_id: str, generation: int, revision: int, created_ms: int, sha256: str
 ) -> str:
     """Return a snapshot's unique object name, which is the same at every destination.
@@ -71,21 +73,21 @@ def archive_name(
     )
 
 
-def without_version(name: str) -> str:
+def strip_version(name: str) -> str:
     """Return an object name without its version id suffix, if it has one."""
-    return name.partition(VERSION)[0]
+    return name.partition(VERSION_SEPARATOR)[0]
 
 
-def parse_name(name: str) -> NamedArchive | None:
+def parse_archive_name(name: str) -> ArchiveName | None:
     """Parse the name of a snapshot object or version, or return None if it is not one."""
-    match = _ARCHIVE_NAME.fullmatch(without_version(name))
+    match = _ARCHIVE_NAME.fullmatch(strip_version(name))
     if match is None:
         return None
     try:
         created = datetime.strptime(match["created"], _TIME_FORMAT).replace(tzinfo=UTC)
     except ValueError:  # The date does not exist, such as February 30.
         return None
-    return NamedArchive(
+    return ArchiveName(
         cluster=match["cluster"],
         cluster_id=match["id"],
         generation=int(match["generation"]),
@@ -96,7 +98,7 @@ def parse_name(name: str) -> NamedArchive | None:
 
 
 @dataclass(frozen=True, slots=True)
-class PieceName:
+class SegmentName:
     """The fields in a change segment's object name.
 
     The segment holds the revisions greater than `after`, up to `revision`. `cluster_id` and
@@ -113,7 +115,7 @@ class PieceName:
     sha256: str
 
 
-def piece_name(head: PieceHead, sha256: str) -> str:
+def build_segment_name(head: SegmentHeader, sha256: str) -> str:
     """Return a change segment's unique object name, which is the same at every destination."""
     generation, restore_id = head.lineage[-1]
     return (
@@ -122,17 +124,17 @@ def piece_name(head: PieceHead, sha256: str) -> str:
     )
 
 
-def names_up_to(cluster_id: str, revision: int = 0) -> str:
+def segment_listing_marker(cluster_id: str, revision: int = 0) -> str:
     """Return a listing marker that sorts just after the cluster's segments up to `revision`."""
     return f"heroctl-{cluster_id[:12]}-r{revision:012}~"
 
 
-def parse_piece_name(name: str) -> PieceName | None:
+def parse_segment_name(name: str) -> SegmentName | None:
     """Parse the name of a change segment object, or return None if it is not one."""
     match = _SEGMENT_NAME.fullmatch(name)
     if match is None or int(match["after"]) >= int(match["revision"]):
         return None
-    return PieceName(
+    return SegmentName(
         cluster_id=match["id"],
         generation=int(match["generation"]),
         restore_id=match["restore_id"],

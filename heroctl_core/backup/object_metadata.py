@@ -16,7 +16,7 @@ from ..base.clock import rfc3339
 from ..catalogue.backup_records import Archive
 from ..errors import ArchiveError
 from ..snapshot.archive import Outline, outline
-from .names import archive_name, parse_name, without_version
+from .names import build_archive_name, parse_archive_name, strip_version
 
 KEY_IDS: Final = "key-ids"
 DIGEST: Final = "sha256"
@@ -24,12 +24,12 @@ _HEX: Final = re.compile(r"[0-9a-f]{1,64}")
 _NUMBER: Final = re.compile(r"\d{1,18}", re.ASCII)  # A longer number does not fit in a record.
 
 
-def archive_of(outline: Outline) -> Archive:
+def build_archive_record(outline: Outline) -> Archive:
     """Return the record of a snapshot, with its object name and no copies yet."""
     head = outline.manifest.header
     generation = head.lineage[-1][0] if head.lineage else 0
     return Archive(
-        name=archive_name(
+        name=build_archive_name(
             head.cluster_name,
             head.cluster_id,
             generation,
@@ -47,12 +47,12 @@ def archive_of(outline: Outline) -> Archive:
     )
 
 
-def metadata_of(outline: Outline) -> dict[str, str]:
+def build_metadata(outline: Outline) -> dict[str, str]:
     """Return the metadata to store with a snapshot: lowercase ASCII within S3's 2 KB limit.
 
     The KEY_IDS entry lists the keys that can each decrypt the snapshot.
     """
-    archive = archive_of(outline)
+    archive = build_archive_record(outline)
     return {
         "heroctl": outline.manifest.header.heroctl_version,
         "cluster-id": archive.cluster_id,
@@ -71,7 +71,10 @@ def read_metadata(name: str, metadata: Mapping[str, str]) -> Archive | None:
 
     Returns None if the object is not a snapshot, or if its name and metadata disagree.
     """
-    parsed, fields = parse_name(name), {key.lower(): value for key, value in metadata.items()}
+    parsed, fields = (
+        parse_archive_name(name),
+        {key.lower(): value for key, value in metadata.items()},
+    )
     numbers = [fields.get(key, "") for key in ("generation", "revision", "size")]
     cluster_id, sha256 = fields.get("cluster-id", ""), fields.get(DIGEST, "")
     matches = [*map(_NUMBER.fullmatch, numbers), *map(_HEX.fullmatch, (cluster_id, sha256))]
@@ -79,10 +82,10 @@ def read_metadata(name: str, metadata: Mapping[str, str]) -> Archive | None:
         return None
     generation, revision, size_bytes = map(int, numbers)
     created_ms = parsed.created_ms
-    expected_name = archive_name(
+    expected_name = build_archive_name(
         parsed.cluster, cluster_id, generation, revision, created_ms, sha256
     )
-    if expected_name != without_version(name) or fields.get("created-at") != rfc3339(created_ms):
+    if expected_name != strip_version(name) or fields.get("created-at") != rfc3339(created_ms):
         return None
     stale = fields.get("stale") != "no"
     return Archive(
@@ -90,13 +93,13 @@ def read_metadata(name: str, metadata: Mapping[str, str]) -> Archive | None:
     )
 
 
-def is_called(name: str, path: Path) -> bool:
+def matches_object_name(name: str, path: Path) -> bool:
     """Check whether the archive at `path` has the content that the object name claims.
 
     Otherwise anyone with write access to the store could pass off an old snapshot as the newest by
     renaming it. An unreadable archive passes, because opening it reports the actual error.
     """
     try:
-        return archive_of(outline(path)).name == without_version(name)
+        return build_archive_record(outline(path)).name == strip_version(name)
     except ArchiveError:
         return True

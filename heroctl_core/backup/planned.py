@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ..base.clock import rfc3339
+from ..base.deprecation import DeprecatedAlias
 from ..base.schedule import Schedule
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..catalogue.backup_records import Archive, Copy, Run, RunState, to_json
@@ -21,8 +22,8 @@ from ..raft.interface import RaftStatus, Replicator
 from ..state.envelope import request_stamp_ms
 from ..state.outcome import Applied
 from .rehearsal import refuse_in_rehearsal
-from .run import ERROR_CHARACTERS, store_here
-from .scheduling import stranded, times_ahead
+from .run import ERROR_CHARACTERS, store_locally
+from .scheduling import find_stranded_copies, iter_upcoming_times
 from .storage.base import Storage
 
 _UPCOMING_RUNS: Final = 5
@@ -65,7 +66,7 @@ class Timetable:
 
 
 @dataclass(frozen=True, slots=True)
-class Progress:
+class RunProgress:
     """The status of a backup run and of its uploads.
 
     Attributes:
@@ -137,7 +138,9 @@ class Planned:
         check_permission(actor, "read", "backup", "schedule")
         config, cluster_id = self._config, self._replicator.status().cluster_id
         schedule = Schedule(config.schedule, config.timezone)
-        times = times_ahead(schedule, cluster_id, config.jitter_s, self._replicator.clock_ms())
+        times = iter_upcoming_times(
+            schedule, cluster_id, config.jitter_s, self._replicator.clock_ms()
+        )
         upcoming = tuple(islice(times, _UPCOMING_RUNS))
         return Timetable(
             config.enabled,
@@ -160,13 +163,13 @@ class Planned:
         schedule = Schedule(tests.schedule, self._config.timezone)
         return next(schedule.after(self._replicator.clock_ms()), None)
 
-    def ask(
+    def request_run(
         self,
         *,
         accept_older: bool = False,
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
-    ) -> Progress:
+    ) -> RunProgress:
         """Request a backup run, which the leader starts within about a second.
 
         Blocks until the request is committed, not until the run ends.
@@ -199,16 +202,16 @@ class Planned:
             request_id = parse_request_id(request_id)
             first = self._replicator.machine.first_outcome(scope_request_id(request_id, actor))
             if isinstance(first, Applied) and (run := self._backups.run_created_at(first.revision)):
-                return Progress(run)
+                return RunProgress(run)
             now_ms = request_stamp_ms(request_id, now_ms)
         for run in self._backups.runs():
             if request_id is not None and run.by_hand and run.scheduled_ms == now_ms:
-                return Progress(run)  # This is a retry of the same request.
+                return RunProgress(run)  # This is a retry of the same request.
             if run.state in (RunState.REQUESTED, RunState.RUNNING):
                 raise _busy_error(run)
         run = replace(self._build_manual_run(now_ms, actor), accepts_older=accept_older)
         self._backups.put_run(run, actor=actor, request_id=request_id)
-        return Progress(run)
+        return RunProgress(run)
 
     def check(self, actor: Actor) -> None:
         """Check that an actor may run a backup on this node.
@@ -230,7 +233,7 @@ class Planned:
                 "heroctl snapshot save FILE",
             )
 
-    def take(self, path: Path, warning: str | None, *, actor: Actor = OPERATOR) -> Run:
+    def record_snapshot(self, path: Path, warning: str | None, *, actor: Actor = OPERATOR) -> Run:
         """Record a snapshot that this node has saved as a completed manual backup run.
 
         Blocks until the run is recorded. The node then uploads the snapshot in the background.
@@ -248,19 +251,22 @@ class Planned:
         """
         now_ms, destinations = self._replicator.clock_ms(), [s.name for s in self._config.storage]
         requested = self._build_manual_run(now_ms, actor)
-        archive = store_here(path, requested, self._open_local_storage(), destinations, now_ms)
+        archive = store_locally(path, requested, self._open_local_storage(), destinations, now_ms)
         self._backups.change_archive(archive.name, lambda _: archive)
         done = replace(requested, state=RunState.DONE, ended_ms=now_ms, archive=archive.name)
         done = replace(done, error=warning and warning[:ERROR_CHARACTERS])
         self._backups.put_run(done, actor=actor)
         return done
 
+    ask = DeprecatedAlias("request_run")
+    take = DeprecatedAlias("record_snapshot")
+
     def _build_manual_run(self, now_ms: int, actor: Actor) -> Run:
         member_id = self._replicator.status().member_id
         state, by = RunState.REQUESTED, actor.name
         return Run(now_ms, now_ms, self._node, member_id, by_hand=True, state=state, by=by)
 
-    def runs(self, *, actor: Actor = OPERATOR) -> list[Progress]:
+    def runs(self, *, actor: Actor = OPERATOR) -> list[RunProgress]:
         """List the recorded backup runs.
 
         Args:
@@ -275,11 +281,11 @@ class Planned:
         check_permission(actor, "list", "backup", RUN_PREFIX)
         return self._list_runs()
 
-    def _list_runs(self) -> list[Progress]:
+    def _list_runs(self) -> list[RunProgress]:
         archives_by_name = {archive.name: archive for archive in self._backups.archives()}
         status = self._replicator.status()
         return [
-            Progress(
+            RunProgress(
                 run,
                 archive.copies,
                 archive.size_bytes,
@@ -287,11 +293,11 @@ class Planned:
                 _find_stall_reason(run, archive, status),
             )
             if (archive := archives_by_name.get(run.archive or ""))
-            else Progress(run, stalled=_find_stall_reason(run, None, status))
+            else RunProgress(run, stalled=_find_stall_reason(run, None, status))
             for run in self._backups.runs()
         ]
 
-    def progress(self, name: str, *, actor: Actor = OPERATOR) -> Progress:
+    def progress(self, name: str, *, actor: Actor = OPERATOR) -> RunProgress:
         """Return the status of a backup run.
 
         If this node does not know the run, it blocks until it has caught up with the leader.
@@ -315,7 +321,7 @@ class Planned:
             raise CommandRejected("not_found", f"backup run {name} is not known")
         return latest
 
-    def _find_latest_attempt(self, name: str) -> Progress | None:
+    def _find_latest_attempt(self, name: str) -> RunProgress | None:
         prefix, _, _ = name.partition("-")
         return next(
             (
@@ -330,7 +336,7 @@ class Planned:
 def _find_stall_reason(run: Run, archive: Archive | None, status: RaftStatus) -> str | None:
     """Return why an unfinished run cannot continue, as far as this node can tell, or None."""
     connected = {member.name for member in status.members if member.connected}
-    if archive is not None and stranded(archive, connected):
+    if archive is not None and find_stranded_copies(archive, connected):
         return f"node {run.node}, which has the snapshot file, is unreachable"
     if run.state in (RunState.REQUESTED, RunState.RUNNING) and status.leader_id is None:
         return "the cluster has no leader"

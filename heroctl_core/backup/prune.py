@@ -31,11 +31,17 @@ from ..crypto.keys import BackupKey
 from ..errors import ObjectMissing, StorageDenied
 from ..raft.interface import Replicator
 from ..state.rows import BACKUPS
-from .destination_contents import described, is_there, reconcile, why_unopened, without_copy
-from .names import VERSION, names_up_to
+from .destination_contents import (
+    find_verification_error,
+    identify_archive,
+    is_copy_stored,
+    reconcile,
+    remove_copy_from_record,
+)
+from .names import VERSION_SEPARATOR, segment_listing_marker
 from .restore_test_history import filter_readable
 from .retention import DAY_MS, Plan, holds_segments, plan_retention, plan_versions
-from .segment_retention import PiecePlan, delete_some, plan_pieces
+from .segment_retention import SegmentPrunePlan, delete_within_time_limit, plan_segment_deletion
 from .storage.base import Storage
 
 log: Final = logging.getLogger("heroctl.backup")
@@ -184,7 +190,7 @@ class Retention:
 
     def plan_versions(self) -> Plan:
         """The same for former versions, which take room and open with the keys of then."""
-        versions = {listed.name for listed in self.storage.former()}
+        versions = {listed.name for listed in self.storage.list_versions()}
         present = {listed.name for listed in self.storage.list()}
         plan = self.plan(versions)
         return self._with_pieces(plan_versions(plan, versions, present), are_former=True)
@@ -198,15 +204,15 @@ class Retention:
         if self._changes is None or (plan.base is None and not is_on):
             return plan
         if plan.base is None:
-            return replace(plan, pieces=PiecePlan((), plan.waits or ""))
+            return replace(plan, pieces=SegmentPrunePlan((), plan.waits or ""))
         since_ms = self._now_ms() - self._policy.changes_days * DAY_MS
-        first = names_up_to(self._cluster_id)
-        listed = self._changes.former() if are_former else self._changes.list(first)
+        first = segment_listing_marker(self._cluster_id)
+        listed = self._changes.list_versions() if are_former else self._changes.list(first)
         hold = None if plan.ends_hold else self._hold()
         if hold is not None and not holds_segments(hold, self._now_ms()):
             hold = None
         try:
-            pieces = plan_pieces(listed, plan.base, since_ms, self._cluster_id, hold)
+            pieces = plan_segment_deletion(listed, plan.base, since_ms, self._cluster_id, hold)
         except StorageDenied:
             if is_on:
                 raise
@@ -230,7 +236,7 @@ class Retention:
         for name in names:
             try:
                 other = instead.get(name)
-                reason = why_unopened(self.storage, other, self._keys) if other else None
+                reason = find_verification_error(self.storage, other, self._keys) if other else None
                 reason = reason or self._delete(name, by, now_ms)
             except StorageDenied as error:
                 left = f"may not be deleted with these credentials: {error}"
@@ -240,7 +246,7 @@ class Retention:
                 gone.append(name)
             else:
                 skipped[name] = reason
-        hidden = [name for name in gone if VERSION not in name]
+        hidden = [name for name in gone if VERSION_SEPARATOR not in name]
         keeps_versions = bool(hidden) and self.storage.has_versions() is True
         return Deleted(tuple(gone), skipped, keeps_versions=keeps_versions)
 
@@ -253,7 +259,7 @@ class Retention:
         there, warning = len(names), None
         try:
             if self._changes is not None:
-                delete_some(self._changes, names)
+                delete_within_time_limit(self._changes, names)
         except StorageDenied as error:
             left = counted(len(names), "old piece")
             warning = f"{left} of changes may not be deleted with these credentials: {error}"
@@ -293,19 +299,19 @@ class Retention:
         try:
             head = self.storage.head(name)
         except ObjectMissing:
-            if VERSION not in name:
+            if VERSION_SEPARATOR not in name:
                 self._forget(name, actor)
             return None
-        archive = described(self.storage, name, head)
+        archive = identify_archive(self.storage, name, head)
         if archive is None or archive.cluster_id != self._cluster_id:
             return "its metadata do not say that it is ours"
         if (head.locked_until_ms or 0) > now_ms:
             return f"locked until {rfc3339(head.locked_until_ms or 0)}"
-        if head.version and self.storage.sees_locks(name) is False:
+        if head.version and self.storage.can_read_locks(name) is False:
             rights = "s3:GetObjectRetention and s3:GetObjectLegalHold"  # of S3, as versions are
             raise StorageDenied(f"{self.name}: only who has {rights} sees whether it is locked")
         self.storage.delete(name)
-        if VERSION not in name:
+        if VERSION_SEPARATOR not in name:
             self._forget(name, actor)
         return None
 
@@ -319,7 +325,9 @@ class Retention:
 
     def _forget(self, name: str, actor: Actor) -> None:
         """Takes the copy off the record; the record goes with the last copy that is stored."""
-        self._backups.change_archive(name, lambda kept: without_copy(kept, self.name), actor)
+        self._backups.change_archive(
+            name, lambda kept: remove_copy_from_record(kept, self.name), actor
+        )
 
     def _verified(self) -> dict[str, Archive]:
         """The archives with a verified copy here, or for a node's folder anywhere, by name."""
@@ -334,7 +342,7 @@ class Retention:
     def remembers(self, name: str) -> bool:
         """Whether a copy was stored here, as far as the cluster knows; it may be lost."""
         copies = (a.copies.get(self.name) for a in self._backups.archives() if a.name == name)
-        return any(c and (is_there(c) or c.state is CopyState.MISSING) for c in copies)
+        return any(c and (is_copy_stored(c) or c.state is CopyState.MISSING) for c in copies)
 
     @property
     def _may_only_write(self) -> bool:

@@ -88,7 +88,7 @@ def compute_snapshot_recovery_point(
     stored = [
         (newest_ms, name not in conditions, name)
         for name in offsite or destinations
-        if (newest_ms := verified_ms(archives, [name], now_ms)) is not None
+        if (newest_ms := find_last_verified_ms(archives, [name], now_ms)) is not None
     ]
     if not stored:
         return RecoveryPoint(None, bool(offsite))
@@ -97,7 +97,7 @@ def compute_snapshot_recovery_point(
     return RecoveryPoint(lost_s, bool(offsite), condition=conditions.get(name))
 
 
-def verified_ms(
+def find_last_verified_ms(
     archives: Iterable[Archive], destinations: Collection[str], now_ms: int
 ) -> int | None:
     """Return the creation time of the newest snapshot that is verified at a given destination.

@@ -17,9 +17,9 @@ from ..base.formatting import counted
 from ..catalogue.backup_records import RestoreTest, RetentionHold, Run
 from ..config.model import Keep
 from ..config.retention_policy import Policy
-from .names import NamedArchive, parse_name, without_version
+from .names import ArchiveName, parse_archive_name, strip_version
 from .restore_test_history import Failure, find_failures
-from .segment_retention import PiecePlan
+from .segment_retention import SegmentPrunePlan
 
 DAY_MS: Final = 86_400_000
 
@@ -54,7 +54,7 @@ class Plan:
     error: str | None = None
     base: str | None = None
     waits: str | None = None
-    pieces: PiecePlan | None = None
+    pieces: SegmentPrunePlan | None = None
     held: tuple[str, ...] = ()
     ends_hold: bool = False
 
@@ -84,7 +84,7 @@ class _Ours:
     """An archive of this cluster."""
 
     name: str
-    facts: NamedArchive
+    facts: ArchiveName
     verified: bool
 
     @property
@@ -122,7 +122,7 @@ def plan_retention(
     ours: list[_Ours] = []
     others: list[Verdict] = []
     for name in names:
-        named = parse_name(name)
+        named = parse_archive_name(name)
         if named is None:
             others.append(Verdict(name, False, "no archive of HeroCtl"))
         elif named.cluster_id != cluster_id[:12]:
@@ -181,15 +181,15 @@ def policy_in_force(
 def plan_versions(plan: Plan, versions: Collection[str], present: Collection[str]) -> Plan:
     """What becomes of former `versions`, which `plan` has judged as if they were there. `present`
     are the objects that a listing shows."""
-    with_new_key = {says.saved: name for name in present if (says := parse_name(name))}
+    with_new_key = {says.content_id: name for name in present if (says := parse_archive_name(name))}
 
     def judged(verdict: Verdict) -> Verdict:
-        if without_version(verdict.name) in present:  # a forged one may have taken its place
+        if strip_version(verdict.name) in present:  # a forged one may have taken its place
             return replace(verdict, delete=False, reason="former version of one that is there")
-        says = parse_name(verdict.name)
+        says = parse_archive_name(verdict.name)
         is_young = not (plan.blocked or verdict.delete)
-        if is_young and says and says.saved in with_new_key:
-            reason, instead = "it is there with another key", with_new_key[says.saved]
+        if is_young and says and says.content_id in with_new_key:
+            reason, instead = "it is there with another key", with_new_key[says.content_id]
             return replace(verdict, delete=True, reason=reason, instead=instead)
         return verdict
 
@@ -252,7 +252,7 @@ def _doubted(ours: list[_Ours], failures: Iterable[Failure]) -> dict[str, str]:
     ones, since nobody knows whether those can be restored. If none passed, that is all of them."""
     reason = "a restore test failed: kept until a restore test passes"
     passes = (failure.last_pass for failure in failures)
-    proven = [parse_name(test.archive or "") if test else None for test in passes]
+    proven = [parse_archive_name(test.archive or "") if test else None for test in passes]
     return {
         archive.name: reason
         for archive in ours

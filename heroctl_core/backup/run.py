@@ -38,10 +38,10 @@ from ..errors import (
     StorageUnavailable,
 )
 from ..raft.interface import Replicator
-from ..snapshot.archive import Wrapper, outline, rewrap
-from .object_metadata import DIGEST, KEY_IDS, archive_of, metadata_of
-from .save import Snapshots
-from .storage.base import Progress, Storage, no_progress
+from ..snapshot.archive import KeyWrapper, outline, rewrap
+from .object_metadata import DIGEST, KEY_IDS, build_archive_record, build_metadata
+from .save import SnapshotSaver
+from .storage.base import ProgressCallback, Storage, no_progress
 
 # A snapshot's record holds one error for each copy, so errors are truncated.
 ERROR_CHARACTERS: Final = 300
@@ -50,7 +50,7 @@ log: Final = logging.getLogger("heroctl.backup")
 
 
 @dataclass(frozen=True, slots=True)
-class Tally:
+class BackupCounters:
     """The backup counters of this process since it started. Any thread may read them."""
 
     # The keys are pairs of destination and reason.
@@ -60,7 +60,7 @@ class Tally:
     # The bytes sent in the current upload to each destination.
     sent: dict[str, int] = field(default_factory=dict)
 
-    def expect(self, destinations: Iterable[str]) -> None:
+    def initialize_failure_counts(self, destinations: Iterable[str]) -> None:
         """Initialize the failure counters of `destinations` to zero.
 
         Monitoring systems do not see an increase if a time series starts with its first failure.
@@ -69,7 +69,7 @@ class Tally:
         for destination, kind in product(destinations, kinds):
             self.failures[destination, kind.reason] += 0
 
-    def failed(self, destination: str, error: Exception) -> None:
+    def count_failure(self, destination: str, error: Exception) -> None:
         """Count one failure at a destination, by the error's reason."""
         self.failures[destination, getattr(error, "reason", "defect")] += 1
 
@@ -81,9 +81,9 @@ class Runner:
         self,
         replicator: Replicator,
         backups: Backups,
-        snapshots: Snapshots,
+        snapshots: SnapshotSaver,
         clock: Clock,
-        counters: Tally,
+        counters: BackupCounters,
         *,
         node: str,
         spool_dir: Path,
@@ -106,7 +106,7 @@ class Runner:
         self._spool_dir = spool_dir
         self._local = local
         self._destinations = destinations
-        counters.expect(destinations)
+        counters.initialize_failure_counts(destinations)
 
     @property
     def key_ids(self) -> str:
@@ -137,8 +137,11 @@ class Runner:
             archive, warning = self._save_snapshot(run)
         except Exception as error:
             # An extension hook may raise anything, and any error means that there is no backup.
-            self._counters.failed(self._local.name, error)
-            message, is_unexpected = words_of(error), not isinstance(error, HeroctlError)
+            self._counters.count_failure(self._local.name, error)
+            message, is_unexpected = (
+                format_error_for_record(error),
+                not isinstance(error, HeroctlError),
+            )
             log.exception("backup failed: %s", message, exc_info=is_unexpected)
             reason = getattr(error, "reason", HeroctlError.reason)
             return self._record_outcome(
@@ -158,7 +161,7 @@ class Runner:
             actor = replace(LEADER, name=run.by) if run.by else LEADER
             saved = self._snapshots.save(path, overwrite=True, actor=actor)
             now_ms = self._replicator.clock_ms()
-            archive = store_here(path, run, self._local, self._destinations, now_ms)
+            archive = store_locally(path, run, self._local, self._destinations, now_ms)
         finally:
             path.unlink(missing_ok=True)
         # Record the snapshot before the run is marked as done. Otherwise, a crash between the two
@@ -177,7 +180,7 @@ class Runner:
         return ended
 
 
-def store_here(
+def store_locally(
     path: Path, run: Run, local: Storage, destinations: Iterable[str], now_ms: int
 ) -> Archive:
     """Copy a run's snapshot from `path` into this node's backup directory and return its record.
@@ -186,8 +189,8 @@ def store_here(
     record is committed.
     """
     summary = outline(path)
-    archive = replace(archive_of(summary), accepts_older=run.accepts_older, run=run.name)
-    local.put(archive.name, path, metadata_of(summary))
+    archive = replace(build_archive_record(summary), accepts_older=run.accepts_older, run=run.name)
+    local.put(archive.name, path, build_metadata(summary))
     check_copy(local, archive)
     copies = {name: Copy(CopyState.PENDING, now_ms) for name in destinations}
     copies[local.name] = Copy(CopyState.OK, now_ms, verified_ms=now_ms)
@@ -205,7 +208,7 @@ def check_copy(storage: Storage, archive: Archive) -> None:
         )
 
 
-def note_copy(backups: Backups, name: str, destination: str, copy: Copy) -> None:
+def record_copy(backups: Backups, name: str, destination: str, copy: Copy) -> None:
     """Record the state of a copy, unless the snapshot's record has been deleted."""
     try:
         backups.change_archive(name, partial(with_copy, destination, copy))
@@ -213,7 +216,7 @@ def note_copy(backups: Backups, name: str, destination: str, copy: Copy) -> None
         log.warning("could not record the copy of %s at %s: %s", name, destination, error)
 
 
-def words_of(error: Exception) -> str:
+def format_error_for_record(error: Exception) -> str:
     """Return an error's message and hint, truncated to fit in a record."""
     hint = getattr(error, "hint", None)
     text = str(error) or type(error).__name__
@@ -224,8 +227,8 @@ def rewrap_object(
     storage: Storage,
     name: str,
     keys: Sequence[BackupKey],
-    wrappers: Sequence[Wrapper],
-    progress: Progress = no_progress,
+    wrappers: Sequence[KeyWrapper],
+    progress: ProgressCallback = no_progress,
 ) -> str | None:
     """Rewrap a stored snapshot for exactly the keys in `wrappers`, and return its new name.
 
@@ -247,8 +250,8 @@ def rewrap_object(
         if saved is None:
             return None  # It has the right keys, but was copied there without its metadata.
         summary = outline(path)
-        new = archive_of(summary)
-        storage.put(new.name, path, metadata_of(summary), progress)
+        new = build_archive_record(summary)
+        storage.put(new.name, path, build_metadata(summary), progress)
     check_copy(storage, new)
     storage.delete(name)
     return new.name

@@ -27,7 +27,7 @@ from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, Damaged, HeroctlError, NoKey, NotApplied, ReadOnly, UsageError
 from ..interpreter import PausesWhileBusy, let_others_run
 from ..raft.interface import RaftStatus, Replicator
-from ..snapshot.archive import Pause, Saved, Section, Wrapper, no_pause, write_archive
+from ..snapshot.archive import KeyWrapper, Pause, SavedArchive, Section, no_pause, write_archive
 from ..snapshot.manifest import DIGESTS, SECTIONS, ManifestHeader
 from ..state.audit import Audit
 from ..state.cluster_commands import SaveSnapshot
@@ -69,7 +69,7 @@ class Snapshot:
     warning: str | None = None
 
 
-class Snapshots:
+class SnapshotSaver:
     """A writer of snapshots of one node's state. Thread-safe, and works on the calling thread."""
 
     def __init__(
@@ -77,7 +77,7 @@ class Snapshots:
         replicator: Replicator,
         writer: CommandWriter,
         keyring_at: Callable[[View], Keyring | None],
-        wrappers: Sequence[Wrapper],
+        wrappers: Sequence[KeyWrapper],
         spool_dir: Path,
         *,
         cluster: str,
@@ -149,7 +149,7 @@ class Snapshots:
             self._replicator, self._capture_state, _CALL_TIMEOUT_S
         )
         keyring, now_ms = self._keyring_at(view), self._replicator.clock_ms()
-        header = header_of(view, status, self._cluster, self._node, now_ms, stale=stale)
+        header = build_manifest_header(view, status, self._cluster, self._node, now_ms, stale=stale)
         saved, omitted = write_view(
             target,
             view,
@@ -164,7 +164,7 @@ class Snapshots:
             pause=PausesWhileBusy(lambda: self._replicator.machine.revision),
         )
         tables = {kind: view.count(kind) for kind in view.kinds if is_extension(kind)}
-        counts = counts_of(view) | {kind: count for kind, count in tables.items() if count}
+        counts = count_objects(view) | {kind: count for kind, count in tables.items() if count}
         view.release(let_others_run)
         for extension in self._extensions:
             try:
@@ -202,7 +202,7 @@ def _find_replaced_timelines(view: View, header: ManifestHeader) -> tuple[tuple[
     return read_replaces(unpack(unpack(row)["record"]), timeline_id)
 
 
-def header_of(
+def build_manifest_header(
     view: View, status: RaftStatus, cluster: str, node: str, now_ms: int, *, stale: bool
 ) -> ManifestHeader:
     """Build the manifest header for a view of the state."""
@@ -226,14 +226,14 @@ def write_view(
     target: Path | str | BinaryIO,
     view: View,
     header: ManifestHeader,
-    wrappers: Sequence[Wrapper],
+    wrappers: Sequence[KeyWrapper],
     keyring: Keyring | None,
     spool_dir: Path,
     audit_head: bytes,
     *,
     overwrite: bool = False,
     pause: Pause = no_pause,
-) -> tuple[Saved, str | None]:
+) -> tuple[SavedArchive, str | None]:
     """Write a view as an archive, and return it with a warning about anything omitted.
 
     Without `wrappers`, the archive is not encrypted. Verification decrypts every secret once.
@@ -257,22 +257,22 @@ def write_view(
         overwrite=overwrite,
         unencrypted=not wrappers,
         audit_head=audit_head,
-        checks={"secrets": opens(keyring)},
+        checks={"secrets": make_secret_check(keyring)},
         pause=pause,
     )
     try:
         return write(build_sections()), None
-    except ClosedVersion:
+    except UndecryptableVersion:
         assert keyring is not None, "no secret can be decrypted without a keyring"
     omitted: list[str] = []
-    rows = without_closed(view.items("secrets"), keyring, omitted)
+    rows = drop_undecryptable_versions(view.items("secrets"), keyring, omitted)
     secrets = Section("secrets", SECTIONS["secrets"], rows, view.count("secrets"))
     saved = write(build_sections(secrets))
-    log.warning("%s", warning(omitted))
-    return saved, warning(omitted)
+    log.warning("%s", format_omitted_warning(omitted))
+    return saved, format_omitted_warning(omitted)
 
 
-def counts_of(view: View) -> dict[str, int]:
+def count_objects(view: View) -> dict[str, int]:
     """Count the objects that `snapshot save` reports. `acl_rules` totals all policies."""
     policies = (unpack(row) for _, row in view.items("acl", POLICY_PREFIX))
     return {
@@ -283,7 +283,7 @@ def counts_of(view: View) -> dict[str, int]:
     }
 
 
-def keyring_of(view: View, keys: Sequence[BackupKey]) -> Keyring | None:
+def unwrap_keyring(view: View, keys: Sequence[BackupKey]) -> Keyring | None:
     """Unwrap the keyring of a state, or return None if no secret has been stored yet.
 
     Raises NoKey, WrongKey or Damaged.
@@ -308,11 +308,11 @@ def _build_section(name: str, version: int, view: View, keyring: Keyring | None)
     return Section(name, version, view.items(name), view.count(name), view.fingerprint(name))
 
 
-class ClosedVersion(Exception):
+class UndecryptableVersion(Exception):
     """A former version of a secret cannot be decrypted."""
 
 
-def opens(keyring: Keyring | None) -> Callable[[str, bytes], None]:
+def make_secret_check(keyring: Keyring | None) -> Callable[[str, bytes], None]:
     """Return a record check that verifies that a stored secret can be decrypted.
 
     The check raises UndecryptableVersion if the current value is intact but a former one is not.
@@ -330,12 +330,12 @@ def opens(keyring: Keyring | None) -> Callable[[str, bytes], None]:
         if HISTORY in fields:
             _, *former = sealed_texts(fields)
             if not all(_can_decrypt(keyring, name, sealed) for sealed in former):
-                raise ClosedVersion(name)
+                raise UndecryptableVersion(name)
 
     return check_secret
 
 
-def without_closed(
+def drop_undecryptable_versions(
     rows: Iterable[tuple[str, bytes]], keyring: Keyring, omitted: list[str]
 ) -> Iterator[tuple[str, bytes]]:
     """Yield secret rows without their undecryptable former versions, listing those in `omitted`."""
@@ -350,7 +350,7 @@ def without_closed(
         yield name, pack(dict(sorted({**fields, **({HISTORY: kept} if kept else {})}.items())))
 
 
-def warning(omitted: list[str]) -> str:
+def format_omitted_warning(omitted: list[str]) -> str:
     """Return the warning that names the secret versions omitted from a snapshot."""
     more = (
         f" and {len(omitted) - _LISTED_VERSIONS_MAX} more"

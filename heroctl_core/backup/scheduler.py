@@ -21,12 +21,18 @@ from ..catalogue.backups import Backups
 from ..errors import CommandRejected, HeroctlError, NotApplied
 from ..raft.interface import Mode, RaftStatus, Replicator
 from ..state.rows import BACKUPS
-from .run import Runner, Tally
-from .scheduling import next_run, plan_key_change_run, scheduled_ms, stranded, times_ahead
+from .run import BackupCounters, Runner
+from .scheduling import (
+    choose_next_run,
+    find_stranded_copies,
+    iter_upcoming_times,
+    latest_due_time_ms,
+    plan_key_change_run,
+)
 
 _INTERVAL_S: Final = 1.0
 _RETRY_S: Final = 30.0
-AWAY_S: Final = 20.0  # This is longer than a restart of a node.
+UNREACHABLE_AFTER_S: Final = 20.0  # This is longer than a restart of a node.
 _CLOSE_TIMEOUT_S: Final = 2.0  # An unresponsive destination must not delay shutdown.
 
 log: Final = logging.getLogger("heroctl.backup")
@@ -54,7 +60,7 @@ class RunPlanner:
 
     def run_due(self) -> Run | None:
         """Execute and return the backup run that is due, if any and if this node leads."""
-        if not may_lead(self._replicator) or self._is_nothing_due():
+        if not is_active_leader(self._replicator) or self._is_nothing_due():
             return None
         status = self._replicator.status()
         try:
@@ -72,7 +78,7 @@ class RunPlanner:
         return None if run is None else self._runner.finish(run)
 
     @property
-    def records_print(self) -> int:
+    def records_fingerprint(self) -> int:
         """A fingerprint of the backup records, which changes whenever a record does."""
         return self._replicator.machine.fingerprint(BACKUPS)
 
@@ -83,7 +89,7 @@ class RunPlanner:
         so rechecking every ten seconds is enough.
         """
         before, now_ms = self._last_inputs, self._replicator.clock_ms()
-        self._last_inputs = (self.records_print, now_ms // 10_000)
+        self._last_inputs = (self.records_fingerprint, now_ms // 10_000)
         return self._last_inputs == before and now_ms < self._next_ms
 
     def _abandon_lost_runs(self, status: RaftStatus) -> None:
@@ -93,10 +99,14 @@ class RunPlanner:
         started by a previous leader or before a restart.
         """
         now_ms = self._replicator.clock_ms()
-        unreachable = {name for name, s in status.silent_s(now_ms).items() if s >= AWAY_S}
+        unreachable = {
+            name for name, s in status.silent_s(now_ms).items() if s >= UNREACHABLE_AFTER_S
+        }
         reachable = {member.name for member in status.members} - unreachable
         lost = {
-            archive.name for archive in self._backups.archives()[:1] if stranded(archive, reachable)
+            archive.name
+            for archive in self._backups.archives()[:1]
+            if find_stranded_copies(archive, reachable)
         }
         for run in self._backups.runs():
             if run.state is RunState.RUNNING:
@@ -115,7 +125,7 @@ class RunPlanner:
     def _fail_stranded_copies(self, nodes: Container[str]) -> None:
         """Mark pending copies as failed if no member has the snapshot file any longer."""
         for archive in self._backups.archives():
-            for destination in stranded(archive, nodes):
+            for destination in find_stranded_copies(archive, nodes):
                 before = archive.copies[destination].error
                 error = "; ".join(
                     filter(None, (before, "no member has the snapshot file any longer"))
@@ -126,14 +136,16 @@ class RunPlanner:
 
     def _start_due_run(self, cluster_id: str) -> Run | None:
         runs, now_ms = self._backups.runs(), self._replicator.clock_ms()
-        due_ms = scheduled_ms(self._schedule, cluster_id, self._jitter_s, now_ms)
-        self._next_ms = next(times_ahead(self._schedule, cluster_id, self._jitter_s, now_ms))
-        run = next_run(runs, due_ms, now_ms)
+        due_ms = latest_due_time_ms(self._schedule, cluster_id, self._jitter_s, now_ms)
+        self._next_ms = next(
+            iter_upcoming_times(self._schedule, cluster_id, self._jitter_s, now_ms)
+        )
+        run = choose_next_run(runs, due_ms, now_ms)
         run = run or plan_key_change_run(runs, self._runner.key_ids, now_ms)
         return None if run is None else self._runner.begin(run, is_new=run not in runs)
 
 
-def may_lead(replicator: Replicator) -> bool:
+def is_active_leader(replicator: Replicator) -> bool:
     """Check whether this node is the leader and may do background backup work.
 
     That requires a quorum, a confirmed generation, and a cluster that is neither paused nor a
@@ -148,14 +160,14 @@ def may_lead(replicator: Replicator) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class Destination:
+class DestinationTasks:
     """The periodic tasks of one destination, or of this node's backup directory.
 
     They run in order on a dedicated thread, so a slow destination does not delay the others.
     """
 
     name: str
-    duties: Sequence[Callable[[], object]]
+    tasks: Sequence[Callable[[], object]]
 
 
 class Scheduler:
@@ -164,12 +176,12 @@ class Scheduler:
     def __init__(
         self,
         planner: RunPlanner,
-        destinations: Sequence[Destination],
+        destinations: Sequence[DestinationTasks],
         closing: threading.Event,
-        counters: Tally,
+        counters: BackupCounters,
     ) -> None:
         """Create the threads. Setting `closing` cancels the tasks in progress."""
-        self.tally = counters
+        self.counters = counters
         self._planner = planner
         self._closing = closing
         self._changed = {destination.name: threading.Event() for destination in destinations}
@@ -213,16 +225,16 @@ class Scheduler:
         seen = None
         while not self._closing.wait(_INTERVAL_S):
             _call_logging_errors(self._planner.run_due)
-            if seen != (fingerprint := self._planner.records_print):
+            if seen != (fingerprint := self._planner.records_fingerprint):
                 seen = fingerprint
                 for changed in self._changed.values():
                     changed.set()
 
-    def _run_destination_tasks(self, destination: Destination) -> None:
+    def _run_destination_tasks(self, destination: DestinationTasks) -> None:
         changed = self._changed[destination.name]
         while not self._closing.is_set():
             changed.clear()
-            for task in destination.duties:
+            for task in destination.tasks:
                 _call_logging_errors(task, destination.name)
             changed.wait(_RETRY_S)
 

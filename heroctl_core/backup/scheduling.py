@@ -29,14 +29,14 @@ from ..catalogue.backup_records import (
     RunState,
     Verdict,
 )
-from .names import parse_name
+from .names import parse_archive_name
 
 # The first retry delay, which doubles with each failure, and the maximum.
 RETRY_MS: Final = (60_000, 3_600_000)
 # These are longer, because a restore test downloads a whole archive.
 RETEST_MS: Final = (900_000, 24 * 3_600_000)
 _MANUAL_ATTEMPTS_MAX: Final = 3
-OPEN_EVERY_MS: Final = 7 * 24 * 3600 * 1000
+VERIFY_INTERVAL_MS: Final = 7 * 24 * 3600 * 1000
 _UPLOAD_STATES: Final = (CopyState.PENDING, CopyState.UNVERIFIED)
 
 
@@ -46,7 +46,7 @@ def retry_after_ms(failures: int, waits_ms: tuple[int, int] = RETRY_MS) -> int:
     return min(first << min(failures - 1, 16), longest)
 
 
-def retest_ms(tests: Sequence[RestoreTest]) -> int | None:
+def next_test_retry_ms(tests: Sequence[RestoreTest]) -> int | None:
     """Return when to retry the last restore test if it was inconclusive, or else None.
 
     `tests` is newest first.
@@ -55,19 +55,21 @@ def retest_ms(tests: Sequence[RestoreTest]) -> int | None:
     return tests[0].ended_ms + retry_after_ms(failures, RETEST_MS) if failures else None
 
 
-def scheduled_ms(schedule: Schedule, cluster_id: str, jitter_s: int, now_ms: int) -> int:
+def latest_due_time_ms(schedule: Schedule, cluster_id: str, jitter_s: int, now_ms: int) -> int:
     """Return the latest scheduled time that is due after jitter. Earlier ones are not caught up."""
     times = schedule.until(now_ms)
     return next(time for time in times if time + jitter_ms(cluster_id, time, jitter_s) <= now_ms)
 
 
-def times_ahead(schedule: Schedule, cluster_id: str, jitter_s: int, now_ms: int) -> Iterator[int]:
+def iter_upcoming_times(
+    schedule: Schedule, cluster_id: str, jitter_s: int, now_ms: int
+) -> Iterator[int]:
     """Yield the start times of the upcoming scheduled runs, including jitter."""
-    for time in schedule.after(scheduled_ms(schedule, cluster_id, jitter_s, now_ms)):
+    for time in schedule.after(latest_due_time_ms(schedule, cluster_id, jitter_s, now_ms)):
         yield time + jitter_ms(cluster_id, time, jitter_s)
 
 
-def next_run(runs: Sequence[Run], due_ms: int, now_ms: int) -> Run | None:
+def choose_next_run(runs: Sequence[Run], due_ms: int, now_ms: int) -> Run | None:
     """Return the run to start now, in the requested state, or None. `runs` is newest first.
 
     Manual runs come first. Otherwise it is the latest scheduled time that is due, and a failed run
@@ -117,7 +119,7 @@ def _build_next_attempt(run: Run) -> Run:
     return replace(new, ended_ms=None, archive=None, error=None, reason=None)
 
 
-def to_store(
+def find_pending_uploads(
     archives: Sequence[Archive], node: str, destination: str, pruned: Container[str] = ()
 ) -> list[Archive]:
     """Return this node's snapshots that still need uploading to a destination, newest first.
@@ -141,7 +143,7 @@ def to_store(
     return sorted(waiting, key=lambda archive: archive.created_ms, reverse=True)
 
 
-def stranded(archive: Archive, nodes: Container[str]) -> list[str]:
+def find_stranded_copies(archive: Archive, nodes: Container[str]) -> list[str]:
     """Return the destinations with a pending copy if none of `nodes` has the snapshot file."""
     holders = [
         name.removeprefix(LOCAL_PREFIX) for name in archive.copies if name.startswith(LOCAL_PREFIX)
@@ -151,7 +153,7 @@ def stranded(archive: Archive, nodes: Container[str]) -> list[str]:
     return [name for name, copy in archive.copies.items() if copy.state is CopyState.PENDING]
 
 
-def is_to_be_opened(archives: Iterable[Archive], destination: str, now_ms: int) -> bool:
+def is_full_verification_due(archives: Iterable[Archive], destination: str, now_ms: int) -> bool:
     """Check whether no copy at a destination has been downloaded and verified for a week.
 
     A digest that the destination reports does not prove that it still has the bytes.
@@ -159,11 +161,11 @@ def is_to_be_opened(archives: Iterable[Archive], destination: str, now_ms: int) 
     copies = (archive.copies.get(destination) for archive in archives)
     opened = (copy.opened_ms or 0 for copy in copies if copy is not None)
     last_ms = max((time for time in opened if not is_misdated(time, now_ms)), default=0)
-    return now_ms - last_ms >= OPEN_EVERY_MS
+    return now_ms - last_ms >= VERIFY_INTERVAL_MS
 
 
 @dataclass(frozen=True, slots=True)
-class Past:
+class SnapshotHistory:
     """The snapshots that the current state has recorded as its own.
 
     Attributes:
@@ -172,24 +174,28 @@ class Past:
         accepted_ms: When an operator last accepted an older state, discarding earlier snapshots.
     """
 
-    made: frozenset[tuple[object, ...]]
+    content_ids: frozenset[tuple[object, ...]]
     since_ms: int = 0
     accepted_ms: int = 0
 
 
-def past_of(runs: Sequence[Run], archives: Iterable[Archive]) -> Past:
+def build_snapshot_history(runs: Sequence[Run], archives: Iterable[Archive]) -> SnapshotHistory:
     """Build the cluster's snapshot history from its records. `runs` is newest first."""
     # This includes runs whose end was not recorded.
     known = [archive for archive in archives if archive.run]
     names = {run.archive for run in runs if run.archive} | {archive.name for archive in known}
-    return Past(
-        frozenset(parsed.saved for parsed in map(parse_name, names) if parsed is not None),
+    return SnapshotHistory(
+        frozenset(
+            parsed.content_id for parsed in map(parse_archive_name, names) if parsed is not None
+        ),
         runs[-1].started_ms if len(runs) >= limits.BACKUP_RECORDS else 0,
         max((archive.created_ms for archive in known if archive.accepts_older), default=0),
     )
 
 
-def newer_state(archive: str, others: Iterable[str], history: Past) -> str | None:
+def find_non_ancestor_snapshot(
+    archive: str, others: Iterable[str], history: SnapshotHistory
+) -> str | None:
     """Return the name of the preceding snapshot if the current state does not descend from it.
 
     In that case the cluster was rolled back, for example to an old disk image, and `archive` is not
@@ -199,12 +205,12 @@ def newer_state(archive: str, others: Iterable[str], history: Past) -> str | Non
     from a snapshot has a record of it, and an older state does not. Only a restore discards the
     records, and it starts a new generation.
     """
-    new = parse_name(archive)
+    new = parse_archive_name(archive)
     earlier = {
         other: parsed
         for other in others
         if new is not None
-        and (parsed := parse_name(other)) is not None
+        and (parsed := parse_archive_name(other)) is not None
         and parsed.cluster_id == new.cluster_id
         and history.accepted_ms <= parsed.created_ms < new.created_ms
     }
@@ -212,5 +218,7 @@ def newer_state(archive: str, others: Iterable[str], history: Past) -> str | Non
         return None
     name, last = max(earlier.items(), key=lambda item: (item[1].created_ms, item[1].state))
     may_be_forgotten = last.generation < new.generation or last.created_ms < history.since_ms
-    is_descendant = last.saved in history.made or (may_be_forgotten and last.state <= new.state)
+    is_descendant = last.content_id in history.content_ids or (
+        may_be_forgotten and last.state <= new.state
+    )
     return None if is_descendant else name

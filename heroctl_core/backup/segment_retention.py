@@ -17,15 +17,15 @@ from typing import Any, Final
 
 from ..base.clock import rfc3339
 from ..catalogue.backup_records import RetentionHold
-from .names import names_up_to, parse_name, parse_piece_name, without_version
-from .storage.base import Listed, Storage
+from .names import parse_archive_name, parse_segment_name, segment_listing_marker, strip_version
+from .storage.base import ListedObject, Storage
 
-AT_ONCE: Final = 8
-TURN_S: Final = 10.0
+DELETE_THREADS: Final = 8
+DELETE_BUDGET_S: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True)
-class PiecePlan:
+class SegmentPrunePlan:
     """The change segments to delete at one destination.
 
     `deletes` lists their names, oldest first. There may be tens of thousands, so they share one
@@ -41,36 +41,43 @@ class PiecePlan:
         return {"delete": len(self.deletes), "reason": self.reason, "base": self.base}
 
 
-def plan_pieces(
-    listed: Iterable[Listed],
+def plan_segment_deletion(
+    listed: Iterable[ListedObject],
     base: str,
     since_ms: int,
     cluster_id: str,
     hold: RetentionHold | None = None,
-) -> PiecePlan:
+) -> SegmentPrunePlan:
     """Plan the deletion of the segments, or segment versions, that the snapshot `base` covers.
 
     `listed` is in name order and is consumed only as far as needed. Segments stored after
     `since_ms` are always kept, because a cluster that was rolled back uploads old revisions. So are
     the segments that `hold` covers.
     """
-    parsed_base = parse_name(base)
+    parsed_base = parse_archive_name(base)
     assert parsed_base is not None, base
-    first, last = names_up_to(cluster_id), names_up_to(cluster_id, parsed_base.revision)
+    first, last = (
+        segment_listing_marker(cluster_id),
+        segment_listing_marker(cluster_id, parsed_base.revision),
+    )
     names = tuple(
         entry.name
         for entry in takewhile(lambda each: each.name < last, listed)
         if entry.name > first
         and entry.modified_ms <= since_ms
-        and (parsed := parse_piece_name(without_version(entry.name))) is not None
+        and (parsed := parse_segment_name(strip_version(entry.name))) is not None
         and parsed.generation <= parsed_base.generation
         and not (hold and hold.covers(parsed.generation, parsed.revision))
     )
     relation = "contains their changes" if names else "covers no stored change segments"
-    return PiecePlan(names, f"the backup from {rfc3339(parsed_base.created_ms)} {relation}", base)
+    return SegmentPrunePlan(
+        names, f"the backup from {rfc3339(parsed_base.created_ms)} {relation}", base
+    )
 
 
-def delete_some(storage: Storage, names: deque[str], seconds: float = TURN_S) -> int:
+def delete_within_time_limit(
+    storage: Storage, names: deque[str], seconds: float = DELETE_BUDGET_S
+) -> int:
     """Delete objects from the front of `names` for up to `seconds`, and return the count.
 
     There are thousands of segments a day, so several are deleted in parallel. The time limit keeps
@@ -97,7 +104,7 @@ def delete_some(storage: Storage, names: deque[str], seconds: float = TURN_S) ->
 
     threads = [
         threading.Thread(target=delete_until_deadline, name="prune", daemon=True)
-        for _ in range(AT_ONCE)
+        for _ in range(DELETE_THREADS)
     ]
     for thread in threads:
         thread.start()

@@ -30,10 +30,16 @@ from ..errors import (
     UnsupportedVersion,
     WrongKey,
 )
-from ..snapshot.change_segment import Piece, read_key_ids, read_piece
+from ..snapshot.change_segment import ChangeSegment, decode_segment, read_key_ids
 from ..snapshot.manifest import ManifestHeader
-from .names import PieceName, names_up_to, parse_piece_name, piece_name, without_version
-from .storage.base import Listed, Progress, Storage, no_progress
+from .names import (
+    SegmentName,
+    build_segment_name,
+    parse_segment_name,
+    segment_listing_marker,
+    strip_version,
+)
+from .storage.base import ListedObject, ProgressCallback, Storage, no_progress
 from .timelines import format_timeline_id
 
 _THREADS: Final = 16
@@ -43,15 +49,15 @@ _PREFETCH_BYTES: Final = 64 * limits.MIB
 _IRRELEVANT_RUN: Final = 500
 
 Warn = Callable[[str], object]
-Segments = dict[str, PieceName]
+Segments = dict[str, SegmentName]
 
 
-def timeline_of(segment: PieceName) -> str:
+def timeline_of(segment: SegmentName) -> str:
     """Return the id of the timeline to which a segment belongs."""
     return format_timeline_id(segment.cluster_id, segment.generation, segment.restore_id)
 
 
-def filter_following(segments: Mapping[str, PieceName], header: ManifestHeader) -> Segments:
+def filter_following(segments: Mapping[str, SegmentName], header: ManifestHeader) -> Segments:
     """Keep the segments that can follow a snapshot: same timeline and epoch, higher revision."""
     origin = (*header.lineage[-1], header.epoch)
     return {
@@ -64,13 +70,13 @@ def filter_following(segments: Mapping[str, PieceName], header: ManifestHeader) 
 
 @dataclass(frozen=True, slots=True)
 class _Stored:
-    segment: PieceName
+    segment: SegmentName
     size_bytes: int
     storages: list[Storage] = field(default_factory=list)
 
 
 class SegmentStore:
-    """The change segments in `storages`, which `open_changes` returns. Use it for one operation,
+    """The change segments in `storages`, from `open_segment_storage`. Use it for one operation,
     from one thread: it remembers what it has listed.
 
     `warn` is called for each destination that cannot be listed and each unusable segment.
@@ -88,10 +94,10 @@ class SegmentStore:
         self,
         cluster_id: str,
         revision: int,
-        is_relevant: Callable[[PieceName], bool] = lambda _: True,
+        is_relevant: Callable[[SegmentName], bool] = lambda _: True,
     ) -> Segments:
         """Return a cluster's segments above `revision`, until they stop being relevant."""
-        start = names_up_to(cluster_id, revision)
+        start = segment_listing_marker(cluster_id, revision)
         for storage in list(self._storages):
             listed_from = self._listed_from.get((storage, cluster_id[:12]))
             if listed_from is None or start < listed_from:
@@ -104,9 +110,11 @@ class SegmentStore:
 
         `snapshot_revisions` has the revision of that snapshot by timeline id.
         """
-        starts = sorted(names_up_to(cluster_id, each) for each in snapshot_revisions.values())
+        starts = sorted(
+            segment_listing_marker(cluster_id, each) for each in snapshot_revisions.values()
+        )
 
-        def is_tail(segment: PieceName) -> bool:
+        def is_tail(segment: SegmentName) -> bool:
             return segment.revision > snapshot_revisions.get(timeline_of(segment), 0)
 
         for storage in list(self._storages):
@@ -120,7 +128,7 @@ class SegmentStore:
         return {name: each for name, each in self._known(cluster_id, 0).items() if is_tail(each)}
 
     def list_former(
-        self, cluster_id: str, revision: int, is_relevant: Callable[[PieceName], bool]
+        self, cluster_id: str, revision: int, is_relevant: Callable[[SegmentName], bool]
     ) -> Segments:
         """Return deleted or overwritten segments above `revision` that a bucket still keeps.
 
@@ -129,7 +137,7 @@ class SegmentStore:
         found = {}
         for storage in self._storages:
             with suppress(StorageError):
-                listing = storage.former(names_up_to(cluster_id, revision))
+                listing = storage.list_versions(segment_listing_marker(cluster_id, revision))
                 irrelevant = 0
                 for name, segment in self._register(storage, cluster_id, listing):
                     found[name] = segment
@@ -143,7 +151,7 @@ class SegmentStore:
         storage: Storage,
         cluster_id: str,
         start: str,
-        is_relevant: Callable[[PieceName], bool],
+        is_relevant: Callable[[SegmentName], bool],
     ) -> str | None:
         """List from `start`. Return the name at which it stopped early, or None at the end."""
         irrelevant = 0
@@ -155,10 +163,10 @@ class SegmentStore:
         return None
 
     def _register(
-        self, storage: Storage, cluster_id: str, listing: Iterable[Listed]
-    ) -> Iterator[tuple[str, PieceName]]:
+        self, storage: Storage, cluster_id: str, listing: Iterable[ListedObject]
+    ) -> Iterator[tuple[str, SegmentName]]:
         for listed in listing:
-            segment = parse_piece_name(without_version(listed.name))
+            segment = parse_segment_name(strip_version(listed.name))
             if segment is None:
                 continue
             if segment.cluster_id != cluster_id[:12]:
@@ -174,7 +182,7 @@ class SegmentStore:
             for name, stored in self._stored.items()
             if stored.segment.cluster_id == cluster_id[:12]
             and stored.segment.revision > revision
-            and name == without_version(name)
+            and name == strip_version(name)
         }
 
     @contextmanager
@@ -186,7 +194,7 @@ class SegmentStore:
             self.errors.append(error)
             self._storages.remove(storage)
 
-    def read(self, name: str, keys: Sequence[BackupKey]) -> Piece:
+    def read(self, name: str, keys: Sequence[BackupKey]) -> ChangeSegment:
         """Download and authenticate one listed segment. Raises ArchiveError and StorageError."""
         return self._open(name, self._download(name), keys)
 
@@ -196,8 +204,11 @@ class SegmentStore:
 
     @contextmanager
     def reader(
-        self, order: Sequence[str], keys: Sequence[BackupKey], progress: Progress = no_progress
-    ) -> Iterator[Callable[[str], Piece | None]]:
+        self,
+        order: Sequence[str],
+        keys: Sequence[BackupKey],
+        progress: ProgressCallback = no_progress,
+    ) -> Iterator[Callable[[str], ChangeSegment | None]]:
         """Yield a function that returns a segment by name, or None if it is unusable.
 
         Names must be requested in `order`, but may be skipped. The function raises
@@ -206,7 +217,7 @@ class SegmentStore:
         with ThreadPoolExecutor(_THREADS, "heroctl-pieces") as pool:
             prefetcher = _Prefetcher(pool, order, self._stored, self._download)
 
-            def read(name: str) -> Piece | None:
+            def read(name: str) -> ChangeSegment | None:
                 try:
                     data = prefetcher.take(name)
                     progress(len(data))
@@ -222,7 +233,9 @@ class SegmentStore:
             finally:
                 pool.shutdown(cancel_futures=True)
 
-    def copy(self, names: Iterable[str], folder: Path, progress: Progress = no_progress) -> None:
+    def copy(
+        self, names: Iterable[str], folder: Path, progress: ProgressCallback = no_progress
+    ) -> None:
         """Download segments into a directory, skipping those that are missing or damaged.
 
         Raises FileFault if they would take more than half of the free space.
@@ -259,9 +272,9 @@ class SegmentStore:
         # A destination that did not answer may have an intact copy, so its error comes first.
         raise min(errors, key=lambda error: isinstance(error, Damaged | ObjectMissing))
 
-    def _open(self, name: str, data: bytes, keys: Sequence[BackupKey]) -> Piece:
-        piece = read_piece(data, keys, name)
-        if piece_name(piece.head, self._stored[name].segment.sha256) != without_version(name):
+    def _open(self, name: str, data: bytes, keys: Sequence[BackupKey]) -> ChangeSegment:
+        piece = decode_segment(data, keys, name)
+        if build_segment_name(piece.head, self._stored[name].segment.sha256) != strip_version(name):
             raise Damaged(f"{name} holds other changes than its name says")
         return piece
 

@@ -13,13 +13,13 @@ from ..catalogue.backup_records import CopyState
 from ..catalogue.backups import Backups
 from ..errors import StorageError
 from ..raft.interface import Replicator
-from .destination_doctor import Finding, Level, ok
+from .destination_doctor import Finding, Level, ok_finding
 from .storage.base import Storage
 
 VISIBLE: Final = "visible/"  # The prefix of the record names, followed by DESTINATION/NODE.
 
 
-def sees_newest(backups: Backups, storage: Storage) -> bool | None:
+def can_see_newest_snapshot(backups: Backups, storage: Storage) -> bool | None:
     """Return whether this node finds the newest recorded snapshot, or None if there is none."""
     for archive in backups.archives():
         copy = archive.copies.get(storage.name)
@@ -39,7 +39,10 @@ def publish_visibility(
     status = replicator.status()
     if len(status.members) < 2 or status.leader_id is None:
         return
-    name, record = f"{VISIBLE}{storage.name}/{node}", {"sees": sees_newest(backups, storage)}
+    name, record = (
+        f"{VISIBLE}{storage.name}/{node}",
+        {"sees": can_see_newest_snapshot(backups, storage)},
+    )
     if record["sees"] is not None and backups.record(name) != record:
         backups.change(name, lambda _: record)
 
@@ -48,7 +51,7 @@ def check_visibility(
     backups: Backups, storage: Storage, node: str, members: Sequence[str]
 ) -> list[Finding]:
     """Report which `members` see the newest snapshot: `node` as of now, the others as recorded."""
-    sees_here = sees_newest(backups, storage)
+    sees_here = can_see_newest_snapshot(backups, storage)
     if sees_here is None or len(members) < 2:
         return []
     records = {name: backups.record(f"{VISIBLE}{storage.name}/{name}") for name in members}
@@ -59,5 +62,5 @@ def check_visibility(
         return [Finding(Level.WARN, storage.name, text, action)]
     if unreported := sorted(name for name in sees if sees[name] is None):
         text = f"this node sees the newest snapshot; no report yet from {', '.join(unreported)}"
-        return [ok(storage.name, text)]
-    return [ok(storage.name, "every node sees the newest snapshot")]
+        return [ok_finding(storage.name, text)]
+    return [ok_finding(storage.name, "every node sees the newest snapshot")]

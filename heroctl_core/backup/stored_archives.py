@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from ..base.clock import rfc3339
-from ..base.deprecation import warn_renamed
+from ..base.deprecation import DeprecatedAlias, warn_renamed
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_actor, check_permission
 from ..catalogue.backup_records import (
     LOCAL_PREFIX,
@@ -39,16 +39,16 @@ from ..errors import (
 )
 from ..raft.interface import Replicator
 from .destination_contents import (
-    Coverage,
-    Found,
-    Place,
-    archives_at,
-    cover,
-    merged,
+    CopyRedundancy,
+    DestinationTraits,
+    ListedSnapshot,
+    check_redundancy,
+    list_stored_archives,
+    merge_listings,
+    merge_rewrapped_records,
     reconcile,
-    snapshots_of,
 )
-from .names import VERSION
+from .names import VERSION_SEPARATOR
 from .prune import Deleted, Retention
 from .rehearsal import refuse_in_rehearsal
 from .retention import Plan
@@ -63,10 +63,10 @@ log: Final = logging.getLogger("heroctl.backup")
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class SnapshotListing:
     """The snapshots at the destinations, with a warning for each that could not be listed."""
 
-    archives: Sequence[Found]
+    archives: Sequence[ListedSnapshot]
     warnings: Sequence[str]
 
     def to_json(self) -> dict[str, Any]:
@@ -95,14 +95,16 @@ def _serialize_restore_test(test: RestoreTest) -> dict[str, Any]:
 
 
 @dataclass(frozen=True, slots=True)
-class Overview:
+class BackupOverview:
     """The backup status according to the cluster's records. `snapshots` is newest first."""
 
-    snapshots: Sequence[Coverage]
+    snapshots: Sequence[CopyRedundancy]
     last_run: Run | None
     last_test: RestoreTest | None
     retention: Mapping[str, Pruned]
-    places: Mapping[str, Place] = field(default_factory=dict)  # The configured destinations.
+    places: Mapping[str, DestinationTraits] = field(
+        default_factory=dict
+    )  # The configured destinations.
 
     @property
     def lacks(self) -> tuple[str, ...]:
@@ -145,14 +147,14 @@ class StoredBackups:
         replicator: Replicator,
         backups: Backups,
         retentions: Iterable[Retention],
-        places: Mapping[str, Place],
+        places: Mapping[str, DestinationTraits],
     ) -> None:
         self._replicator = replicator
         self._backups = backups
         self._retentions = {retention.name: retention for retention in retentions}
         self._destinations = places
 
-    def list(self, place: str | None = None, *, actor: Actor = OPERATOR) -> Listing:
+    def list(self, place: str | None = None, *, actor: Actor = OPERATOR) -> SnapshotListing:
         """List the cluster's snapshots at one destination or at all of them.
 
         Args:
@@ -167,13 +169,16 @@ class StoredBackups:
             CommandRejected: Permission is denied, or the destination is not configured.
         """
         chosen = self._select_destinations(place, "list", actor)
-        results = ask_all(
-            {retention.name: partial(archives_at, retention.storage) for retention in chosen}
+        results = call_in_parallel(
+            {
+                retention.name: partial(list_stored_archives, retention.storage)
+                for retention in chosen
+            }
         )
         cluster_id = self._replicator.status().cluster_id[:12]
-        listings, warnings = seen(results)
-        snapshots = merged(self._backups.archives(), listings)
-        return Listing(
+        listings, warnings = split_results_and_errors(results)
+        snapshots = merge_listings(self._backups.archives(), listings)
+        return SnapshotListing(
             [
                 snapshot
                 for snapshot in snapshots
@@ -200,7 +205,7 @@ class StoredBackups:
             retention.name: partial(reconcile, self._backups, retention.storage, cluster_id, now_ms)
             for retention in self._select_destinations(None, "write", actor)
         }
-        return seen(ask_all(calls))[1]
+        return split_results_and_errors(call_in_parallel(calls))[1]
 
     def look_again(self, *, actor: Actor = OPERATOR) -> Sequence[str]:
         """Call `reconcile`. This name is deprecated."""
@@ -225,7 +230,9 @@ class StoredBackups:
             CommandRejected: Permission is denied, or the destination is not configured.
         """
         chosen = self._select_destinations(place, "list", actor)
-        results = ask_all({e.name: partial(_plan_for_operator, e, versions) for e in chosen})
+        results = call_in_parallel(
+            {e.name: partial(_plan_for_operator, e, versions) for e in chosen}
+        )
         return {
             name: Plan((), error=_strip_destination_prefix(result, name))
             if isinstance(result, HeroctlError)
@@ -255,13 +262,15 @@ class StoredBackups:
         """
         [retention] = self._select_destinations(place, "delete", actor)
         timeout_s = (
-            _VERIFY_TIMEOUT_S if any(VERSION in name for name in names) else _RESPONSE_TIMEOUT_S
+            _VERIFY_TIMEOUT_S
+            if any(VERSION_SEPARATOR in name for name in names)
+            else _RESPONSE_TIMEOUT_S
         )
         return self._run_and_record_prune(
             retention, partial(_prune_snapshots, retention, names, actor), timeout_s
         )
 
-    def prune_pieces(
+    def prune_segments(
         self, place: str, base: str, *, versions: bool = False, actor: Actor = OPERATOR
     ) -> Deleted:
         """Delete expired change segments at a destination for a few seconds.
@@ -288,6 +297,8 @@ class StoredBackups:
             retention, partial(_prune_segments, retention, base, versions=versions)
         )
 
+    prune_pieces = DeprecatedAlias("prune_segments")
+
     def _run_and_record_prune(
         self,
         retention: Retention,
@@ -295,7 +306,7 @@ class StoredBackups:
         timeout_s: float = _RESPONSE_TIMEOUT_S,
     ) -> Deleted:
         # Use a separate thread, because blocking a server thread would delay shutdown.
-        deleted = ask_all({retention.name: call}, timeout_s)[retention.name]
+        deleted = call_in_parallel({retention.name: call}, timeout_s)[retention.name]
         if isinstance(deleted, HeroctlError):
             raise deleted
         # Record the result, so that the alert about blocked retention ends.
@@ -334,7 +345,7 @@ class StoredBackups:
             retention.name: partial(_delete_snapshot, retention, name, actor)
             for retention in chosen
         }
-        for destination, result in ask_all(calls).items():
+        for destination, result in call_in_parallel(calls).items():
             if isinstance(result, StorageError):
                 deleted[destination] = Deleted((), {name: str(result)})
             elif isinstance(result, HeroctlError):
@@ -363,7 +374,7 @@ class StoredBackups:
         storages = [retention.storage for retention in self._retentions.values()]
         return fetch_first_intact(storages, name, folder)
 
-    def overview(self, *, actor: Actor = OPERATOR) -> Overview:
+    def overview(self, *, actor: Actor = OPERATOR) -> BackupOverview:
         """Return the backup status from the cluster's records, without contacting destinations.
 
         Args:
@@ -380,8 +391,11 @@ class StoredBackups:
         members = self._replicator.status().members
         places = list_active_locations(self._destinations, (member.name for member in members))
         archives = filter_copies(self._backups.archives(), places)
-        return Overview(
-            [cover(snapshot, self._destinations) for snapshot in snapshots_of(archives)],
+        return BackupOverview(
+            [
+                check_redundancy(snapshot, self._destinations)
+                for snapshot in merge_rewrapped_records(archives)
+            ],
             next(iter(self._backups.runs()), None),
             next(iter(self._backups.restore_tests()), None),
             self._backups.pruned(),
@@ -421,7 +435,7 @@ def _plan_for_operator(retention: Retention, of_versions: bool) -> Plan:
 
 def _prune_snapshots(retention: Retention, names: Sequence[str], actor: Actor) -> Deleted:
     """Delete `names`, provided that the current retention plan still deletes all of them."""
-    of_versions = any(VERSION in name for name in names)
+    of_versions = any(VERSION_SEPARATOR in name for name in names)
     plan = retention.plan_versions() if of_versions else retention.plan(manual=True)
     kept = set(names) - set(plan.deletes)
     if kept:
@@ -456,12 +470,14 @@ def _delete_snapshot(retention: Retention, name: str, actor: Actor) -> Deleted |
         if not retention.remembers(name):
             return None
     except StorageDenied:
-        archives_at(retention.storage)  # A denied HEAD gives no reason, but a denied listing does.
+        list_stored_archives(
+            retention.storage
+        )  # A denied HEAD gives no reason, but a denied listing does.
         raise
     return retention.delete([name], actor)
 
 
-def ask_all(
+def call_in_parallel(
     calls: Mapping[str, Callable[[], T]], timeout_s: float = _RESPONSE_TIMEOUT_S
 ) -> dict[str, T | HeroctlError]:
     """Run one call per destination in parallel, and return each result or error.
@@ -495,7 +511,9 @@ def ask_all(
     }
 
 
-def seen(results: Mapping[str, T | HeroctlError]) -> tuple[dict[str, T], list[str]]:
+def split_results_and_errors(
+    results: Mapping[str, T | HeroctlError],
+) -> tuple[dict[str, T], list[str]]:
     """Split per-destination results into the successful ones and a list of error messages."""
     good = {name: a for name, a in results.items() if not isinstance(a, HeroctlError)}
     errors = {name: a for name, a in results.items() if isinstance(a, HeroctlError)}

@@ -20,8 +20,8 @@ from ..crypto.keys import BackupKey
 from ..errors import HeroctlError, StorageDenied
 from ..raft.interface import Replicator
 from .catalog import Catalog, Location, ManifestCache
-from .scheduler import may_lead
-from .stored_archives import ask_all
+from .scheduler import is_active_leader
+from .stored_archives import call_in_parallel
 from .timelines import (
     Point,
     Query,
@@ -140,7 +140,7 @@ class TimelineMonitor:
         Blocks while another thread checks, so retention that follows sees the result.
         """
         with self._lock:
-            if not may_lead(self._replicator):
+            if not is_active_leader(self._replicator):
                 return
             newest = next((archive.name for archive in self._backups.archives()), None)
             now_s = self._clock.monotonic_s()
@@ -181,7 +181,7 @@ class TimelineMonitor:
         own_id = None if with_own_segments else self._read_ancestry()[-1]
         calls = {each.name: partial(self._list_points, each, own_id) for each in self._locations}
         points, errors = list[Point](), list[HeroctlError]()
-        for answer in ask_all(calls, _LIST_TIMEOUT_S).values():
+        for answer in call_in_parallel(calls, _LIST_TIMEOUT_S).values():
             if isinstance(answer, HeroctlError):
                 errors.append(answer)
             else:

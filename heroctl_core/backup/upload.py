@@ -35,17 +35,23 @@ from ..errors import (
 from ..raft.interface import Replicator
 from ..snapshot.archive import open_archive, outline
 from .catalog import read_header
-from .destination_contents import archive_at
-from .names import parse_name
-from .object_metadata import metadata_of
-from .run import Tally, check_copy, note_copy, words_of
-from .scheduling import is_to_be_opened, newer_state, past_of, retry_after_ms, to_store
+from .destination_contents import read_archive_record
+from .names import parse_archive_name
+from .object_metadata import build_metadata
+from .run import BackupCounters, check_copy, format_error_for_record, record_copy
+from .scheduling import (
+    build_snapshot_history,
+    find_non_ancestor_snapshot,
+    find_pending_uploads,
+    is_full_verification_due,
+    retry_after_ms,
+)
 from .storage.base import Storage
 
 log: Final = logging.getLogger("heroctl.backup")
 
 
-class Uploads:
+class SnapshotUploader:
     """An uploader of pending snapshots to one destination. Only one thread may use it."""
 
     def __init__(
@@ -55,10 +61,10 @@ class Uploads:
         storage: Storage,
         keys: Sequence[BackupKey],
         clock: Clock,
-        counters: Tally,
+        counters: BackupCounters,
         *,
         node: str,
-        folder: Path,
+        directory: Path,
         spool_dir: Path,
         is_closing: Callable[[], bool] = lambda: False,
     ) -> None:
@@ -70,7 +76,7 @@ class Uploads:
         self._clock = clock
         self._counters = counters
         self._node = node
-        self._directory = folder
+        self._directory = directory
         self._spool_dir = spool_dir
         self._is_closing = is_closing
         self._failures = 0
@@ -85,7 +91,7 @@ class Uploads:
         """The name of the destination."""
         return self._storage.name
 
-    def store_due(self) -> None:
+    def upload_pending(self) -> None:
         """Upload all pending snapshots, unless the backoff after a failure is still running.
 
         A new snapshot is attempted immediately, even if earlier ones failed.
@@ -93,7 +99,7 @@ class Uploads:
         if self._replicator.machine.is_rehearsal:
             return
         archives, pruned = self._backups.archives(), self._backups.pruned()
-        waiting = to_store(archives, self._node, self.name, pruned)
+        waiting = find_pending_uploads(archives, self._node, self.name, pruned)
         is_new = bool(waiting) and waiting[0].copies[self.name].error is None
         if self._clock.monotonic_s() < self._retry_at_s and not is_new:
             return
@@ -116,7 +122,7 @@ class Uploads:
         except Interrupted:
             return False
         except Exception as error:
-            self._counters.failed(self.name, error)
+            self._counters.count_failure(self.name, error)
             self._is_unavailable = isinstance(error, StorageUnavailable)
             self._possibly_stored -= {archive.name}
             self._possibly_stored |= {archive.name} if self._is_unavailable else set()
@@ -134,12 +140,12 @@ class Uploads:
             )
         if copy.error is not None:
             copy = replace(copy, failing_ms=before.failing_ms or started_ms)
-        note_copy(self._backups, archive.name, self.name, copy)
+        record_copy(self._backups, archive.name, self.name, copy)
         return copy.state in (CopyState.OK, CopyState.FAILED)
 
     def _format_error(self, error: Exception) -> str:
         """Format an error for a copy's record, without the redundant destination name."""
-        return words_of(error).removeprefix(f"{self.name}: ")
+        return format_error_for_record(error).removeprefix(f"{self.name}: ")
 
     def _copy_state_after_error(self, error: Exception, archive: Archive) -> CopyState:
         """Return a copy's state after an error. Only a rollback or a lost file is final."""
@@ -158,7 +164,7 @@ class Uploads:
                 source = self._local_path(archive)
                 self._counters.sent[self.name] = 0
                 self._storage.put(
-                    archive.name, source, metadata_of(outline(source)), self._count_sent_bytes
+                    archive.name, source, build_metadata(outline(source)), self._count_sent_bytes
                 )
         try:
             check_copy(self._storage, archive)
@@ -177,7 +183,7 @@ class Uploads:
         log.info("backup %s is stored at %s", archive.name, self.name)
         # A copy that failed before is fully verified too, because its digest may be right while its
         # bytes are not.
-        is_due = archive.copies[self.name].error is not None or is_to_be_opened(
+        is_due = archive.copies[self.name].error is not None or is_full_verification_due(
             self._backups.archives(), self.name, started_ms
         )
         if is_due and self._has_key(archive):
@@ -217,13 +223,15 @@ class Uploads:
             names = {listed.name for listed in self._storage.list()}
         except StorageDenied:  # The credentials are write-only.
             return
-        names = {n for n in names if (p := parse_name(n)) and p.generation == archive.generation}
-        history = past_of(self._backups.runs(), self._backups.archives())
-        while (name := newer_state(archive.name, names, history)) and (
+        names = {
+            n for n in names if (p := parse_archive_name(n)) and p.generation == archive.generation
+        }
+        history = build_snapshot_history(self._backups.runs(), self._backups.archives())
+        while (name := find_non_ancestor_snapshot(archive.name, names, history)) and (
             not self._is_valid_snapshot(name) or self._is_other_timeline(name, archive)
         ):
             names.remove(name)
-        unknown = parse_name(name) if name else None
+        unknown = parse_archive_name(name) if name else None
         if unknown is not None:
             raise RecoveryError(
                 f"{self.name} has a backup from {rfc3339(unknown.created_ms)} (generation "
@@ -239,7 +247,7 @@ class Uploads:
         Without this check, one truncated or forged file would block all backups to the destination.
         """
         try:
-            return archive_at(self._storage, name) is not None
+            return read_archive_record(self._storage, name) is not None
         except StorageDenied:
             return True  # These credentials cannot check, so trust the name.
 

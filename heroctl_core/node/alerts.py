@@ -8,7 +8,7 @@ from typing import Final
 
 from ..alerts.acknowledgements import Acknowledgements
 from ..alerts.alerts import Alerts
-from ..alerts.message import Channel
+from ..alerts.message import NotificationChannel
 from ..alerts.observer import Observer
 from ..base.clock import Clock
 from ..base.formatting import in_command
@@ -71,7 +71,7 @@ def open_alerts(
     )
     return Alerts(
         replicator,
-        observer.facts,
+        observer.gather_facts,
         Acknowledgements(records, current.node.name),
         [open_channel(entry) for entry in current.alerts],
         folder.path / "alerts",
@@ -81,13 +81,18 @@ def open_alerts(
     )
 
 
-def open_channel(entry: AlertChannel) -> Channel:
+def open_channel(entry: AlertChannel) -> NotificationChannel:
     """Build the notification channel for one entry of `alerts:`.
 
     The channel reads its files for each message. A new password therefore applies immediately, and
     a missing file causes a visible delivery failure instead of preventing the server from starting.
     """
-    from ..alerts.channels import Apprise, Mail, Webhook, slack  # Import only when needed.
+    from ..alerts.channels import (  # Import only when needed.
+        Apprise,
+        Mail,
+        Webhook,
+        build_slack_body,
+    )
 
     if entry.type == "smtp":
         server, sender = entry.server or "", entry.sender or ""
@@ -98,7 +103,7 @@ def open_channel(entry: AlertChannel) -> Channel:
     if entry.type == "apprise":
         return Apprise(entry.name, url)
     if entry.type == "slack":
-        return Webhook(entry.name, url, slack)
+        return Webhook(entry.name, url, build_slack_body)
     key_file = entry.signing_key_file
     return Webhook(
         entry.name, url, key=None if key_file is None else lambda: _read_signing_key(key_file)

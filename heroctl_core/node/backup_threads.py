@@ -9,19 +9,19 @@ from functools import partial
 from pathlib import Path
 
 from ..backup.catalog import Location
-from ..backup.continuous.segment_writer import Cutter
-from ..backup.continuous.sender import Sender
-from ..backup.continuous.service import Continuous
+from ..backup.continuous.segment_writer import SegmentWriter
+from ..backup.continuous.sender import SegmentSender
+from ..backup.continuous.service import ContinuousBackupService
 from ..backup.continuous.spool import Spool
 from ..backup.prune import Retention
-from ..backup.run import Runner, Tally
-from ..backup.save import Snapshots
-from ..backup.scheduler import Destination, RunPlanner, Scheduler
+from ..backup.run import BackupCounters, Runner
+from ..backup.save import SnapshotSaver
+from ..backup.scheduler import DestinationTasks, RunPlanner, Scheduler
 from ..backup.shared_directory import publish_visibility
 from ..backup.storage.base import Storage
-from ..backup.storage.factory import open_changes, open_storage
+from ..backup.storage.factory import open_segment_storage, open_storage
 from ..backup.timeline_monitor import Advance, TimelineMonitor
-from ..backup.upload import Uploads
+from ..backup.upload import SnapshotUploader
 from ..base.clock import Clock, rfc3339
 from ..base.files import faults
 from ..base.schedule import Schedule
@@ -46,20 +46,25 @@ def open_scheduler(
     config: Config,
     replicator: Replicator,
     backups: Backups,
-    snapshots: Snapshots,
+    snapshots: SnapshotSaver,
     keys: Sequence[BackupKey],
     folder: DataFolder,
     clock: Clock,
     advance: Advance,
 ) -> Scheduler:
     """Build the backup scheduler that `config` describes, without starting it."""
-    block, node, closing, tally = config.backup, config.node.name, threading.Event(), Tally()
+    block, node, closing, tally = (
+        config.backup,
+        config.node.name,
+        threading.Event(),
+        BackupCounters(),
+    )
     with faults(folder.backups):
         folder.backups.mkdir(mode=0o700, exist_ok=True)
     local = own_folder(config, folder)
     storages = [open_storage(entry) for entry in block.storage]
     locations = [Location(local)]
-    locations += map(Location, storages, map(open_changes, block.storage))
+    locations += map(Location, storages, map(open_segment_storage, block.storage))
     monitor = TimelineMonitor(
         replicator, backups, locations, keys, clock, advance, cluster=config.cluster.name, node=node
     )
@@ -82,8 +87,8 @@ def open_scheduler(
         monitor.check_due()
         retention.prune_due()
 
-    def build_destination(storage: Storage) -> Destination:
-        uploads = Uploads(
+    def build_destination(storage: Storage) -> DestinationTasks:
+        uploads = SnapshotUploader(
             replicator,
             backups,
             storage,
@@ -91,18 +96,18 @@ def open_scheduler(
             clock,
             tally,
             node=node,
-            folder=folder.backups,
+            directory=folder.backups,
             spool_dir=folder.spool,
             is_closing=closing.is_set,
         )
         retention = open_retention(config, replicator, backups, storage)
         periodic_tasks: list[Callable[[], object]] = [
-            uploads.store_due,
+            uploads.upload_pending,
             partial(prune_after_check, retention),
         ]
         if any(entry.name == storage.name and entry.type == "local" for entry in block.storage):
             periodic_tasks.append(partial(publish_visibility, replicator, backups, storage, node))
-        return Destination(storage.name, periodic_tasks)
+        return DestinationTasks(storage.name, periodic_tasks)
 
     # The local backup directory is included because archives found there after a restore must be
     # read once.
@@ -119,16 +124,16 @@ def open_continuous(
     keys: NodeKeys,
     folder: DataFolder,
     clock: Clock,
-) -> Continuous:
+) -> ContinuousBackupService:
     """Build the continuous backup service that `config` describes, without starting it."""
     settings = config.backup.continuous
     assert settings is not None
     spool = Spool(folder.backups / "unsent")
     senders = [
-        Sender(replicator, backups, open_changes(entry), spool, clock)
+        SegmentSender(replicator, backups, open_segment_storage(entry), spool, clock)
         for entry in config.backup.storage
     ]
-    segment_writer = Cutter(
+    segment_writer = SegmentWriter(
         replicator,
         backups,
         keyring,
@@ -139,7 +144,7 @@ def open_continuous(
         node=config.node.name,
         every_s=settings.every_s,
     )
-    return Continuous(segment_writer, senders)
+    return ContinuousBackupService(segment_writer, senders)
 
 
 def open_restore_tests(
@@ -163,7 +168,7 @@ def open_restore_tests(
             clock,
             node,
             store_test_report,
-            [open_changes(entry) for entry in block.storage],
+            [open_segment_storage(entry) for entry in block.storage],
             ScratchRebuild(keys) if keys else None,
         )
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from ..backup.continuous.lag import Outlook, recovery_point_of
+from ..backup.continuous.lag import LagSummary, compute_recovery_point
 from ..backup.recovery_point import RecoveryPoint, find_conditions
 from ..base.clock import Clock
 from ..catalogue.backup_records import LOCAL_PREFIX, Archive
@@ -25,8 +25,8 @@ from .keys import NodeKeys
 
 if TYPE_CHECKING:
     from ..backup.continuous.flush import ContinuousBackup
-    from ..backup.continuous.service import Continuous
-    from ..backup.save import Snapshots
+    from ..backup.continuous.service import ContinuousBackupService
+    from ..backup.save import SnapshotSaver
     from ..backup.scheduler import Scheduler
     from ..backup.timeline_monitor import Advance
     from ..recovery.restore_tests import RestoreTests
@@ -46,7 +46,7 @@ class NodeBackups:
         config: Config,
         replicator: Replicator,
         backups: Backups,
-        snapshots: Callable[[], Snapshots],
+        snapshots: Callable[[], SnapshotSaver],
         keyring: KeyringSource,
         keys: NodeKeys,
         folder: DataFolder,
@@ -66,7 +66,7 @@ class NodeBackups:
         self._clock = clock
         self._advance = advance
         self._scheduler: Scheduler | None = None
-        self._continuous: Continuous | None = None
+        self._continuous: ContinuousBackupService | None = None
         self._restore_tests: RestoreTests | None = None
         self._lock = threading.Lock()  # Guards the lazy creation of `_restore_tests`.
         self._archives: Sequence[Archive] | None = None  # Cached by `refresh_cache`.
@@ -185,17 +185,17 @@ class NodeBackups:
     @property
     def failures(self) -> Mapping[tuple[str, ...], int]:
         """The number of failed runs and uploads since startup, by destination and reason."""
-        return {} if self._scheduler is None else {**self._scheduler.tally.failures}
+        return {} if self._scheduler is None else {**self._scheduler.counters.failures}
 
     @property
     def seconds(self) -> Mapping[str, float]:
         """The duration in seconds of each phase of this node's latest backup."""
-        return {} if self._scheduler is None else {**self._scheduler.tally.seconds}
+        return {} if self._scheduler is None else {**self._scheduler.counters.seconds}
 
     @property
     def sent(self) -> Mapping[str, int]:
         """The bytes uploaded so far for each upload in progress, by destination."""
-        return {} if self._scheduler is None else {**self._scheduler.tally.sent}
+        return {} if self._scheduler is None else {**self._scheduler.counters.sent}
 
     def exposed(self) -> Mapping[str, float]:
         """Return the age in seconds of the oldest change that each destination is missing.
@@ -221,7 +221,7 @@ class NodeBackups:
         if self._archives is None:
             return None
         storages = self._config.backup.storage
-        return recovery_point_of(
+        return compute_recovery_point(
             self.outlook,
             self._archives,
             [storage.name for storage in storages],
@@ -231,13 +231,13 @@ class NodeBackups:
         )
 
     @property
-    def outlook(self) -> Outlook | None:
+    def outlook(self) -> LagSummary | None:
         """The continuous backup lag of all destinations, or None if no changes are uploaded."""
         if self._continuous is None:
             return None
         raft = self._replicator.status()
-        return Outlook(
-            self._continuous.exposures,
+        return LagSummary(
+            self._continuous.lags,
             frozenset(storage.name for storage in self._config.backup.storage if storage.offsite),
             self._replicator.time_ms(),
             leads=raft.role == "leader",

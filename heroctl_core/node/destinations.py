@@ -5,12 +5,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from ..backup.destination_contents import archives_at, merged, places_of
+from ..backup.destination_contents import (
+    describe_destinations,
+    list_stored_archives,
+    merge_listings,
+)
 from ..backup.prune import Retention
 from ..backup.storage.base import Storage
 from ..backup.storage.directory import DirectoryStorage
-from ..backup.storage.factory import open_changes, open_storage
-from ..backup.stored_archives import Listing, StoredBackups, ask_all, seen
+from ..backup.storage.factory import open_segment_storage, open_storage
+from ..backup.stored_archives import (
+    SnapshotListing,
+    StoredBackups,
+    call_in_parallel,
+    split_results_and_errors,
+)
 from ..catalogue.backup_records import LOCAL_PREFIX
 from ..catalogue.backups import Backups
 from ..config.model import Config
@@ -29,7 +38,9 @@ def open_retention(
 ) -> Retention:
     """Build the retention service for one destination. `keys` decrypt its archives."""
     policy, node = Policy.of(config.backup), config.node.name
-    changes = {entry.name: open_changes(entry) for entry in config.backup.storage}.get(storage.name)
+    changes = {entry.name: open_segment_storage(entry) for entry in config.backup.storage}.get(
+        storage.name
+    )
     return Retention(
         replicator,
         backups,
@@ -60,11 +71,13 @@ def open_stored(
         replicator,
         backups,
         [open_retention(config, replicator, backups, storage, keys) for storage in storages],
-        places_of(config.backup.storage),
+        describe_destinations(config.backup.storage),
     )
 
 
-def list_archives(storages: Sequence[Storage]) -> Listing:
+def list_archives(storages: Sequence[Storage]) -> SnapshotListing:
     """List the archives of all clusters at these destinations, without a running node."""
-    listings, warnings = seen(ask_all({s.name: partial(archives_at, s) for s in storages}))
-    return Listing(merged((), listings), warnings)
+    listings, warnings = split_results_and_errors(
+        call_in_parallel({s.name: partial(list_stored_archives, s) for s in storages})
+    )
+    return SnapshotListing(merge_listings((), listings), warnings)

@@ -13,19 +13,19 @@ from typing import Any
 from ..backup.destination_doctor import (
     Finding,
     Level,
-    check_changes,
     check_destination,
     check_former_key,
     check_keys,
     check_schedule,
+    check_segment_storage,
     check_space,
-    ok,
-    refused,
+    finding_from_error,
+    ok_finding,
 )
-from ..backup.names import NamedArchive
+from ..backup.names import ArchiveName
 from ..backup.shared_directory import check_visibility
-from ..backup.storage.factory import open_changes, open_storage
-from ..backup.storage.s3_errors import Patience
+from ..backup.storage.factory import open_segment_storage, open_storage
+from ..backup.storage.s3_errors import S3RetryPolicy
 from ..base.clock import Clock, SystemClock, rfc3339
 from ..base.deprecation import warn_renamed
 from ..catalogue.access_control.authorization import Actor, check_permission
@@ -37,7 +37,9 @@ from ..crypto.keys import load_key_file
 from ..crypto.recipients import Recipient
 from ..errors import HeroctlError, WrongKey
 
-_RETRY_POLICY = Patience(silence_s=10.0, waits_s=())  # No retries: an operator is waiting.
+_RETRY_POLICY = S3RetryPolicy(
+    idle_timeout_s=10.0, waits_s=()
+)  # No retries: an operator is waiting.
 
 
 def examine(
@@ -88,7 +90,9 @@ def _check_channels(config: Config, failing: Mapping[str, str]) -> Finding:
         text = "; ".join(f"delivery to {name} failed: {error}" for name, error in failing.items())
         return Finding(Level.WARN, "alerts", text, "fix the channel, then run heroctl alert test")
     if config.alerts:
-        return ok("alerts", f"failures are reported to {', '.join(c.name for c in config.alerts)}")
+        return ok_finding(
+            "alerts", f"failures are reported to {', '.join(c.name for c in config.alerts)}"
+        )
     action = (
         "add a channel to server.yaml and test it with heroctl alert test; for example "
         "alerts: [{type: slack, name: chat, url_file: /etc/heroctl/chat.url}]"
@@ -103,7 +107,7 @@ def _load_key_ids(backup: Backup) -> tuple[list[str], list[Finding]]:
         try:
             key_ids.append(load_key_file(path).key_id)
         except HeroctlError as error:
-            findings.append(refused("key", error))
+            findings.append(finding_from_error("key", error))
     return key_ids, findings
 
 
@@ -112,7 +116,7 @@ def _check_destinations(
 ) -> list[Finding]:
     """Check all destinations concurrently, and the local backup directory if it exists."""
 
-    def is_from_this_cluster(archive: NamedArchive) -> bool:
+    def is_from_this_cluster(archive: ArchiveName) -> bool:
         if cluster_id is None:
             return archive.cluster == config.cluster.name
         return archive.cluster_id == cluster_id[:12]
@@ -129,15 +133,15 @@ def _check_destinations(
                 and is_healthy
                 and not destination.name.startswith(LOCAL_PREFIX)
             ):
-                changes = open_changes(destination, _RETRY_POLICY)
-                findings.append(check_changes(changes, config.backup))
+                changes = open_segment_storage(destination, _RETRY_POLICY)
+                findings.append(check_segment_storage(changes, config.backup))
                 if key_ids:
                     findings += check_former_key(
                         storage, changes, is_from_this_cluster, key_ids, config.backup
                     )
             return findings
         except HeroctlError as error:
-            return [refused(destination.name, error)]
+            return [finding_from_error(destination.name, error)]
 
     local_dir, destinations = config.node.data_dir / "backups", list(config.backup.storage)
     if local_dir.is_dir():

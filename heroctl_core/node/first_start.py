@@ -16,7 +16,7 @@ from ..raft.datadir.directory import DataFolder
 from ..raft.generations.markers import promise
 
 if TYPE_CHECKING:
-    from ..backup.destination_contents import Found
+    from ..backup.destination_contents import ListedSnapshot
 
 log = logging.getLogger("heroctl.config")
 
@@ -63,12 +63,12 @@ def old_backups(config: Config, *, is_running: bool) -> str:
     )
 
 
-def _describe_existing_backups(newest: Found) -> str:
+def _describe_existing_backups(newest: ListedSnapshot) -> str:
     when = rfc3339(newest.says.created_ms)
     return f"there are backups of cluster {newest.says.cluster}, the newest from {when}"
 
 
-def _find_newest_backup(config: Config) -> Found | None:
+def _find_newest_backup(config: Config) -> ListedSnapshot | None:
     """Return the newest stored archive of a cluster with this name, if there is one.
 
     An unreachable destination is logged but does not block the first start.

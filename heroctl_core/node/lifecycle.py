@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from ..recovery.online_target import RunningCluster
     from ..recovery.plan import RestorePlan
     from ..recovery.plan_json import RestoreReport
-    from ..snapshot.archive import Archive
+    from ..snapshot.archive import ArchiveReader
 
 T = TypeVar("T")
 
@@ -380,7 +380,7 @@ class Lifecycle:
 
     def _prepare_forced_bootstrap(
         self,
-        opened: Archive,
+        opened: ArchiveReader,
         name: str,
         options: RestoreOptions,
         confirmed_plan: RestorePlan | None = None,
@@ -450,11 +450,11 @@ class Lifecycle:
 
 def _open_restore_archive(
     archive: Path, keys: Sequence[BackupKey], options: RestoreOptions
-) -> Archive:
+) -> ArchiveReader:
     """Open an archive with the file key in `options`, or else with one of `keys`."""
     from ..snapshot.archive import FileKeys, open_archive
 
-    file_keys = None if options.file_key is None else FileKeys.of(options.file_key)
+    file_keys = None if options.file_key is None else FileKeys.from_file_key(options.file_key)
     allow_unencrypted = not options.encrypted
     return open_archive(archive, keys, allow_unencrypted=allow_unencrypted, file_keys=file_keys)
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import BinaryIO
 
-from ..backup.save import Snapshot, counts_of, keyring_of, write_view
+from ..backup.save import Snapshot, count_objects, unwrap_keyring, write_view
 from ..base.clock import Clock, SystemClock
 from ..base.files import give_to_owner
 from ..client.local_socket import get_login_name
@@ -29,7 +29,7 @@ from ..recovery.execution import PreparedRestore
 from ..recovery.facts import RestoreOptions, StoredEnds
 from ..recovery.offline_target import FolderTarget
 from ..recovery.restore import FindEnds, Probe, from_archive, prepare
-from ..snapshot.archive import Wrapper, open_archive
+from ..snapshot.archive import KeyWrapper, open_archive
 from ..snapshot.manifest import ManifestHeader
 from .keys import CLUSTER_KEY
 
@@ -64,7 +64,7 @@ class Local:
     find_ends: FindEnds = field(default=StoredEnds, compare=False)
 
     @property
-    def wrappers(self) -> list[Wrapper]:
+    def wrappers(self) -> list[KeyWrapper]:
         """The keys and recipients that can decrypt an archive written for this node."""
         return [*self.keys[:1], *self.recipients]
 
@@ -130,13 +130,13 @@ def save(
             view,
             _build_manifest_header(folder, stored, (clock or SystemClock()).time_ms()),
             local.wrappers if encrypted else (),
-            keyring_of(view, local.all_keys()),
+            unwrap_keyring(view, local.all_keys()),
             spool_dir or _choose_spool_dir(target),
             stored.machine.audit.head(),
             overwrite=overwrite,
         )
     duration_s = time.monotonic() - started_s
-    counts = counts_of(view)
+    counts = count_objects(view)
     size_bytes, sha256 = saved.size_bytes, saved.sha256
     warning = "; ".join(filter(None, (_describe_unapplied(stored), left_out))) or None
     return OfflineSnapshot(

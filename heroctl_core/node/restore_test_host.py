@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from ..backup.save import keyring_of
+from ..backup.save import unwrap_keyring
 from ..base.secret_files import read_secret
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import Check
@@ -210,7 +210,7 @@ class DrillHost:
         view = self._catalogue.view()
         self._catalogue.jobs.put(TEST_JOB, {"written": "by the restore test"}, actor=DRILL)
         times.append(time.monotonic())
-        rows, keyring = examined.rows, keyring_of(view, self._keys)
+        rows, keyring = examined.rows, unwrap_keyring(view, self._keys)
         checks: list[Check] = []
         # Check the archive's own ACL, because its tokens were not restored into this cluster.
         for kind in rows:

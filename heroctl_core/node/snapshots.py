@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
 from ..backup.save import Snapshot
-from ..backup.save import Snapshots as Saving
+from ..backup.save import SnapshotSaver as Saving
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..config.model import Config
 from ..crypto.keys import load_key_file

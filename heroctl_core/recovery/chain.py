@@ -10,14 +10,14 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import accumulate
 
-from ..backup.names import PieceName
+from ..backup.names import SegmentName
 from ..errors import RecoveryError
-from ..snapshot.change_segment import Piece, Step
+from ..snapshot.change_segment import ChangeSegment, RevisionChanges
 from ..state.tables import Table
 from .facts import METRICS
 
 Rows = dict[tuple[str, str], bytes | None]  # by kind and key; None: there is none
-Load = Callable[[str], Piece | None]
+Load = Callable[[str], ChangeSegment | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ class State:
         was, self.now = self.now, now
         return before, was
 
-    def fits(self, piece: Piece) -> bool:
+    def fits(self, piece: ChangeSegment) -> bool:
         """Whether the rows are those that the state had at the end of a piece."""
         wanted = {kind: number for kind, number in piece.fingerprints.items() if number}
         return self.fingerprints() == wanted
@@ -96,7 +96,7 @@ class State:
         }
 
 
-def follow(state: State, names: Mapping[str, PieceName], load: Load, target: Target) -> Followed:
+def follow(state: State, names: Mapping[str, SegmentName], load: Load, target: Target) -> Followed:
     """Brings `state` as near to the target as pieces lead, each looked at once and in order.
 
     `names` are those of the state's lineage and epoch. `load` gives None for a piece that nobody
@@ -105,7 +105,7 @@ def follow(state: State, names: Mapping[str, PieceName], load: Load, target: Tar
     return _Walk(state, load, target).through(names)
 
 
-def in_order(names: Mapping[str, PieceName]) -> list[str]:
+def in_order(names: Mapping[str, SegmentName]) -> list[str]:
     """Names in the order in which `follow` looks at them; it may leave some out."""
     return sorted(names, key=lambda name: (names[name].revision, -names[name].after, name))
 
@@ -128,7 +128,7 @@ class _Walk:
     trail: list[_Back] = field(default_factory=list)
     is_there: bool = False
 
-    def through(self, names: Mapping[str, PieceName]) -> Followed:
+    def through(self, names: Mapping[str, SegmentName]) -> Followed:
         order = in_order(names)
         taken, missed, others = 0, [0], set[int]()
         self.is_there = self.state.now.revision + 1 == self.target.before
@@ -156,7 +156,7 @@ class _Walk:
         is_reached = self.is_there or behind <= self.state.now.revision
         return Followed(taken, len(others), 0 if is_reached else behind, self.is_there)
 
-    def _take(self, name: str, piece: Piece) -> bool:
+    def _take(self, name: str, piece: ChangeSegment) -> bool:
         """Goes on by a piece, of the last one only as far as is wanted; False, and nothing is
         changed, when it does not fit."""
         state, now = self.state, self.state.now
@@ -174,7 +174,7 @@ class _Walk:
         self.trail.append(_Back(name, *back))
         return True
 
-    def _moment(self, piece: Piece, steps: Sequence[Step]) -> Moment:
+    def _moment(self, piece: ChangeSegment, steps: Sequence[RevisionChanges]) -> Moment:
         """That of the target, which is within a piece: these of its steps are wanted."""
         now, end = self.state.now, _end_of(piece)
         revision, time_ms = max([step[:2] for step in steps], default=(now.revision, now.time_ms))
@@ -187,7 +187,7 @@ class _Walk:
         """The way back to the first moment that is not before `revision`, none when that is now."""
         return [back for back in self.trail if back.moment.revision >= revision]
 
-    def _refuse_other(self, name: str, piece: Piece) -> None:
+    def _refuse_other(self, name: str, piece: ChangeSegment) -> None:
         """RecoveryError when a piece that does not lead on from here leads from an earlier moment
         to another state than this one."""
         state, way = self.state, self._since(piece.head.after)
@@ -223,17 +223,17 @@ class _Walk:
             )
 
 
-def _end_of(piece: Piece) -> Moment:
+def _end_of(piece: ChangeSegment) -> Moment:
     return Moment(
         piece.head.revision, piece.time_ms, piece.real_ms, piece.versions, piece.audit_head
     )
 
 
-def _rows_of(steps: Iterable[Step]) -> Rows:
+def _rows_of(steps: Iterable[RevisionChanges]) -> Rows:
     """What these steps leave of each row that they change."""
     return {(kind, key): row for step in steps for kind, key, row in step.changes}
 
 
-def _oldest_to_come(order: Sequence[PieceName]) -> list[int]:
+def _oldest_to_come(order: Sequence[SegmentName]) -> list[int]:
     """For each piece the lowest revision at which it or a later one begins."""
     return list(accumulate((says.after for says in reversed(order)), min))[::-1]

@@ -20,7 +20,7 @@ from ..catalogue.backup_records import Check
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, WrongKey
-from ..snapshot.archive import Archive, open_archive
+from ..snapshot.archive import ArchiveReader, open_archive
 from ..snapshot.manifest import DIGESTS
 from ..state.acl import has_first_token
 from ..state.extensions import is_opaque
@@ -170,7 +170,7 @@ def find_malformed_tables(path: Path, keys: Sequence[BackupKey]) -> tuple[Check,
     return tuple(result for result in checks if not result.passed)
 
 
-def _summarize_sections(archive: Archive) -> dict[str, tuple[int, int]]:
+def _summarize_sections(archive: ArchiveReader) -> dict[str, tuple[int, int]]:
     digests = dict(archive.records(DIGESTS))
     return {
         entry.name: (entry.records, int.from_bytes(digests[entry.name]))
@@ -179,7 +179,7 @@ def _summarize_sections(archive: Archive) -> dict[str, tuple[int, int]]:
     }
 
 
-def _load_view(archive: Archive, kinds: Iterable[str]) -> View:
+def _load_view(archive: ArchiveReader, kinds: Iterable[str]) -> View:
     head = archive.manifest.header
     rows = ((kind, *record) for kind in kinds for record in archive.records(kind))
     return view_of(rows, head.revision, head.epoch, head.time_ms)

@@ -16,8 +16,8 @@ from ..base.json_text import is_same, replace_non_json
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, Damaged, StateDefect
-from ..snapshot.archive import Archive
-from ..snapshot.diff import Side, UndecodableValue, written
+from ..snapshot.archive import ArchiveReader
+from ..snapshot.diff import DiffSide, UndecodableValue, decode_user_fields
 from ..snapshot.manifest import DIGESTS
 from ..state.audit import Audit
 from ..state.backups import PAUSED
@@ -52,7 +52,7 @@ class Content:
     audit_head: bytes
 
 
-def read_content(archive: Archive, keys: Sequence[BackupKey]) -> Content:
+def read_content(archive: ArchiveReader, keys: Sequence[BackupKey]) -> Content:
     """Decode and verify a whole archive in one pass, returning nothing from a damaged one.
 
     Raises:
@@ -61,7 +61,7 @@ def read_content(archive: Archive, keys: Sequence[BackupKey]) -> Content:
     secrets = _SecretVerifier(keys, encrypted=archive.manifest.encryption is not None)
     sections = archive.manifest.sections
     names = [entry.name for entry in sections if entry.name != DIGESTS]
-    sealed = list(archive.unproven("keyring"))
+    sealed = list(archive.unverified_records("keyring"))
     for key, record in sealed:
         secrets.load_keyring(key, record)
     head = archive.manifest.header
@@ -71,7 +71,7 @@ def read_content(archive: Archive, keys: Sequence[BackupKey]) -> Content:
     }
     view = view_of(rows, head.revision, head.epoch, head.time_ms, versions)
     fingerprints = {name: view.fingerprint(name) for name in names if name in view.tables}
-    archive.prove(
+    archive.verify_fingerprints(
         {**dict.fromkeys(names, 0), **fingerprints, "keyring": digest_sum("keyring", sealed)}
     )
     return Content(view, secrets.keyring, archive.audit_head())
@@ -85,7 +85,7 @@ def without(content: Content, sections: Collection[str]) -> Content:
     return replace(content, view=replace(view, tables={**kept, **emptied}))
 
 
-def side_of(archive: Archive, keys: Sequence[BackupKey]) -> Side:
+def side_of(archive: ArchiveReader, keys: Sequence[BackupKey]) -> DiffSide:
     """Return a fully verified archive as one side of a diff.
 
     Raises:
@@ -95,7 +95,7 @@ def side_of(archive: Archive, keys: Sequence[BackupKey]) -> Side:
     keyring = None
     for _, record in archive.records("keyring"):
         keyring = _load_keyring(record, keys, encrypted=encrypted)
-    return Side([entry.name for entry in archive.manifest.sections], archive.records, keyring)
+    return DiffSide([entry.name for entry in archive.manifest.sections], archive.records, keyring)
 
 
 def state_for(
@@ -177,9 +177,11 @@ def view_of(
     return machine.view()
 
 
-def _read_rows(archive: Archive, names: Iterable[str], secrets: _SecretVerifier) -> Iterator[Row]:
+def _read_rows(
+    archive: ArchiveReader, names: Iterable[str], secrets: _SecretVerifier
+) -> Iterator[Row]:
     for name in names:
-        for key, row in archive.unproven(name):
+        for key, row in archive.unverified_records(name):
             if name == "secrets":
                 secrets.verify_secret(key, row)
             yield name, key, row
@@ -306,7 +308,9 @@ def _is_changed(
     if kind == METRICS or is_opaque(kind):
         return True
     try:
-        before, after = (written(side.keyring, kind, key, row) for side, row in (old, new))
+        before, after = (
+            decode_user_fields(side.keyring, kind, key, row) for side, row in (old, new)
+        )
     except (ArchiveError, UndecodableValue):
         return True
     return not is_same(replace_non_json(before), replace_non_json(after))

@@ -12,8 +12,8 @@ from typing import Final
 
 from .. import limits
 from ..backup.catalog import StoredSnapshot, list_former_snapshots
-from ..backup.names import parse_name, without_version
-from ..backup.storage.base import Progress, Storage, no_progress
+from ..backup.names import parse_archive_name, strip_version
+from ..backup.storage.base import ProgressCallback, Storage, no_progress
 from ..backup.storage.sources import fetch
 from ..base.files import AtomicFile, faults
 from ..crypto.keys import BackupKey
@@ -26,7 +26,7 @@ from ..errors import (
     UnsupportedVersion,
     WrongKey,
 )
-from ..snapshot.archive import Outline, called, open_archive, outline
+from ..snapshot.archive import Outline, open_archive, outline, report_errors_as
 
 _VERSIONS_NAMED: Final = 5
 
@@ -46,7 +46,9 @@ class Reporter:
         """Record what was selected."""
         self.notes.append(text)
 
-    def track(self, label: str, total_bytes: int | None = None) -> AbstractContextManager[Progress]:
+    def track(
+        self, label: str, total_bytes: int | None = None
+    ) -> AbstractContextManager[ProgressCallback]:
         """Return a context whose value is called with the size of each transferred chunk."""
         return nullcontext(no_progress)
 
@@ -112,9 +114,9 @@ def download_object(storage: Storage, name: str, label: str, reporter: Reporter)
         try:
             path = stack.enter_context(_spool(storage, name, label, reporter, None))
         except (ObjectMissing, Damaged) as error:
-            wanted = parse_name(name)
+            wanted = parse_archive_name(name)
             former = [
-                without_version(label) + version.removeprefix(without_version(version))
+                strip_version(label) + version.removeprefix(strip_version(version))
                 for _, version in list_former_snapshots([storage], lambda each: each == wanted)
             ]
             raise suggest_former(error, former, reporter) from error
@@ -156,8 +158,8 @@ def _spool(
 ) -> Iterator[Path]:
     head = storage.head(name)
     with temporary_directory(spool) as directory:
-        path = directory / without_version(name)
+        path = directory / strip_version(name)
         with reporter.track(f"fetch from {storage.name}", head.size_bytes) as progress:
             fetch(storage, name, head, path, progress)
-        with called(label, path):
+        with report_errors_as(label, path):
             yield path

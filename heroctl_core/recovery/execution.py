@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from ..backup.save import keyring_of, write_view
+from ..backup.save import unwrap_keyring, write_view
 from ..base.clock import Clock, rfc3339
 from ..base.files import faults, old_copies
 from ..crypto.keys import BackupKey
@@ -217,7 +217,7 @@ class PreparedRestore:
                 view,
                 header_of(stored, view, plan.now_ms),
                 self.keys[:1],
-                keyring_of(view, self.keys),
+                unwrap_keyring(view, self.keys),
                 self.target.spool,
                 stored.audit.head(),
                 overwrite=True,
@@ -266,7 +266,7 @@ def losses_of(stored: Stored, content: Content, keys: Sequence[BackupKey]) -> tu
     if stored.view is None:
         return ()
     try:
-        keyring = keyring_of(stored.view, keys)
+        keyring = unwrap_keyring(stored.view, keys)
     except ArchiveError:
         keyring = None
     return losses(Content(stored.view, keyring, b""), content)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Self
 
 from ..errors import UsageError
-from ..snapshot.diff import PLACES, Side, build_document
+from ..snapshot.diff import KIND_TABLES, DiffSide, build_document
 from ..values.permissions import matcher
 
 
@@ -22,8 +22,8 @@ class ObjectSelector:
     def parse(cls, text: str) -> Self:
         """Parse KIND/NAME. Raises UsageError."""
         kind, _, name = text.partition("/")
-        if kind not in PLACES or not name:
-            hint = f"use KIND/NAME; the kinds are {', '.join(PLACES)}"
+        if kind not in KIND_TABLES or not name:
+            hint = f"use KIND/NAME; the kinds are {', '.join(KIND_TABLES)}"
             raise UsageError(f"{text} is not a valid object name", hint=hint)
         return cls(kind, name)
 
@@ -34,11 +34,11 @@ class ObjectSelector:
         return [self.name] if self.name in names else sorted(filter(matcher(self.name), names))
 
 
-EVERY_OBJECT: Final = tuple(ObjectSelector(kind) for kind in PLACES)
+EVERY_OBJECT: Final = tuple(ObjectSelector(kind) for kind in KIND_TABLES)
 
 
 def select_documents(
-    side: Side, selectors: Sequence[ObjectSelector]
+    side: DiffSide, selectors: Sequence[ObjectSelector]
 ) -> dict[ObjectSelector, list[dict[str, Any]]]:
     """Return the documents that each selector matches. Each kind is read once."""
     rows = {
@@ -53,8 +53,8 @@ def select_documents(
     }
 
 
-def _list_rows(side: Side, kind: str) -> Iterator[tuple[str, bytes]]:
-    table, prefix = PLACES[kind]
+def _list_rows(side: DiffSide, kind: str) -> Iterator[tuple[str, bytes]]:
+    table, prefix = KIND_TABLES[kind]
     for key, row in side.rows(table) if table in side.kinds else ():
         if key.startswith(prefix):
             yield key.removeprefix(prefix), row

@@ -7,16 +7,16 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from ..backup.names import PieceName
+from ..backup.names import SegmentName
 from ..backup.save import write_view
 from ..backup.segments import Segments, SegmentStore, filter_following
-from ..backup.storage.base import Progress, no_progress
+from ..backup.storage.base import ProgressCallback, no_progress
 from ..base.clock import rfc3339
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import RecoveryError
 from ..snapshot.archive import open_archive
-from ..snapshot.change_segment import Piece
+from ..snapshot.change_segment import ChangeSegment
 from ..snapshot.manifest import DIGESTS, MadeOf, ManifestHeader
 from ..state.machine import View
 from ..state.secrets import KEYRING_KEY
@@ -43,7 +43,7 @@ class Source:
     store: SegmentStore
     current: Segments
     keys: Sequence[BackupKey]
-    is_relevant: Callable[[PieceName], bool] = lambda _: True
+    is_relevant: Callable[[SegmentName], bool] = lambda _: True
 
 
 class Replay:
@@ -89,7 +89,7 @@ class Replay:
     def time_ms(self) -> int:
         return self.header.time_ms if self._state is None else self._state.now.time_ms
 
-    def run(self, progress: Progress = no_progress) -> None:
+    def run(self, progress: ProgressCallback = no_progress) -> None:
         """Apply segments until the target is reached or none continues the chain.
 
         Raises:
@@ -112,7 +112,7 @@ class Replay:
                 return
             self.behind_gap = 0
 
-    def _follow(self, segments: Segments, progress: Progress) -> Followed:
+    def _follow(self, segments: Segments, progress: ProgressCallback) -> Followed:
         if not segments:
             return Followed(0, 0, 0)
         state, source = self.state, self._source
@@ -122,7 +122,7 @@ class Replay:
         self.is_at_target = followed.is_at_target
         return followed
 
-    def _retime(self, segment: Piece | None) -> Piece | None:
+    def _retime(self, segment: ChangeSegment | None) -> ChangeSegment | None:
         if segment is None:
             return None
         offset_ms = measure_clock_offset(segment.time_ms, segment.real_ms)
@@ -143,7 +143,7 @@ class Replay:
         listed = source.store.list_former(self.header.cluster_id, self.revision, source.is_relevant)
         return filter_following(listed, self.header)
 
-    def _bridge_gap(self, former: Segments, current: Segments, progress: Progress) -> bool:
+    def _bridge_gap(self, former: Segments, current: Segments, progress: ProgressCallback) -> bool:
         """Apply former versions up to the next current segment. Return whether any fitted.
 
         Current segments come first, because an operator may have deleted the others on purpose.
@@ -245,9 +245,9 @@ def load_state(snapshot: Path, keys: Sequence[BackupKey]) -> State:
         for entry in archive.manifest.sections:
             if entry.name != DIGESTS:
                 table = tables[entry.name] = Table(entry.name)
-                table.fill(archive.unproven(entry.name))
+                table.fill(archive.unverified_records(entry.name))
                 table.version = entry.schema_version if entry.is_extension else 0
-        archive.prove({kind: table.fingerprint for kind, table in tables.items()})
+        archive.verify_fingerprints({kind: table.fingerprint for kind, table in tables.items()})
         head, audit_head = archive.manifest.header, archive.audit_head()
     versions = {kind: table.version for kind, table in tables.items() if table.version}
     return State(tables, Moment(head.revision, head.time_ms, head.created_ms, versions, audit_head))

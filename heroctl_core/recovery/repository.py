@@ -14,7 +14,7 @@ from types import NoneType
 from typing import Final, Self
 
 from ..backup.catalog import Catalog, Location, filter_locations, open_locations
-from ..backup.names import PieceName
+from ..backup.names import SegmentName
 from ..backup.position import ClusterPosition
 from ..backup.segments import SegmentStore, timeline_of
 from ..backup.storage.sources import fetch_first_intact
@@ -321,7 +321,7 @@ class _Recovery:
         own, query, following = self.timeline.id, self._query, self._find_next_snapshot(base)
         end = query.before or (following.revision if following else None)
 
-        def is_relevant(segment: PieceName) -> bool:
+        def is_relevant(segment: SegmentName) -> bool:
             is_own = timeline_of(segment) == own and (end is None or segment.after < end)
             return is_own or query.is_latest
 

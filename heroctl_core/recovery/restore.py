@@ -13,13 +13,13 @@ from dataclasses import replace
 from hashlib import sha256
 from typing import Final
 
-from ..backup.save import counts_of, keyring_of
+from ..backup.save import count_objects, unwrap_keyring
 from ..base.clock import Clock
 from ..base.formatting import in_command
 from ..crypto.keys import BackupKey
 from ..errors import RecoveryError
 from ..raft.apply_failure import describe_error
-from ..snapshot.archive import Archive
+from ..snapshot.archive import ArchiveReader
 from ..state.extensions import is_extension
 from ..state.invariants import violations
 from ..state.machine import View
@@ -36,7 +36,7 @@ FindEnds = Callable[[], StoredEnds]
 _WARNINGS_MAX: Final = 5
 
 
-def from_archive(archive: Archive, name: str, keys: Sequence[BackupKey]) -> Source:
+def from_archive(archive: ArchiveReader, name: str, keys: Sequence[BackupKey]) -> Source:
     """Return a restore source that reads an archive, shown to the operator as `name`."""
 
     def read_archive(_: Stored) -> tuple[ArchiveFacts, Content]:
@@ -47,7 +47,7 @@ def from_archive(archive: Archive, name: str, keys: Sequence[BackupKey]) -> Sour
             outline.size_bytes,
             outline.manifest.header,
             outline.manifest.encryption is not None,
-            counts_of(content.view),
+            count_objects(content.view),
             # If no key matches, the caller supplied the archive's file key and so holds one of its
             # keys.
             tuple(i for i in outline.key_ids if i in {key.key_id for key in keys})
@@ -187,9 +187,9 @@ def from_former(target: RestoreTarget, keys: Sequence[BackupKey]) -> Source:
             size_bytes=0,
             header=replace(header_of(former, view, view.time_ms), stale=False),
             encrypted=True,
-            counts=counts_of(view),
+            counts=count_objects(view),
         )
-        return facts, Content(view, keyring_of(view, keys), former.audit.head())
+        return facts, Content(view, unwrap_keyring(view, keys), former.audit.head())
 
     return read_previous_generation
 

@@ -15,12 +15,12 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from ..backup.catalog import Catalog, Location
-from ..backup.destination_contents import is_there
-from ..backup.names import parse_name
-from ..backup.object_metadata import is_called
+from ..backup.destination_contents import is_copy_stored
+from ..backup.names import parse_archive_name
+from ..backup.object_metadata import matches_object_name
 from ..backup.restore_test_history import choose_destination
-from ..backup.run import note_copy, words_of
-from ..backup.scheduling import retest_ms
+from ..backup.run import format_error_for_record, record_copy
+from ..backup.scheduling import next_test_retry_ms
 from ..backup.segments import SegmentStore, filter_following
 from ..backup.storage.base import Storage
 from ..backup.timelines import find_abandoned, list_ancestry
@@ -58,7 +58,7 @@ def newest_copy(archives: Iterable[Archive], names: Sequence[str]) -> tuple[Arch
         (archive, name)
         for archive in archives
         for name in names
-        if name in archive.copies and is_there(archive.copies[name])
+        if name in archive.copies and is_copy_stored(archive.copies[name])
     )
     return min(found, key=lambda place: place[0].copies[place[1]].is_unread, default=None)
 
@@ -73,7 +73,7 @@ def due_ms(
         return None
     last_ms = max(last.started_ms, last.ended_ms) if last else 0
     if last and last.started_ms >= scheduled_ms and not is_misdated(last_ms, now_ms):
-        again_ms = retest_ms(tests)
+        again_ms = next_test_retry_ms(tests)
         return None if again_ms is None or now_ms < again_ms else scheduled_ms
     oldest_ms = min((archive.created_ms for archive in archives), default=now_ms)
     return scheduled_ms if oldest_ms < scheduled_ms else None
@@ -165,7 +165,9 @@ class Drills:
         status = self._replicator.status()
         lineage = tuple((each.number, each.restore_id) for each in status.lineage)
         location = Location(self._storages[destination])
-        clusters = {parsed.cluster for each in archives if (parsed := parse_name(each.name))}
+        clusters = {
+            parsed.cluster for each in archives if (parsed := parse_archive_name(each.name))
+        }
         points = [
             point
             for cluster in clusters
@@ -209,13 +211,13 @@ class Drills:
                     file.seek(0)
                     found = file_digest(file, "sha256").hexdigest()
         except ObjectMissing as error:
-            copy = Copy(CopyState.MISSING, now_ms, error=words_of(error))
-            note_copy(self._backups, archive.name, name, copy)
+            copy = Copy(CopyState.MISSING, now_ms, error=format_error_for_record(error))
+            record_copy(self._backups, archive.name, name, copy)
             raise
         if found != archive.sha256:
             told = "damaged: a restore test found other bytes than were stored"
             copy = Copy(CopyState.PENDING, now_ms, error=told)
-            note_copy(self._backups, archive.name, name, copy)
+            record_copy(self._backups, archive.name, name, copy)
         return found == archive.sha256
 
     def _tested(self, begun: RestoreTest, newest: tuple[Archive, str] | None) -> RestoreTest:
@@ -230,7 +232,7 @@ class Drills:
             path = Path(folder, archive.name)
             if not self._fetch(archive, name, path):
                 return _judged(begun, (Check("copy", False, "not the bytes that were stored"),))
-            if not is_called(archive.name, path):
+            if not matches_object_name(archive.name, path):
                 return _judged(begun, (Check("copy", False, "another archive under its name"),))
             path, checks = self._with_changes(path, name)
             fetched_s = self._clock.monotonic_s() - started_s

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from ..backup.catalog import Catalog, list_former_snapshots
-from ..backup.names import NamedArchive
+from ..backup.names import ArchiveName
 from ..backup.timelines import (
     Point,
     Query,
@@ -94,7 +94,7 @@ class Selector:
         records = (timeline.newest_record for timeline in group_timelines(points))
         return [record for record in records if record is not None]
 
-    def _is_wanted(self, name: NamedArchive, base: Point | None) -> bool:
+    def _is_wanted(self, name: ArchiveName, base: Point | None) -> bool:
         """Return whether, judging by its name, a snapshot would have been a better base."""
         query = self._query
         return (

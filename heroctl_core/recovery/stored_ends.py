@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from ..backup.catalog import Catalog, Location, open_locations
-from ..backup.stored_archives import ask_all
+from ..backup.stored_archives import call_in_parallel
 from ..backup.timelines import group_timelines
 from ..config.model import Config
 from ..crypto.keys import BackupKey
@@ -29,7 +29,7 @@ def find_stored_ends(config: Config, keys: Sequence[BackupKey]) -> StoredEnds:
     cluster, locations = config.cluster.name, open_locations(config)
     calls = {each.name: partial(_list_ends, each, cluster, keys) for each in locations}
     ends, warnings = set[TimelineEnd](), []
-    for name, answer in ask_all(calls, _TIMEOUT_S).items():
+    for name, answer in call_in_parallel(calls, _TIMEOUT_S).items():
         if isinstance(answer, HeroctlError):
             reason = str(answer).removeprefix(f"{name}: ")
             warnings.append(f"{name} was not checked for higher revisions: {reason}")

@@ -26,7 +26,7 @@ from ..errors import (
     UnsupportedVersion,
     WrongKey,
 )
-from ..snapshot.archive import called, open_archive
+from ..snapshot.archive import open_archive, report_errors_as
 from .downloads import Reporter, temporary_directory
 
 _THREADS: Final = 4  # each holds one decoded segment in memory
@@ -140,7 +140,7 @@ class _Verifier:
                 head = storage.head(next(while_awaited([name])))
                 with self._reporter.track(f"verify at {storage.name}", head.size_bytes) as progress:
                     fetch(storage, name, head, path, progress)
-                with called(name, path), open_archive(path, self._keys) as archive:
+                with report_errors_as(name, path), open_archive(path, self._keys) as archive:
                     archive.verify()
                     self._points.append(point_of(archive.manifest.header, name))
             except (ArchiveError, StorageError) as error:

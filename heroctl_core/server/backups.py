@@ -37,7 +37,9 @@ def start_backup(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
     """Ask the leader to start a backup now."""
     body = documents.validate_fields(call, "backup run", "accept_older")
     accept_older = bool(body.get("accept_older"))
-    progress = node.planned.ask(accept_older=accept_older, request_id=call.request_id, actor=actor)
+    progress = node.planned.request_run(
+        accept_older=accept_older, request_id=call.request_id, actor=actor
+    )
     return ApiReply(progress.to_json())
 
 
@@ -126,7 +128,9 @@ def prune_backups(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
         result = node.stored.prune(call.names["dest"], names, actor=actor)
     else:
         versions = bool(body.get("versions"))
-        result = node.stored.prune_pieces(call.names["dest"], base, versions=versions, actor=actor)
+        result = node.stored.prune_segments(
+            call.names["dest"], base, versions=versions, actor=actor
+        )
     return ApiReply(result.to_json())
 
 

@@ -10,7 +10,7 @@ import base64
 from typing import Final
 
 from .. import limits
-from ..alerts.message import told_of
+from ..alerts.message import serialize_active_alert
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.audit import DEFAULT_LIMIT
 from ..catalogue.members import serialize_members
@@ -109,7 +109,7 @@ def acknowledge_alert(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:
         documents.require_field(body, "acknowledgement", "name"),
         body.get("subject") or "",
     )
-    return ApiReply(told_of(node.alerts.acknowledge(name, subject, actor=actor)))
+    return ApiReply(serialize_active_alert(node.alerts.acknowledge(name, subject, actor=actor)))
 
 
 def resume_cluster(node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply:

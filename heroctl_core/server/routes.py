@@ -134,7 +134,7 @@ def save_snapshot(
     node.planned.check(actor)
     saved = node.snapshot.save(path, actor=actor)
     try:
-        run = node.planned.take(path, saved.warning, actor=actor).name
+        run = node.planned.record_snapshot(path, saved.warning, actor=actor).name
     except NotApplied:
         run = None
     return path, saved, {**summarize_snapshot(saved), "run": run}

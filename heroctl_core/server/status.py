@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ..alerts.alert import Alert
-from ..alerts.message import told_of
+from ..alerts.message import serialize_active_alert
 from ..alerts.notifier import Delivery
 from ..alerts.visibility import visible_alerts
-from ..backup.continuous.lag import Outlook
+from ..backup.continuous.lag import LagSummary
 from ..backup.recovery_point import RecoveryPoint
 from ..base.clock import rfc3339
 from ..base.formatting import counted
@@ -106,7 +106,7 @@ class Status:
     backup_failures: Mapping[tuple[str, ...], int] = field(default_factory=dict)
     backup_seconds: Mapping[str, float] = field(default_factory=dict)
     destinations: tuple[str, ...] = ()
-    outlook: Outlook | None = None
+    outlook: LagSummary | None = None
     recovery_point: RecoveryPoint | None = None
     tested_ms: int | None = None
     has_unit: bool = True
@@ -221,7 +221,9 @@ class Status:
             **self._serialize_recovery_status(),
             "alert_channels": [name if sees_channels else HIDDEN for name in self.channels],
             "exposure": self._serialize_backup_lag(actor),
-            "alerts": [told_of(alert) for alert in visible_alerts(self.alerts, actor)],
+            "alerts": [
+                serialize_active_alert(alert) for alert in visible_alerts(self.alerts, actor)
+            ],
             "warnings": [
                 *([_REHEARSAL_WARNING] if self.is_rehearsal else ()),
                 *([_PAUSED_WARNING] if self.is_paused else ()),

@@ -6,25 +6,25 @@ The format is specified in docs/archive-format.md. The implementation is in `wri
 
 from __future__ import annotations
 
-from .file_keys import FileKeys, Wrapper
-from .reader import Archive, Outline, RecordCheck, called, open_archive, outline
+from .file_keys import FileKeys, KeyWrapper
+from .reader import ArchiveReader, Outline, RecordCheck, open_archive, outline, report_errors_as
 from .sections import Pause, Record, no_pause
-from .writer import Saved, Section, rewrap, write_archive
+from .writer import SavedArchive, Section, rewrap, write_archive
 
 __all__ = [
-    "Archive",
+    "ArchiveReader",
     "FileKeys",
+    "KeyWrapper",
     "Outline",
     "Pause",
     "Record",
     "RecordCheck",
-    "Saved",
+    "SavedArchive",
     "Section",
-    "Wrapper",
-    "called",
     "no_pause",
     "open_archive",
     "outline",
+    "report_errors_as",
     "rewrap",
     "write_archive",
 ]

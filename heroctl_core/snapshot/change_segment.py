@@ -25,13 +25,13 @@ from ..state.rows import KINDS
 from ..state.secrets import KEYRING_KEY
 from ..state.tables import row_digest
 from ..version import __version__
-from .file_keys import FILE_KEY_BYTES, FileKeys, KeySlot, Wrapper, open_file_key, read_slots
-from .manifest import read_lineage, read_writer, too_new
+from .file_keys import FILE_KEY_BYTES, FileKeys, KeySlot, KeyWrapper, open_file_key, read_slots
+from .manifest import newer_release_error, read_lineage, read_writer_version
 from .sections import compress, inflate
 from .strict_json import load_json, read_text, read_uint
 
 FORMAT: Final = 1
-KINDS_OF_CHANGES: Final = frozenset(KINDS) - {"metrics"}  # Extension kinds are allowed too.
+SEGMENT_KINDS: Final = frozenset(KINDS) - {"metrics"}  # Extension kinds are allowed too.
 _SECTION: Final = 1  # The section number used to encrypt the file's only stream.
 _KEYRING: Final = "keyring"
 _LOCATION_HINT: Final = (
@@ -43,7 +43,7 @@ _FEED_BYTES: Final = limits.MIB
 RowChange = tuple[str, str, bytes | None]  # The kind, key and row. The row is None for a deletion.
 
 
-class Step(NamedTuple):
+class RevisionChanges(NamedTuple):
     """The row changes of one revision in write order, and the cluster time of that revision."""
 
     revision: int
@@ -52,7 +52,7 @@ class Step(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class PieceHead:
+class SegmentHeader:
     """The unencrypted header of a change segment.
 
     The segment holds the revisions greater than `after`, up to and including `revision`. `lineage`
@@ -67,7 +67,7 @@ class PieceHead:
 
 
 @dataclass(frozen=True, slots=True)
-class Piece:
+class ChangeSegment:
     """A decoded change segment: its changes, and a summary of the state at `head.revision`.
 
     Attributes:
@@ -81,19 +81,19 @@ class Piece:
             omitted. As in an archive, a keyring row holds the unwrapped keyring.
     """
 
-    head: PieceHead
+    head: SegmentHeader
     time_ms: int
     real_ms: int
     versions: Mapping[str, int]
     audit_head: bytes
     fingerprints: Mapping[str, int]
-    steps: tuple[Step, ...]
+    steps: tuple[RevisionChanges, ...]
 
 
-def write_piece(
-    segment: Piece,
+def encode_segment(
+    segment: ChangeSegment,
     keyring: Keyring | None,
-    wrappers: Sequence[Wrapper],
+    wrappers: Sequence[KeyWrapper],
     unwrap_keyring: Callable[[bytes], Keyring | None],
 ) -> bytes:
     """Serialize, compress and encrypt a change segment, and return the file's bytes.
@@ -111,7 +111,7 @@ def write_piece(
     if not wrappers:
         raise NoKey("continuous backup needs a backup key")
     segment = _to_stored_form(segment, keyring, unwrap_keyring)
-    file_keys = FileKeys.of(secrets.token_bytes(FILE_KEY_BYTES))
+    file_keys = FileKeys.from_file_key(secrets.token_bytes(FILE_KEY_BYTES))
     head = _build_header_line(segment.head, file_keys, wrappers)
     sealer = ChunkSealer(file_keys.data, _SECTION, hashlib.sha256(head).digest())
     try:
@@ -123,7 +123,7 @@ def write_piece(
     return b"".join([head, *sealed, sealer.finish()])
 
 
-def head_of(data: bytes, location: str = "changes") -> PieceHead:
+def parse_segment_header(data: bytes, location: str = "changes") -> SegmentHeader:
     """Parse the header of a change segment without authenticating it.
 
     Raises NotAnArchive, Truncated, Damaged or UnsupportedVersion. Error messages start with
@@ -137,7 +137,9 @@ def read_key_ids(data: bytes, location: str = "changes") -> tuple[str, ...]:
     return tuple(slot.key_id for slot in _parse_envelope(data, location).slots)
 
 
-def read_piece(data: bytes, keys: Sequence[BackupKey], location: str = "changes") -> Piece:
+def decode_segment(
+    data: bytes, keys: Sequence[BackupKey], location: str = "changes"
+) -> ChangeSegment:
     """Decrypt, authenticate and decode a change segment.
 
     Raises NoKey, WrongKey, NotAnArchive, Truncated, Damaged or UnsupportedVersion.
@@ -160,15 +162,15 @@ def read_piece(data: bytes, keys: Sequence[BackupKey], location: str = "changes"
         summary, *steps = unpack(plain, max_bytes=limits.CHANGES_BYTES, use_list=False)
         time_ms, real_ms, versions, audit_head, digests = summary
         fingerprints = {kind: int.from_bytes(digest) for kind, digest in digests.items()}
-        parsed_steps = tuple(Step(*step) for step in steps)
-        segment = Piece(
+        parsed_steps = tuple(RevisionChanges(*step) for step in steps)
+        segment = ChangeSegment(
             envelope.head, time_ms, real_ms, versions, audit_head, fingerprints, parsed_steps
         )
         unknown = _validate_segment(segment)
     except (ValueError, TypeError, AttributeError) as error:
         raise Damaged(f"{location}: invalid change segment content: {error}") from error
     if unknown:
-        raise too_new(
+        raise newer_release_error(
             location,
             f"this heroctl does not support rows of kind {', '.join(unknown)}",
             envelope.writer,
@@ -181,13 +183,15 @@ class _SegmentEnvelope:
     """The unencrypted first line of a segment file, including its newline, and its fields."""
 
     line: bytes
-    head: PieceHead
+    head: SegmentHeader
     writer: str
     key_check: str
     slots: tuple[KeySlot, ...]
 
 
-def _build_header_line(head: PieceHead, file_keys: FileKeys, wrappers: Sequence[Wrapper]) -> bytes:
+def _build_header_line(
+    head: SegmentHeader, file_keys: FileKeys, wrappers: Sequence[KeyWrapper]
+) -> bytes:
     fields = {
         "format": FORMAT,
         "heroctl_version": __version__,
@@ -197,7 +201,7 @@ def _build_header_line(head: PieceHead, file_keys: FileKeys, wrappers: Sequence[
         "after": head.after,
         "revision": head.revision,
         "key_check": file_keys.commit.hex(),
-        "keys": file_keys.slots_for(wrappers),
+        "keys": file_keys.build_key_slots(wrappers),
     }
     return json.dumps(fields, separators=(",", ":")).encode() + b"\n"
 
@@ -210,8 +214,8 @@ def _parse_envelope(data: bytes, location: str) -> _SegmentEnvelope:
         raise Truncated(f"{location}: the header line is truncated")
     try:
         fields = load_json(data[:end])
-        writer = read_writer(fields, location, FORMAT)
-        head = PieceHead(
+        writer = read_writer_version(fields, location, FORMAT)
+        head = SegmentHeader(
             read_text(fields, "cluster_id"),
             read_lineage(fields),
             read_uint(fields, "epoch"),
@@ -227,8 +231,10 @@ def _parse_envelope(data: bytes, location: str) -> _SegmentEnvelope:
 
 
 def _to_stored_form(
-    segment: Piece, keyring: Keyring | None, unwrap_keyring: Callable[[bytes], Keyring | None]
-) -> Piece:
+    segment: ChangeSegment,
+    keyring: Keyring | None,
+    unwrap_keyring: Callable[[bytes], Keyring | None],
+) -> ChangeSegment:
     """Return the segment with the keyring unwrapped and only the fingerprints that are stored."""
     fingerprints = {
         kind: fingerprint
@@ -258,10 +264,10 @@ def _unwrap_keyring_change(
 
 
 def _is_known_kind(kind: str) -> bool:
-    return kind in KINDS_OF_CHANGES or is_extension(kind)
+    return kind in SEGMENT_KINDS or is_extension(kind)
 
 
-def _validate_segment(segment: Piece) -> list[str]:
+def _validate_segment(segment: ChangeSegment) -> list[str]:
     """Validate a segment and return the row kinds that this release does not know.
 
     Raises ValueError or TypeError for content that no state machine could have produced.
@@ -283,7 +289,7 @@ def _validate_segment(segment: Piece) -> list[str]:
     return sorted(kind for kind in kinds if not _is_known_kind(kind))
 
 
-def _serialize_content(segment: Piece) -> Iterator[bytes]:
+def _serialize_content(segment: ChangeSegment) -> Iterator[bytes]:
     """Yield the uncompressed content of a segment in chunks of about 1 MiB."""
     fingerprints = {
         kind: fingerprint.to_bytes(32) for kind, fingerprint in segment.fingerprints.items()

@@ -24,7 +24,7 @@ from typing import Final
 from ..errors import Damaged, NotAnArchive, Truncated
 
 BLOCK: Final = 512
-PIECE_BYTES: Final = 1024 * 1024
+CHUNK_BYTES: Final = 1024 * 1024
 SUMS: Final = "SHA256SUMS"
 SIZE_MAX: Final = 8**11 - 1  # The size and time fields have 11 octal digits.
 _TAR_END: Final = bytes(2 * BLOCK)
@@ -45,7 +45,7 @@ _PEEK_BYTES: Final = 8192  # This is enough for a typical manifest.
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class TarMember:
     """A file in the tar layer: the position of its content and its 32-byte SHA-256 digest.
 
     `chunk_digests` holds the SHA-256 of each MiB, so that a chunk can be verified when it is
@@ -57,7 +57,7 @@ class Member:
     size: int
     time_s: int
     sha256: bytes
-    pieces: tuple[bytes, ...]
+    chunk_digests: tuple[bytes, ...]
 
     @property
     def end(self) -> int:
@@ -65,7 +65,7 @@ class Member:
         return self.offset + self.size + -self.size % BLOCK
 
 
-def tar_header(name: str, size: int, time_s: int) -> bytes:
+def build_tar_header(name: str, size: int, time_s: int) -> bytes:
     """Return the 512-byte ustar header of a regular file with mode 0600 and owner 0.
 
     Raises ValueError for a size beyond 8 GiB or a time beyond the year 2242.
@@ -86,9 +86,9 @@ class ContainerWriter:
         self._time_s = time_s
         self._sums: list[tuple[str, bytes]] = []
 
-    def member(self, name: str, size: int, chunks: Iterable[bytes]) -> None:
+    def write_member(self, name: str, size: int, chunks: Iterable[bytes]) -> None:
         """Write one tar member, whose `chunks` must total exactly `size` bytes."""
-        self._gzip.feed(tar_header(name, size, self._time_s))
+        self._gzip.feed(build_tar_header(name, size, self._time_s))
         digest = hashlib.sha256()
         written = 0
         for chunk in chunks:
@@ -100,10 +100,10 @@ class ContainerWriter:
         self._gzip.feed(bytes(-size % BLOCK))
         self._sums.append((name, digest.digest()))
 
-    def sums(self) -> bytes:
+    def write_sums(self) -> bytes:
         """Write SHA256SUMS for the members written so far, and return its content."""
-        text = sums_text(self._sums)
-        self.member(SUMS, len(text), [text])
+        text = format_sums(self._sums)
+        self.write_member(SUMS, len(text), [text])
         return text
 
     def finish(self) -> None:
@@ -112,12 +112,12 @@ class ContainerWriter:
         self._gzip.finish()
 
 
-def sums_text(sums: Iterable[tuple[str, bytes]]) -> bytes:
+def format_sums(sums: Iterable[tuple[str, bytes]]) -> bytes:
     """Return the content of SHA256SUMS in the format that `sha256sum -c` reads."""
     return "".join(f"{digest.hex()}  {name}\n" for name, digest in sums).encode()
 
 
-def read_members(gzip: GzipReader, location: str) -> Iterator[Member]:
+def read_members(gzip: GzipReader, location: str) -> Iterator[TarMember]:
     """Yield each tar member with its digests, validating the whole tar layer strictly.
 
     The first member, the manifest, is yielded before the second is read, because it determines
@@ -183,7 +183,7 @@ def _parse_header(header: bytes, member_label: str, *, is_first: bool) -> tuple[
     try:
         name = header[:100].rstrip(b"\0").decode("ascii")
         size, time = int(header[124:135], 8), int(header[136:147], 8)
-        is_exact = header == tar_header(name, size, time)
+        is_exact = header == build_tar_header(name, size, time)
     except ValueError:
         is_exact = False
     if not is_exact:
@@ -205,7 +205,7 @@ def _is_foreign_header(header: bytes) -> bool:
 
 def _read_member(
     gzip: GzipReader, position: int, header: bytes, member_label: str, *, is_first: bool
-) -> Member:
+) -> TarMember:
     name, size, time_s = _parse_header(header, member_label, is_first=is_first)
     offset = position + BLOCK
     padding = -size % BLOCK
@@ -213,13 +213,13 @@ def _read_member(
         raise Truncated(f"{member_label} ({name}): ends too early")
     digest = hashlib.sha256()
     chunk_digests = []
-    for start in range(0, size, PIECE_BYTES):
-        chunk = gzip.read(offset + start, min(PIECE_BYTES, size - start))
+    for start in range(0, size, CHUNK_BYTES):
+        chunk = gzip.read(offset + start, min(CHUNK_BYTES, size - start))
         digest.update(chunk)
         chunk_digests.append(hashlib.sha256(chunk).digest())
     if any(gzip.read(offset + size, padding)):
         raise Damaged(f"{member_label} ({name}): padding is not zero")
-    return Member(name, offset, size, time_s, digest.digest(), tuple(chunk_digests))
+    return TarMember(name, offset, size, time_s, digest.digest(), tuple(chunk_digests))
 
 
 class GzipWriter:

@@ -33,7 +33,7 @@ _METADATA_FIELDS: Final = (
 _ENCODED_FIELDS: Final = {"jobs": "spec", SETTINGS: "value", TASKS: "record"}
 _SECRET_FIELDS: Final = ("value", "secret_hash")
 # Maps each kind, as the command line names it, to its table and key prefix.
-PLACES: Final = {
+KIND_TABLES: Final = {
     "ingress": ("ingress", ""),
     "job": ("jobs", ""),
     "node": ("nodes", ""),
@@ -49,7 +49,7 @@ class UndecodableValue(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
-class Side:
+class DiffSide:
     """One of the two states being compared.
 
     `rows` returns the rows of a kind without duplicates, ordered by shard and key. `keyring`
@@ -62,7 +62,7 @@ class Side:
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class ObjectChange:
     """An object that differs between two states.
 
     For a changed object, `fields` maps the path of each differing field to its old and new value.
@@ -86,7 +86,7 @@ class Change:
         return serialized if self.problem is None else {**serialized, "problem": self.problem}
 
 
-def diff(before: Side, after: Side) -> Iterator[Change]:
+def diff(before: DiffSide, after: DiffSide) -> Iterator[ObjectChange]:
     """Yield every object that differs, by kind. An object that only `after` has is "added"."""
     for kind in dict.fromkeys([*before.kinds, *after.kinds]):
         if kind not in _IGNORED_KINDS:
@@ -97,7 +97,7 @@ def diff(before: Side, after: Side) -> Iterator[Change]:
                     yield from _compare_rows(kind, key, (before, old), (after, new))
 
 
-def _iter_rows(side: Side, kind: str) -> Iterator[Record]:
+def _iter_rows(side: DiffSide, kind: str) -> Iterator[Record]:
     return iter(side.rows(kind) if kind in side.kinds else ())
 
 
@@ -124,30 +124,30 @@ def _sort_key(record: Record) -> tuple[int, str]:
 
 
 def _compare_rows(
-    kind: str, key: str, old: tuple[Side, bytes | None], new: tuple[Side, bytes | None]
-) -> Iterator[Change]:
+    kind: str, key: str, old: tuple[DiffSide, bytes | None], new: tuple[DiffSide, bytes | None]
+) -> Iterator[ObjectChange]:
     """Yield the change between two rows, or nothing if their user-written fields are equal."""
     noun, _, name = label(kind, key).partition(" ")
     (_, old_row), (_, new_row) = old, new
     if old_row is None or new_row is None:
-        yield Change("added" if old_row is None else "removed", noun, name)
+        yield ObjectChange("added" if old_row is None else "removed", noun, name)
     elif kind == _COUNT_ONLY_KIND or is_opaque(kind):
-        yield Change("changed", noun, name)
+        yield ObjectChange("changed", noun, name)
     else:
         try:
-            before = replace_non_json(written(old[0].keyring, kind, key, old_row))
-            after = replace_non_json(written(new[0].keyring, kind, key, new_row))
+            before = replace_non_json(decode_user_fields(old[0].keyring, kind, key, old_row))
+            after = replace_non_json(decode_user_fields(new[0].keyring, kind, key, new_row))
         except UndecodableValue as error:
-            yield Change("changed", noun, name, problem=str(error))
+            yield ObjectChange("changed", noun, name, problem=str(error))
             return
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             message = f"{label(kind, key)}: its row cannot be read: {error!r:.200}"
             raise Damaged(message) from error
         if fields := differences(before, after, hidden=() if kind == SETTINGS else _SECRET_FIELDS):
-            yield Change("changed", noun, name, fields)
+            yield ObjectChange("changed", noun, name, fields)
 
 
-def written(keyring: Keyring | None, kind: str, key: str, row: bytes) -> dict[str, Any]:
+def decode_user_fields(keyring: Keyring | None, kind: str, key: str, row: bytes) -> dict[str, Any]:
     """Decode the user-written fields of a row. `keyring` decrypts the value of a secret."""
     fields: dict[str, Any] = unpack(row)
     del fields["revision"]  # Raises KeyError unless a state machine wrote the row.
@@ -167,11 +167,11 @@ def written(keyring: Keyring | None, kind: str, key: str, row: bytes) -> dict[st
     return fields
 
 
-def build_document(side: Side, kind: str, name: str, row: bytes) -> dict[str, Any]:
+def build_document(side: DiffSide, kind: str, name: str, row: bytes) -> dict[str, Any]:
     """Return a document that recreates a row of `side`. `kind` is a key of KIND_TABLES."""
-    table, prefix = PLACES[kind]
+    table, prefix = KIND_TABLES[kind]
     try:
-        fields = written(side.keyring, table, prefix + name, row)
+        fields = decode_user_fields(side.keyring, table, prefix + name, row)
     except UndecodableValue as error:
         raise Damaged(str(error)) from error
     if kind == "secret":

@@ -18,7 +18,7 @@ from .manifest import Encryption
 from .strict_json import dump_json, load_json, read_list, read_text
 
 FILE_KEY_BYTES: Final = 32
-Wrapper: TypeAlias = BackupKey | Recipient
+KeyWrapper: TypeAlias = BackupKey | Recipient
 _WRAPPED_BYTES: Final = {BackupKey.algorithm: 40, Recipient.algorithm: 72}
 _SLOTS_MAX: Final = 64
 _HEX_16: Final = re.compile(r"[0-9a-f]{16}")
@@ -38,7 +38,7 @@ class FileKeys:
     commit: bytes
 
     @classmethod
-    def of(cls, file_key: bytes) -> FileKeys:
+    def from_file_key(cls, file_key: bytes) -> FileKeys:
         """Derive the data, MAC and commitment keys from a random file key."""
         label = "heroctl archive v1 {}".format
         return cls(file_key, *(derive(file_key, label(use)) for use in ("data", "mac", "commit")))
@@ -52,13 +52,13 @@ class FileKeys:
         """Return the content of SEAL: the hex HMAC-SHA256 of SHA256SUMS, and a newline."""
         return hmac.digest(self.mac, sums, "sha256").hex().encode() + b"\n"
 
-    def wrapped_for(self, wrappers: Sequence[Wrapper]) -> bytes:
+    def build_keys_json(self, wrappers: Sequence[KeyWrapper]) -> bytes:
         """Return the content of keys.json, with the file key wrapped for each of `wrappers`."""
-        return dump_json({"keys": self.slots_for(wrappers)})
+        return dump_json({"keys": self.build_key_slots(wrappers)})
 
-    def slots_for(self, wrappers: Sequence[Wrapper]) -> list[dict[str, str]]:
+    def build_key_slots(self, wrappers: Sequence[KeyWrapper]) -> list[dict[str, str]]:
         """Return one JSON key slot for each distinct key in `wrappers`."""
-        unique: dict[str, Wrapper] = {}
+        unique: dict[str, KeyWrapper] = {}
         for wrapper in wrappers:
             unique.setdefault(
                 wrapper.key_id, wrapper
@@ -78,7 +78,7 @@ class KeySlot:
     wrapped: bytes
 
 
-def _build_slot(file_key: bytes, wrapper: Wrapper) -> dict[str, str]:
+def _build_slot(file_key: bytes, wrapper: KeyWrapper) -> dict[str, str]:
     return {
         "algorithm": wrapper.algorithm,
         "key_id": wrapper.key_id,
@@ -127,7 +127,7 @@ def open_file_key(slots: Sequence[KeySlot], keys: Sequence[BackupKey], location:
         )
     slot, key = matches[0]
     try:
-        return FileKeys.of(key.unwrap(slot.wrapped, slot.algorithm))
+        return FileKeys.from_file_key(key.unwrap(slot.wrapped, slot.algorithm))
     except Unwrap as error:
         raise Damaged(f"{location}: keys.json: wrapped key damaged") from error
 

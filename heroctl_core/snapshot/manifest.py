@@ -211,7 +211,7 @@ def parse_manifest(data: bytes, location: str) -> Manifest:
     """
     try:
         tree = load_json(data)
-        writer = read_writer(tree, location, FORMAT)
+        writer = read_writer_version(tree, location, FORMAT)
         manifest = Manifest(
             _parse_header(tree, writer),
             tuple(
@@ -229,7 +229,7 @@ def parse_manifest(data: bytes, location: str) -> Manifest:
     return manifest
 
 
-def read_writer(tree: dict[str, Any], location: str, newest: int) -> str:
+def read_writer_version(tree: dict[str, Any], location: str, newest: int) -> str:
     """Return the heroctl version that wrote a file, after checking the file's format number.
 
     Raises UnsupportedVersion if the format is newer than `newest`, and ValueError if the version or
@@ -240,7 +240,9 @@ def read_writer(tree: dict[str, Any], location: str, newest: int) -> str:
         raise ValueError("heroctl_version is not a valid version")
     number = read_uint(tree, "format")
     if number > newest:
-        raise too_new(location, f"format {number}, this heroctl reads format {newest}", writer)
+        raise newer_release_error(
+            location, f"format {number}, this heroctl reads format {newest}", writer
+        )
     if number < 1:
         raise ValueError("format must be at least 1")
     return writer
@@ -267,7 +269,7 @@ def check_sections(names: list[str]) -> None:
         )
 
 
-def too_new(location: str, problem: str, writer: str) -> UnsupportedVersion:
+def newer_release_error(location: str, problem: str, writer: str) -> UnsupportedVersion:
     """Return the error for content that only a newer release can read."""
     return UnsupportedVersion(
         f"{location}: {problem}; written by heroctl {writer}",
@@ -280,10 +282,12 @@ def _reject_newer_section(entry: SectionEntry, location: str, writer: str) -> No
         return  # The embedding service checks the versions of its extensions.
     newest = SECTIONS.get(entry.name)
     if newest is None:
-        raise too_new(location, f"section {entry.name!r} is not known to this heroctl", writer)
+        raise newer_release_error(
+            location, f"section {entry.name!r} is not known to this heroctl", writer
+        )
     if entry.schema_version > newest:
         problem = f"section {entry.name} has schema version {entry.schema_version}"
-        raise too_new(location, f"{problem}, this heroctl reads up to {newest}", writer)
+        raise newer_release_error(location, f"{problem}, this heroctl reads up to {newest}", writer)
 
 
 def _parse_header(tree: dict[str, Any], writer: str) -> ManifestHeader:

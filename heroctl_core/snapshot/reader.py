@@ -25,13 +25,13 @@ from ..crypto.stream import open_chunks
 from ..errors import ArchiveError, Damaged, NoKey, NotAnArchive, UsageError, WrongKey
 from ..state.tables import FINGERPRINT_MASK, digest_sum
 from .container import (
-    PIECE_BYTES,
+    CHUNK_BYTES,
     SUMS,
     GzipReader,
-    Member,
+    TarMember,
+    format_sums,
     peek_first_member,
     read_members,
-    sums_text,
 )
 from .file_keys import FileKeys, KeySlot, open_file_key, parse_slots
 from .manifest import DIGESTS, Manifest, parse_manifest
@@ -48,7 +48,7 @@ class _ArchiveEnvelope:
     """The verified parts of an archive that can be read without a key."""
 
     gzip: GzipReader
-    members: dict[str, Member]
+    members: dict[str, TarMember]
     manifest: Manifest
     slots: tuple[KeySlot, ...]
     sums: bytes
@@ -95,7 +95,7 @@ def outline(path: Path | str | int) -> Outline:
     """
     file = _OpenFile(path)
     try:
-        return _read_envelope(file.fd, file.place).outline
+        return _read_envelope(file.fd, file.location).outline
     finally:
         file.close()
 
@@ -115,7 +115,7 @@ def open_archive(
     *,
     allow_unencrypted: bool = False,
     file_keys: FileKeys | None = None,
-) -> Archive:
+) -> ArchiveReader:
     """Open an archive after verifying its checksums, its key and its seal.
 
     Args:
@@ -130,21 +130,21 @@ def open_archive(
     """
     file = _OpenFile(path)
     try:
-        envelope = _read_envelope(file.fd, file.place)
-        unlocked_keys = _unlock_file_keys(envelope, keys, file_keys, file.place)
+        envelope = _read_envelope(file.fd, file.location)
+        unlocked_keys = _unlock_file_keys(envelope, keys, file_keys, file.location)
         if unlocked_keys is None and not allow_unencrypted:
             raise NoKey(
-                f"{file.place} is not encrypted: its origin cannot be verified",
+                f"{file.location} is not encrypted: its origin cannot be verified",
                 hint="if you trust its source, pass --unencrypted",
             )
     except BaseException:
         file.close()
         raise
-    return Archive(file, envelope, unlocked_keys)
+    return ArchiveReader(file, envelope, unlocked_keys)
 
 
 @contextmanager
-def called(name: str, path: Path) -> Iterator[None]:
+def report_errors_as(name: str, path: Path) -> Iterator[None]:
     """Replace the temporary `path` with `name` in archive errors raised inside the block."""
     try:
         yield
@@ -153,7 +153,7 @@ def called(name: str, path: Path) -> Iterator[None]:
         raise type(error)(message, hint=error.hint) from error
 
 
-class Archive:
+class ArchiveReader:
     """An open archive. Use it as a context manager. Not thread-safe."""
 
     def __init__(self, file: _OpenFile, envelope: _ArchiveEnvelope, keys: FileKeys | None) -> None:
@@ -161,7 +161,7 @@ class Archive:
         self._envelope = envelope
         self._keys = keys
         self._manifest_digest = envelope.members["manifest.json"].sha256
-        self._location = file.place
+        self._location = file.location
         self._is_verified = False
 
     @property
@@ -230,7 +230,7 @@ class Archive:
         for batch in self._decode_batches(section):
             yield from batch
 
-    def unproven(self, section: str) -> Iterator[Record]:
+    def unverified_records(self, section: str) -> Iterator[Record]:
         """Yield the records of a section without verifying the archive first.
 
         This saves a pass. Do not use the records until `verify_fingerprints` has succeeded.
@@ -238,7 +238,7 @@ class Archive:
         for batch in self._decode_batches(section):
             yield from batch
 
-    def prove(self, fingerprints: Mapping[str, int]) -> None:
+    def verify_fingerprints(self, fingerprints: Mapping[str, int]) -> None:
         """Raise Damaged unless the caller's fingerprint of every section matches the archive's."""
         for name, expected in self._read_digests().items():
             if fingerprints[name] != expected:
@@ -283,7 +283,7 @@ class Archive:
             )
 
     def _read_compressed_chunks(
-        self, number: int, member: Member, location: str
+        self, number: int, member: TarMember, location: str
     ) -> Iterator[bytes]:
         """Yield the compressed content of a section, verifying each chunk as it is read."""
         read = self._make_member_reader(member)
@@ -293,7 +293,7 @@ class Archive:
             )
         return _read_raw_chunks(member, read, location)
 
-    def _make_member_reader(self, member: Member) -> Callable[[int, int], bytes]:
+    def _make_member_reader(self, member: TarMember) -> Callable[[int, int], bytes]:
         """Return a function that reads from a tar member by offset and length."""
         return lambda offset, length: self._envelope.gzip.read(member.offset + offset, length)
 
@@ -308,11 +308,11 @@ def _split_batches(batches: Iterable[list[Record]]) -> Iterator[list[Record]]:
 
 
 def _read_raw_chunks(
-    member: Member, read: Callable[[int, int], bytes], location: str
+    member: TarMember, read: Callable[[int, int], bytes], location: str
 ) -> Iterator[bytes]:
-    for number, expected in enumerate(member.pieces):
-        offset = number * PIECE_BYTES
-        chunk = read(offset, min(PIECE_BYTES, member.size - offset))
+    for number, expected in enumerate(member.chunk_digests):
+        offset = number * CHUNK_BYTES
+        chunk = read(offset, min(CHUNK_BYTES, member.size - offset))
         if hashlib.sha256(chunk).digest() != expected:
             raise Damaged(f"{location}: changed while it was read")
         yield chunk
@@ -376,20 +376,20 @@ def _check_member_names(names: list[str], manifest: Manifest, location: str) -> 
 
 
 def _check_sums(
-    gzip: GzipReader, members: dict[str, Member], names: list[str], location: str
+    gzip: GzipReader, members: dict[str, TarMember], names: list[str], location: str
 ) -> bytes:
     """Verify SHA256SUMS against the members' digests, and return its content."""
     stored_sums = _read_small_member(gzip, members[SUMS], location)
-    if stored_sums == sums_text((name, members[name].sha256) for name in names):
+    if stored_sums == format_sums((name, members[name].sha256) for name in names):
         return stored_sums
     lines = stored_sums.splitlines(keepends=True)
     for name, line in zip(names, lines, strict=False):
-        if line != sums_text([(name, members[name].sha256)]):
+        if line != format_sums([(name, members[name].sha256)]):
             raise Damaged(f"{location}: {name}: sha256 mismatch")
     raise Damaged(f"{location}: {SUMS}: does not list every member once")
 
 
-def _read_small_member(gzip: GzipReader, member: Member, location: str) -> bytes:
+def _read_small_member(gzip: GzipReader, member: TarMember, location: str) -> bytes:
     if member.size > limits.ARCHIVE_JSON_BYTES:
         max_bytes = limits.ARCHIVE_JSON_BYTES
         raise Damaged(f"{location}: {member.name}: {member.size} bytes, more than {max_bytes}")
@@ -400,16 +400,16 @@ class _OpenFile:
     """The descriptor of a regular file, with a name for error messages."""
 
     def __init__(self, path: Path | str | int) -> None:
-        self.place = f"descriptor {path}" if isinstance(path, int) else str(path)
+        self.location = f"descriptor {path}" if isinstance(path, int) else str(path)
         self._owns_fd = not isinstance(path, int)
-        with faults(self.place):
+        with faults(self.location):
             if isinstance(path, int):
                 self.fd = path
             else:
                 self.fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
             if not stat.S_ISREG(os.fstat(self.fd).st_mode):
                 self.close()
-                raise NotAnArchive(f"{self.place} is not a regular file")
+                raise NotAnArchive(f"{self.location} is not a regular file")
 
     def close(self) -> None:
         """Close the descriptor if this object opened it. Safe to call more than once."""

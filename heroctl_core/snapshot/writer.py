@@ -28,7 +28,7 @@ from ..crypto.stream import ChunkSealer
 from ..errors import Damaged, NoKey, UsageError
 from ..state.tables import FINGERPRINT_MASK, row_digest
 from .container import SIZE_MAX, SUMS, ContainerWriter
-from .file_keys import FILE_KEY_BYTES, FileKeys, Wrapper
+from .file_keys import FILE_KEY_BYTES, FileKeys, KeyWrapper
 from .manifest import (
     DIGESTS,
     SECTIONS,
@@ -38,7 +38,7 @@ from .manifest import (
     check_sections,
     parse_manifest,
 )
-from .reader import AUDIT_HEAD, FINGERPRINT_BYTES, Archive, RecordCheck, open_archive
+from .reader import AUDIT_HEAD, FINGERPRINT_BYTES, ArchiveReader, RecordCheck, open_archive
 from .sections import Pause, Record, RecordEncoder, no_pause
 
 _COPY_BYTES: Final = 1024 * 1024
@@ -61,7 +61,7 @@ class Section:
 
 
 @dataclass(frozen=True, slots=True)
-class Saved:
+class SavedArchive:
     """A written and verified archive. `sha256` is the hex digest of the whole file."""
 
     size_bytes: int
@@ -81,7 +81,7 @@ def write_archive(
     target: Path | str | BinaryIO,
     sections: Iterable[Section],
     header: ManifestHeader,
-    wrappers: Sequence[Wrapper],
+    wrappers: Sequence[KeyWrapper],
     spool_dir: Path,
     *,
     overwrite: bool = False,
@@ -90,7 +90,7 @@ def write_archive(
     checks: dict[str, RecordCheck] | None = None,
     file_key: bytes | None = None,
     pause: Pause = no_pause,
-) -> Saved:
+) -> SavedArchive:
     """Write an archive durably, read it back, and return its summary.
 
     Args:
@@ -121,13 +121,13 @@ def write_archive(
 
 
 def read_archive_back(
-    wrappers: Sequence[Wrapper],
+    wrappers: Sequence[KeyWrapper],
     file_keys: FileKeys | None,
     source: Path | int,
     *,
     checks: dict[str, RecordCheck] | None = None,
     pause: Pause = no_pause,
-) -> Saved:
+) -> SavedArchive:
     """Verify a newly written archive by reading all of it, and return its summary.
 
     If all `wrappers` are recipients, whose private keys are elsewhere, `file_keys` is used instead.
@@ -140,12 +140,15 @@ def read_archive_back(
     ) as archive:
         archive.verify(checks=checks, pause=pause)
         outline = archive.outline
-        return Saved(outline.size_bytes, outline.sha256, outline.manifest)
+        return SavedArchive(outline.size_bytes, outline.sha256, outline.manifest)
 
 
 def _write_to_stream(
-    target: BinaryIO, builder: _ArchiveBuilder, read_back: Callable[[int], Saved], spool_dir: Path
-) -> Saved:
+    target: BinaryIO,
+    builder: _ArchiveBuilder,
+    read_back: Callable[[int], SavedArchive],
+    spool_dir: Path,
+) -> SavedArchive:
     with faults(spool_dir), tempfile.TemporaryFile(dir=spool_dir) as copy:
         builder.write(copy.write, spool_dir)
         copy.flush()
@@ -164,7 +167,7 @@ class _ArchiveBuilder:
         self,
         sections: list[Section],
         header: ManifestHeader,
-        wrappers: Sequence[Wrapper],
+        wrappers: Sequence[KeyWrapper],
         audit_head: bytes,
         file_key: bytes | None,
         pause: Pause,
@@ -175,8 +178,8 @@ class _ArchiveBuilder:
         self.file_keys: FileKeys | None = None
         self._keys_json = b""
         if wrappers:
-            self.file_keys = FileKeys.of(file_key or secrets.token_bytes(FILE_KEY_BYTES))
-            self._keys_json = self.file_keys.wrapped_for(wrappers)
+            self.file_keys = FileKeys.from_file_key(file_key or secrets.token_bytes(FILE_KEY_BYTES))
+            self._keys_json = self.file_keys.build_keys_json(wrappers)
         self._manifest = self._make_manifest(header)
         self._manifest_json = self._manifest.to_json()
         self._manifest_digest = hashlib.sha256(self._manifest_json).digest()
@@ -187,16 +190,16 @@ class _ArchiveBuilder:
         with faults(spool_dir), tempfile.TemporaryFile(dir=spool_dir) as spool:
             spooled = self._spool_sections(spool)
             container = ContainerWriter(write, self._manifest.header.created_ms // 1000)
-            container.member("manifest.json", len(self._manifest_json), [self._manifest_json])
+            container.write_member("manifest.json", len(self._manifest_json), [self._manifest_json])
             if self.file_keys is not None:
-                container.member("keys.json", len(self._keys_json), [self._keys_json])
+                container.write_member("keys.json", len(self._keys_json), [self._keys_json])
             for number, span in sorted(spooled.items()):
                 name = self._manifest.member_name(number)
-                container.member(name, span.size, _read_spool_chunks(spool, span))
-            sums = container.sums()
+                container.write_member(name, span.size, _read_spool_chunks(spool, span))
+            sums = container.write_sums()
             if self.file_keys is not None:
                 seal = self.file_keys.seal(sums)
-                container.member("SEAL", len(seal), [seal])
+                container.write_member("SEAL", len(seal), [seal])
             container.finish()
 
     def _make_manifest(self, header: ManifestHeader) -> Manifest:
@@ -274,7 +277,7 @@ class _ArchiveBuilder:
         return sorted(records, key=lambda record: (shard_of(record[0]), record[0]))
 
 
-def _key_argument_error(wrappers: Sequence[Wrapper]) -> Exception:
+def _key_argument_error(wrappers: Sequence[KeyWrapper]) -> Exception:
     if not wrappers:
         return NoKey(
             "no backup key was given, and an unencrypted archive was not requested",
@@ -304,8 +307,8 @@ def _read_spool_chunks(spool: BinaryIO, span: _SpoolSpan) -> Iterator[bytes]:
 
 
 def rewrap(
-    path: Path | str, keys: Sequence[BackupKey], wrappers: Sequence[Wrapper]
-) -> Saved | None:
+    path: Path | str, keys: Sequence[BackupKey], wrappers: Sequence[KeyWrapper]
+) -> SavedArchive | None:
     """Re-encrypt the file key of the archive at `path` for exactly the keys in `wrappers`.
 
     One of `keys` must decrypt the existing archive. The new file replaces it only after being read
@@ -328,20 +331,20 @@ def rewrap(
 
 
 def _write_rewrapped(
-    archive: Archive,
+    archive: ArchiveReader,
     file_keys: FileKeys,
-    wrappers: Sequence[Wrapper],
+    wrappers: Sequence[KeyWrapper],
     write: Callable[[bytes], object],
 ) -> None:
     container = ContainerWriter(write, archive.manifest.header.created_ms // 1000)
     for name, size, chunks in archive.members():
         if name == "keys.json":
-            text = file_keys.wrapped_for(wrappers)
-            container.member(name, len(text), [text])
+            text = file_keys.build_keys_json(wrappers)
+            container.write_member(name, len(text), [text])
         elif name == SUMS:
-            seal = file_keys.seal(container.sums())
-            container.member("SEAL", len(seal), [seal])
+            seal = file_keys.seal(container.write_sums())
+            container.write_member("SEAL", len(seal), [seal])
             break  # Only the old seal follows.
         else:
-            container.member(name, size, chunks)
+            container.write_member(name, size, chunks)
     container.finish()

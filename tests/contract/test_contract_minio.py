@@ -13,8 +13,8 @@ import pytest
 
 from heroctl_core.backup.destination_doctor import check_destination
 from heroctl_core.backup.storage.s3 import S3Storage
-from heroctl_core.backup.storage.s3_client import Client
-from heroctl_core.backup.storage.s3_errors import Patience
+from heroctl_core.backup.storage.s3_client import S3Client
+from heroctl_core.backup.storage.s3_errors import S3RetryPolicy
 from heroctl_core.backup.storage.s3_upload import PART_BYTES
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.s3_providers import lifecycle_rule
@@ -25,7 +25,7 @@ from tests.harness.s3_server import S3Server
 
 pytestmark = pytest.mark.system
 
-AT_ONCE = Patience(silence_s=5.0, waits_s=(0.0, 0.0))
+AT_ONCE = S3RetryPolicy(idle_timeout_s=5.0, waits_s=(0.0, 0.0))
 OWN_OBJECTS = ("s3:GetObject", "s3:PutObject", "s3:DeleteObject")
 
 
@@ -105,13 +105,13 @@ def test_former_versions_come_back_and_go_for_good(
     minio_running: Minio, source: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What was deleted or overwritten is there, under the name of its version; on all pages."""
-    call = Client.call
+    call = S3Client.call
 
-    def paged(self: Client, operation: str, **parameters: object) -> dict[str, Any]:
+    def paged(self: S3Client, operation: str, **parameters: object) -> dict[str, Any]:
         more = {"MaxKeys": 1} if operation == "list_object_versions" else {}
         return call(self, operation, **parameters, **more)
 
-    monkeypatch.setattr(Client, "call", paged)
+    monkeypatch.setattr(S3Client, "call", paged)
     storage = S3Storage(minio_running.bucket("versions", versions=True).storage(), AT_ONCE)
     first = source.read_bytes()
     storage.put("a", source, {"sha256": "1"})
@@ -121,13 +121,13 @@ def test_former_versions_come_back_and_go_for_good(
     storage.delete("b")
     assert [listed.name for listed in storage.list()] == ["a"]
     assert storage.head("a").version and storage.has_versions()
-    a, b = (listed.name for listed in storage.former())
+    a, b = (listed.name for listed in storage.list_versions())
     assert a.startswith("a?versionId=") and b.startswith("b?versionId=")
     sink = io.BytesIO()
     storage.get(a, sink)
     assert sink.getvalue() == first and storage.head(a).metadata["sha256"] == "1"
     storage.delete(a)
-    assert [listed.name for listed in storage.former()] == [b]
+    assert [listed.name for listed in storage.list_versions()] == [b]
     with pytest.raises(ObjectMissing):
         storage.head(a)
 
@@ -137,7 +137,7 @@ def test_the_doctor_leaves_no_version(minio_running: Minio) -> None:
     storage = S3Storage(minio_running.bucket("looked", versions=True).storage(), AT_ONCE)
     found = check_destination(storage, [], SystemClock())
     assert all(finding.level == "ok" for finding in found)
-    assert not list(storage.former())
+    assert not list(storage.list_versions())
 
 
 def test_the_rule_that_we_advise_is_one(minio_running: Minio) -> None:

@@ -13,14 +13,14 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.backup.storage.s3 import S3Storage
-from heroctl_core.backup.storage.s3_errors import Patience
+from heroctl_core.backup.storage.s3_errors import S3RetryPolicy
 from heroctl_core.backup.storage.s3_upload import PART_BYTES
 from heroctl_core.crypto import pki
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageError, StorageUnavailable
 from tests.harness.s3_faults import Fault, S3Faults, s3_faults
 from tests.harness.s3_server import S3Server, s3_server
 
-AT_ONCE = Patience(silence_s=2.0, waits_s=(0.0, 0.0))
+AT_ONCE = S3RetryPolicy(idle_timeout_s=2.0, waits_s=(0.0, 0.0))
 SIZE = 300_000
 
 
@@ -144,11 +144,11 @@ def test_a_download_goes_on_behind_the_cut(
 def test_a_slow_line_is_no_fault(proxy: S3Faults, source: Path) -> None:
     """Only silence ends a transfer, however long the whole takes."""
     source.write_bytes(os.urandom(PART_BYTES))  # more than the buffers on the way can hold
-    patient = S3Storage(proxy.server.storage(), Patience(silence_s=4.0, waits_s=()))
+    patient = S3Storage(proxy.server.storage(), S3RetryPolicy(idle_timeout_s=4.0, waits_s=()))
     proxy.plan("PUT|GET", Fault(pause_s=0.3), times=2)  # 16 times
     patient.put("slow", source, {})
     assert fetched(patient, "slow") == source.read_bytes()
-    reader = S3Storage(proxy.server.storage(), Patience(silence_s=0.3, waits_s=()))
+    reader = S3Storage(proxy.server.storage(), S3RetryPolicy(idle_timeout_s=0.3, waits_s=()))
     proxy.plan("GET", Fault(pause_s=0.6))
     with pytest.raises(StorageUnavailable, match=r"no response for s3:.*slow at https:.*timed"):
         fetched(reader, "slow")
@@ -157,7 +157,7 @@ def test_a_slow_line_is_no_fault(proxy: S3Faults, source: Path) -> None:
 def test_a_small_object_has_the_time_that_a_slow_line_needs(proxy: S3Faults) -> None:
     """As while a snapshot has most of it: the whole takes longer than silence may."""
     data = os.urandom(PART_BYTES)
-    storage = S3Storage(proxy.server.storage(), Patience(silence_s=2.0, waits_s=()))
+    storage = S3Storage(proxy.server.storage(), S3RetryPolicy(idle_timeout_s=2.0, waits_s=()))
     proxy.plan("PUT", Fault(pause_s=0.15))  # 16 times
     storage.put_bytes("slow", data)
     assert fetched(storage, "slow") == data
@@ -224,7 +224,7 @@ def test_what_no_s3_server_answers_is_a_refusal(
 def test_a_store_without_versions_has_no_former_ones(proxy: S3Faults, storage: S3Storage) -> None:
     """As R2, which does not know the question."""
     proxy.plan("GET .*versions", Fault(status=501, code="NotImplemented"))
-    assert not list(storage.former())
+    assert not list(storage.list_versions())
 
 
 def test_a_listing_that_does_not_go_on_is_refused(proxy: S3Faults, storage: S3Storage) -> None:
@@ -407,7 +407,7 @@ def test_patience_and_parts_at_a_time_can_be_configured(
     storage.put("a", source, {})
     proxy.plan("GET", Fault(pause_s=2))
     with pytest.raises(StorageUnavailable, match="timed out"):
-        S3Storage(config, Patience(waits_s=())).get("a", io.BytesIO())
+        S3Storage(config, S3RetryPolicy(waits_s=())).get("a", io.BytesIO())
     large.write_bytes(os.urandom(2 * PART_BYTES))
     proxy.plan("partNumber=1", Fault(status=403, code="AccessDenied"))
     with pytest.raises(StorageDenied):

@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 from s3_servers import MINIO, S3_SERVERS
 
-from heroctl_core.backup.names import archive_name
+from heroctl_core.backup.names import build_archive_name
 from heroctl_core.backup.storage import s3_upload
 from heroctl_core.backup.storage.s3 import S3Storage
-from heroctl_core.backup.storage.s3_client import Client
-from heroctl_core.backup.storage.s3_errors import Patience
+from heroctl_core.backup.storage.s3_client import S3Client
+from heroctl_core.backup.storage.s3_errors import S3RetryPolicy
 from heroctl_core.backup.storage.s3_upload import PART_BYTES
 from heroctl_core.config import model
 from tests.harness.s3_server import S3Server
@@ -90,7 +90,7 @@ def test_r2_gets_equal_parts_two_at_a_time(rclone: S3Server, source: Path, tmp_p
     with pytest.raises(Interrupted):
         S3Storage(config).put("parts", source, {}, stop_in_the_third)
     assert len(told) == 2
-    client, key = Client(config, Patience()), f"{tmp_path.name}/parts"
+    client, key = S3Client(config, S3RetryPolicy()), f"{tmp_path.name}/parts"
     (upload,) = client.call("list_multipart_uploads", Prefix=key)["Uploads"]
     parts = client.call("list_parts", Key=key, UploadId=upload["UploadId"])["Parts"]
     assert {part["Size"] for part in parts if part["PartNumber"] < 4} == {PART_BYTES}
@@ -120,7 +120,7 @@ def test_uploads_that_nobody_ends_are_dropped(
     server = shows_uploads
     storage = S3Storage(server.storage(prefix=f"{tmp_path.name}/"))
     ours, theirs = (
-        [archive_name("prod", cluster_id, 1, n, n, "ab" * 32) for n in (1, 2)]
+        [build_archive_name("prod", cluster_id, 1, n, n, "ab" * 32) for n in (1, 2)]
         for cluster_id in ("0" * 32, "f" * 32)
     )
     begun(storage, ours[0], source)
@@ -129,7 +129,7 @@ def test_uploads_that_nobody_ends_are_dropped(
     small = tmp_path / "small"
     small.touch()
     storage.put(ours[1], small, {})
-    client = Client(server.storage(), Patience())
+    client = S3Client(server.storage(), S3RetryPolicy())
     left = client.call("list_multipart_uploads", Prefix=f"{tmp_path.name}/")["Uploads"]
     assert [upload["Key"] for upload in left] == [f"{tmp_path.name}/{theirs[0]}"]
 
@@ -138,20 +138,20 @@ def test_uploads_that_did_not_end_are_looked_for_on_all_pages(
     server: S3Server, source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What was cut off goes on, also when it is not on the first page."""
-    call, asked = Client.call, list[str]()
+    call, asked = S3Client.call, list[str]()
 
-    def paged(self: Client, operation: str, **parameters: object) -> dict[str, Any]:
+    def paged(self: S3Client, operation: str, **parameters: object) -> dict[str, Any]:
         asked.append(operation)
         if operation == "list_multipart_uploads":
             parameters["MaxUploads"] = 1
         return call(self, operation, **parameters)
 
     storage = S3Storage(server.storage(prefix=f"{tmp_path.name}/"))
-    client = Client(server.storage(), Patience())
+    client = S3Client(server.storage(), S3RetryPolicy())
     for _ in range(2):
         client.call("create_multipart_upload", Key=f"{tmp_path.name}/c")
     begun(storage, "c", source)
-    monkeypatch.setattr(Client, "call", paged)
+    monkeypatch.setattr(S3Client, "call", paged)
     storage.put("c", source, {})
     assert asked.count("list_multipart_uploads") >= 3
     assert "create_multipart_upload" not in asked
@@ -165,7 +165,7 @@ def test_a_locked_object_says_until_when(ceph: S3Server, source: Path) -> None:
     until = datetime.now(UTC).replace(microsecond=0) + timedelta(minutes=1)
     retention = {"Mode": "GOVERNANCE", "RetainUntilDate": until}
     lock = {"Bucket": ceph.bucket, "Key": "prod/locked"}
-    Client(ceph.storage(), Patience()).attempt(
+    S3Client(ceph.storage(), S3RetryPolicy()).call_with_retries(
         "put_object", {}, lambda client: client.put_object_retention(**lock, Retention=retention)
     )
     assert storage.head("locked").locked_until_ms == until.timestamp() * 1000

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from s3_servers import S3_SERVERS
 
-from heroctl_core.backup.storage.base import Listed, Storage
-from heroctl_core.backup.storage.factory import open_changes, open_storage
+from heroctl_core.backup.storage.base import ListedObject, Storage
+from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.config import model
 from heroctl_core.errors import FileFault, ObjectMissing, UsageError
 from tests.harness.memory_storage import MemoryStorage
@@ -32,7 +32,7 @@ def storage(request: pytest.FixtureRequest, tmp_path: Path) -> Storage:
         return MemoryStorage()
     if request.param in ("local", "folder below"):
         (tmp_path / "near").mkdir()
-        opened = open_storage if request.param == "local" else open_changes
+        opened = open_storage if request.param == "local" else open_segment_storage
         return opened(model.Storage("local", "near", path=tmp_path / "near"))
     server: S3Server = request.getfixturevalue(request.param)
     return open_storage(server.storage(prefix=f"{tmp_path.name}/"))
@@ -125,14 +125,14 @@ def test_changes_lie_where_no_listing_of_snapshots_looks(
     config: model.Storage, source: Path
 ) -> None:
     """Both are at one destination, and neither list shows or deletes what is the other's."""
-    snapshots, changes = open_storage(config), open_changes(config)
+    snapshots, changes = open_storage(config), open_segment_storage(config)
     assert names(changes) == []
     changes.delete("a")  # as if nobody had ever stored any
     snapshots.put("a", source, METADATA)
     changes.put_bytes("a", b"changes")
     changes.put_bytes("b", b"changes")
     assert names(snapshots) == ["a"] and names(changes) == ["a", "b"]
-    assert list(snapshots.former()) == []
+    assert list(snapshots.list_versions()) == []
     snapshots.delete("a")
     assert names(snapshots) == [] and fetched(changes, "a") == b"changes"
 
@@ -147,7 +147,7 @@ def test_a_listing_is_sorted_and_says_sizes(storage: Storage, source: Path) -> N
     assert [listed.name for listed in storage.list("a~")] == ["b.tar.gz"]
     listed = next(iter(storage.list()))
     head = storage.head("Z")
-    assert listed == Listed("Z", 1_500_000, listed.modified_ms)
+    assert listed == ListedObject("Z", 1_500_000, listed.modified_ms)
     # S3 tells seconds in a head, and a server may take the two times a moment apart.
     assert abs(listed.modified_ms // 1000 - head.modified_ms // 1000) <= 1
     assert fetched(storage, "a é+&%?.txt") == source.read_bytes()

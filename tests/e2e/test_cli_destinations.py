@@ -12,7 +12,7 @@ import pytest
 from test_cli_server import heroctl
 
 from heroctl_core import ControlPlane
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.snapshot.archive import outline
@@ -41,13 +41,15 @@ def copies(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Copies]:
         plane.snapshot.save(saved)
     found = outline(saved)
     with s3_server(folder) as server:
-        open_storage(server.storage()).put(archive_of(found).name, saved, metadata_of(found))
+        open_storage(server.storage()).put(
+            build_archive_record(found).name, saved, build_metadata(found)
+        )
         config.write_text(
             f"node: {{name: new, data_dir: {folder / 'new'}}}\n"
             f"backup: {{encryption_key_file: {key}, storage: {server.entry()}}}\n"
         )
         config.chmod(0o600)
-        yield Copies(server, archive_of(found).name, config, key)
+        yield Copies(server, build_archive_record(found).name, config, key)
 
 
 def test_a_copy_is_looked_into_where_it_is(copies: Copies) -> None:
@@ -127,7 +129,7 @@ def test_a_bucket_whose_backups_were_all_overwritten(copies: Copies, tmp_path: P
     with minio(tmp_path) as running:
         server = running.bucket("kept", versions=True)
         storage = open_storage(server.storage())
-        storage.put(copies.name, saved, metadata_of(outline(saved)))
+        storage.put(copies.name, saved, build_metadata(outline(saved)))
         storage.put(copies.name, forged, {})
         config = tmp_path / "server.yaml"
         config.write_text(
@@ -157,12 +159,12 @@ def test_what_a_bucket_with_versions_still_has(copies: Copies, tmp_path: Path) -
         for path in saved:
             plane.jobs.put(path.name, {"image": "shop/web:2.14"})
             plane.snapshot.save(path)
-    older, newer = (archive_of(outline(path)).name for path in saved)
+    older, newer = (build_archive_record(outline(path)).name for path in saved)
     with minio(tmp_path) as running:
         server = running.bucket("kept", versions=True)
         storage = open_storage(server.storage())
         for path, name in zip(saved, (older, newer), strict=True):
-            storage.put(name, path, metadata_of(outline(path)))
+            storage.put(name, path, build_metadata(outline(path)))
         storage.delete(newer)
         config = tmp_path / "server.yaml"
         config.write_text(

@@ -20,7 +20,7 @@ import pytest
 import yaml
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.client.http_client import Client
@@ -151,8 +151,8 @@ def test_old_backups_go_with_the_next_good_one(site: Site) -> None:
     real = outline(site.far / first)
     header = replace(real.manifest.header, created_ms=time.time_ns() // 1_000_000 - 40 * DAY_MS)
     old = replace(real, manifest=replace(real.manifest, header=header))
-    name = archive_of(old).name
-    store.put(name, site.far / first, metadata_of(old))
+    name = build_archive_record(old).name
+    store.put(name, site.far / first, build_metadata(old))
     assert name in site.heroctl("snapshot", "list", "--dest", "far").stdout
     assert site.backup().returncode == 0
     site.cluster.wait(lambda: not (site.far / name).exists(), "the old one is gone")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from heroctl_core.backup.names import parse_piece_name
+from heroctl_core.backup.names import parse_segment_name
 from heroctl_core.backup.segments import SegmentStore
-from heroctl_core.backup.storage.factory import open_changes
+from heroctl_core.backup.storage.factory import open_segment_storage
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.recovery.chain import Target
@@ -29,7 +29,7 @@ def test_nothing_is_lost_with_the_leader(tmp_path: Path) -> None:
 
     def sent() -> int:
         """The newest revision that is stored."""
-        found = (parse_piece_name(path.name) for path in (near / "changes").glob("*"))
+        found = (parse_segment_name(path.name) for path in (near / "changes").glob("*"))
         return max((says.revision for says in found if says), default=0)
 
     with ForkedCluster(tmp_path / "nodes", blocks={"backup": backup}) as cluster:
@@ -54,7 +54,7 @@ def test_nothing_is_lost_with_the_leader(tmp_path: Path) -> None:
         cluster.kill()
         [snapshot] = near.glob("*.tar.gz")
         keys = [load_key_file(cluster.key_file)]
-        pieces = SegmentStore([open_changes(model.Storage("local", "near", path=near))])
+        pieces = SegmentStore([open_segment_storage(model.Storage("local", "near", path=near))])
         head = rebuild(snapshot, pieces, keys, Target(), tmp_path / "made")
         assert head is not None and head.made_of is not None and not head.made_of.behind_hole
         with open_archive(tmp_path / "made", keys) as archive:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from test_cli_server import heroctl
 
-from heroctl_core.backup.names import parse_piece_name
+from heroctl_core.backup.names import parse_segment_name
 from tests.harness.forked import ForkedCluster
 
 
@@ -25,7 +25,7 @@ def test_a_mistake_is_undone_and_a_lost_machine_rebuilt(tmp_path: Path) -> None:
     }
 
     def stored(revision: int) -> bool:
-        found = (parse_piece_name(path.name) for path in (near / "changes").glob("*"))
+        found = (parse_segment_name(path.name) for path in (near / "changes").glob("*"))
         return any(says.revision >= revision for says in found if says)
 
     with ForkedCluster(tmp_path / "nodes", size=1, blocks=blocks) as cluster:

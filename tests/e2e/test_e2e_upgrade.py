@@ -16,15 +16,15 @@ import pytest
 import yaml
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.backup.names import piece_name
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
-from heroctl_core.backup.storage.factory import open_changes, open_storage
+from heroctl_core.backup.names import build_segment_name
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
+from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.client.http_client import new_request_id
 from heroctl_core.config import model
 from heroctl_core.errors import HeroctlError, NotApplied
 from heroctl_core.raft.members.membership import Configuration, MemberSpec, decode
 from heroctl_core.snapshot.archive import Outline, outline
-from heroctl_core.snapshot.change_segment import PieceHead
+from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.checkouts import install_pure
 from tests.harness.s3_server import s3_server
 
@@ -249,14 +249,16 @@ def test_the_release_before_leaves_changes_alone(previous: Path, tmp_path: Path)
         status = cluster.status(node.name)
         saved = tmp_path / "saved.tar.gz"
         heroctl("snapshot", "save", str(saved))
-        head = PieceHead(status["cluster_id"], ((1, status["restore_id"]),), 1, 0, 1)
-        piece, old_ones = piece_name(head, "ab" * 32), set[str]()
+        head = SegmentHeader(status["cluster_id"], ((1, status["restore_id"]),), 1, 0, 1)
+        piece, old_ones = build_segment_name(head, "ab" * 32), set[str]()
         for config in (near, server.storage()):
-            open_changes(config).put_bytes(piece, b"changes")
+            open_segment_storage(config).put_bytes(piece, b"changes")
             for days in (5, 6):
                 found = aged(saved, days)
-                old_ones.add(archive_of(found).name)
-                open_storage(config).put(archive_of(found).name, saved, metadata_of(found))
+                old_ones.add(build_archive_record(found).name)
+                open_storage(config).put(
+                    build_archive_record(found).name, saved, build_metadata(found)
+                )
         told = heroctl("snapshot", "list") + heroctl("snapshot", "prune")
         places = [open_storage(config).list() for config in (near, server.storage())]
         left = set.intersection(*({each.name for each in place} for place in places))
@@ -274,7 +276,7 @@ def test_the_release_before_leaves_changes_alone(previous: Path, tmp_path: Path)
                 lambda kept=kept: not old_ones & {each.name for each in kept.list()},
                 "retention deletes old backups",
             )
-            assert [each.name for each in open_changes(config).list()] == [piece]
+            assert [each.name for each in open_segment_storage(config).list()] == [piece]
 
 
 def test_the_release_before_serves_beside_ours(previous: Path, tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Final, TypeVar
 
-from heroctl_core.backup.names import archive_name
+from heroctl_core.backup.names import build_archive_name
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.catalogue.backup_records import (
     Archive,
@@ -45,7 +45,7 @@ def backed_up(
             for name, state in {f"local@{made_by}": OK, **states}.items()
         }
         revision = 1000 - ago
-        name = archive_name("memory", ID, 1, revision, made_ms, f"{ago:064x}")
+        name = build_archive_name("memory", ID, 1, revision, made_ms, f"{ago:064x}")
         size = 4_800_000 - ago * 30_000
         archive = Archive(name, ID, 1, revision, made_ms, size, f"{ago:064x}", copies=copies)
         node.backups.change_archive(name, partial(_kept, archive))

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import BinaryIO
 
 from heroctl_core.backup.catalog import Location
-from heroctl_core.backup.names import VERSION, without_version
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
-from heroctl_core.backup.storage.base import Head, Listed, Progress, no_progress
+from heroctl_core.backup.names import VERSION_SEPARATOR, strip_version
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
+from heroctl_core.backup.storage.base import ListedObject, ObjectHead, ProgressCallback, no_progress
 from heroctl_core.backup.timelines import format_timeline_id
 from heroctl_core.snapshot.archive import outline
 from tests.harness.changing import ChangingCluster
@@ -24,28 +24,28 @@ class VersionedStorage(MemoryStorage):
     def __init__(self, name: str) -> None:
         super().__init__(name)
         self.counts = Counter[str]()
-        self._versions: dict[str, tuple[bytes, Head]] = {}
+        self._versions: dict[str, tuple[bytes, ObjectHead]] = {}
         self._ids = count()
 
     def hide(self, name: str) -> None:
         """Delete an object as a versioned bucket does."""
-        self._versions[f"{name}{VERSION}{next(self._ids)}"] = self._objects.pop(name)
+        self._versions[f"{name}{VERSION_SEPARATOR}{next(self._ids)}"] = self._objects.pop(name)
 
-    def list(self, after: str = "") -> Iterator[Listed]:
+    def list(self, after: str = "") -> Iterator[ListedObject]:
         for listed in super().list(after):
             self.counts["listed"] += 1
             yield listed
 
-    def former(self, after: str = "") -> Iterator[Listed]:
+    def list_versions(self, after: str = "") -> Iterator[ListedObject]:
         for name, (_, head) in sorted(self._versions.items()):
-            if without_version(name) > after:
-                yield Listed(name, head.size_bytes, head.modified_ms)
+            if strip_version(name) > after:
+                yield ListedObject(name, head.size_bytes, head.modified_ms)
 
-    def get(self, name: str, sink: BinaryIO, progress: Progress = no_progress) -> None:
+    def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
         self.counts["downloaded"] += 1
         super().get(name, sink, progress)
 
-    def _object(self, operation: str, name: str) -> tuple[bytes, Head]:
+    def _object(self, operation: str, name: str) -> tuple[bytes, ObjectHead]:
         return self._versions.get(name) or super()._object(operation, name)
 
 
@@ -62,8 +62,8 @@ class Bucket:
         self._file.unlink(missing_ok=True)
         cluster.save(self._file)
         found = outline(self._file)
-        name = archive_of(found).name
-        self.snapshots.put(name, self._file, metadata_of(found))
+        name = build_archive_record(found).name
+        self.snapshots.put(name, self._file, build_metadata(found))
         return name
 
     def send(self, cluster: ChangingCluster) -> str:

@@ -8,15 +8,15 @@ from itertools import count
 from pathlib import Path
 from random import Random
 
-from heroctl_core.backup.continuous.segment_writer import steps_of
-from heroctl_core.backup.names import piece_name
+from heroctl_core.backup.continuous.segment_writer import group_by_revision
+from heroctl_core.backup.names import build_segment_name
 from heroctl_core.backup.save import write_view
 from heroctl_core.backup.storage.base import Storage
 from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.recovery.chain import Moment, State
-from heroctl_core.snapshot.change_segment import Piece, PieceHead, write_piece
+from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.acl_commands import PutPolicy
 from heroctl_core.state.command_kinds import operation
@@ -150,21 +150,21 @@ class ChangingCluster:
         machine, start = self.machine, self.stored if after is None else after
         journal = machine.journal
         assert journal is not None and journal.floor <= start < machine.revision
-        head = PieceHead(self.cluster_id, self.lineage, machine.epoch, start, machine.revision)
+        head = SegmentHeader(self.cluster_id, self.lineage, machine.epoch, start, machine.revision)
         view = machine.view()
-        piece = Piece(
+        piece = ChangeSegment(
             head,
             machine.time_ms,
             machine.time_ms + self.clock_offset_ms,
             view.versions,
             machine.audit.head(),
             machine.fingerprints(),
-            steps_of(journal.after(start)),
+            group_by_revision(journal.after(start)),
         )
-        data = write_piece(
+        data = encode_segment(
             piece, self._opened(machine.get("keyring", KEYRING_KEY)), [self.key], self._opened
         )
-        name = piece_name(head, sha256(data).hexdigest())
+        name = build_segment_name(head, sha256(data).hexdigest())
         self.files[name] = data
         self.stored = machine.revision
         return name

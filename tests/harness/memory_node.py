@@ -18,11 +18,11 @@ from heroctl_core.alerts.acknowledgements import Acknowledgements
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.backup.catalog import Location
 from heroctl_core.backup.continuous.flush import ContinuousBackup
-from heroctl_core.backup.continuous.lag import Outlook, recovery_point_of
-from heroctl_core.backup.destination_contents import Place
+from heroctl_core.backup.continuous.lag import LagSummary, compute_recovery_point
+from heroctl_core.backup.destination_contents import DestinationTraits
 from heroctl_core.backup.planned import Planned
 from heroctl_core.backup.prune import Retention
-from heroctl_core.backup.save import Snapshots
+from heroctl_core.backup.save import SnapshotSaver
 from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.base.clock import Clock, SystemClock
 from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor
@@ -128,7 +128,7 @@ class MemoryNode(CatalogueParts):
         super().__init__(catalogue)
         self._keyring = KeyringSource(self.replicator, catalogue.writer, [KEY])
         self.rotation = Rotation(self.replicator, catalogue.writer, catalogue.reader, self._keyring)
-        self.snapshot = Snapshots(
+        self.snapshot = SnapshotSaver(
             self.replicator,
             catalogue.writer,
             self._keyring.get_from_view,
@@ -168,7 +168,7 @@ class MemoryNode(CatalogueParts):
             block,
             lambda: Drills(self.replicator, self.backups, [], None, spool_dir, clock, CLUSTER),
         )
-        self.outlook: Outlook | None = None  # what it says of continuous backup
+        self.outlook: LagSummary | None = None  # what it says of continuous backup
         self.far = MemoryStorage("far", clock)
         self.changes = MemoryStorage("far", clock)
         retention = Retention(
@@ -179,7 +179,10 @@ class MemoryNode(CatalogueParts):
             node=CLUSTER,
             changes=self.changes,
         )
-        places = {"near": Place("disk", False), "far": Place("object store", offsite=True)}
+        places = {
+            "near": DestinationTraits("disk", False),
+            "far": DestinationTraits("object store", offsite=True),
+        }
         self.stored = StoredBackups(self.replicator, self.backups, [retention], places)
         self.continuous_backup = ContinuousBackup(
             self.replicator, self.backups, lambda: None, clock
@@ -215,7 +218,7 @@ class MemoryNode(CatalogueParts):
             channels=self.alerts.deliveries,
             is_paused=machine.is_paused,
             outlook=self.outlook,
-            recovery_point=recovery_point_of(
+            recovery_point=compute_recovery_point(
                 self.outlook,
                 self.backups.archives(),
                 ["near", "far"],

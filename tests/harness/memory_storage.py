@@ -6,7 +6,13 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import BinaryIO
 
-from heroctl_core.backup.storage.base import Head, Listed, Progress, check_object_name, no_progress
+from heroctl_core.backup.storage.base import (
+    ListedObject,
+    ObjectHead,
+    ProgressCallback,
+    check_object_name,
+    no_progress,
+)
 from heroctl_core.base.clock import Clock, SystemClock
 from heroctl_core.base.files import faults
 from heroctl_core.errors import ObjectMissing, StorageError
@@ -19,28 +25,28 @@ class MemoryStorage:
         self.name = name
         self.failures: dict[str, StorageError] = {}
         self._clock = clock or SystemClock()
-        self._objects: dict[str, tuple[bytes, Head]] = {}
+        self._objects: dict[str, tuple[bytes, ObjectHead]] = {}
 
     def put(
         self,
         name: str,
         source: Path,
         metadata: Mapping[str, str],
-        progress: Progress = no_progress,
+        progress: ProgressCallback = no_progress,
     ) -> None:
         check_object_name(name)
         self._fail("put")
         with faults(source):
             data = source.read_bytes()
         progress(len(data))
-        self._objects[name] = data, Head(len(data), self._clock.time_ms(), dict(metadata))
+        self._objects[name] = data, ObjectHead(len(data), self._clock.time_ms(), dict(metadata))
 
     def put_bytes(self, name: str, data: bytes) -> None:
         check_object_name(name)
         self._fail("put")
-        self._objects[name] = data, Head(len(data), self._clock.time_ms(), {})
+        self._objects[name] = data, ObjectHead(len(data), self._clock.time_ms(), {})
 
-    def get(self, name: str, sink: BinaryIO, progress: Progress = no_progress) -> None:
+    def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
         data, _ = self._object("get", name)
         sink.write(data)
         progress(len(data))
@@ -48,23 +54,23 @@ class MemoryStorage:
     def read_start(self, name: str, size_bytes: int) -> bytes:
         return self._object("get", name)[0][:size_bytes]
 
-    def head(self, name: str) -> Head:
+    def head(self, name: str) -> ObjectHead:
         return self._object("head", name)[1]
 
     def has_versions(self) -> bool | None:
         return False
 
-    def sees_locks(self, name: str) -> bool | None:
+    def can_read_locks(self, name: str) -> bool | None:
         check_object_name(name)
         return True
 
-    def list(self, after: str = "") -> Iterator[Listed]:
+    def list(self, after: str = "") -> Iterator[ListedObject]:
         self._fail("list")
         for name, (_, head) in sorted(self._objects.items()):
             if name > after:
-                yield Listed(name, head.size_bytes, head.modified_ms)
+                yield ListedObject(name, head.size_bytes, head.modified_ms)
 
-    def former(self, after: str = "") -> Iterator[Listed]:
+    def list_versions(self, after: str = "") -> Iterator[ListedObject]:
         return iter(())
 
     def delete(self, name: str) -> None:
@@ -75,9 +81,9 @@ class MemoryStorage:
     def damage(self, name: str, data: bytes) -> None:
         """Other bytes in the place of an object's, with the metadata of before."""
         _, head = self._objects[name]
-        self._objects[name] = data, Head(len(data), head.modified_ms, head.metadata)
+        self._objects[name] = data, ObjectHead(len(data), head.modified_ms, head.metadata)
 
-    def _object(self, operation: str, name: str) -> tuple[bytes, Head]:
+    def _object(self, operation: str, name: str) -> tuple[bytes, ObjectHead]:
         check_object_name(name)
         self._fail(operation)
         if name not in self._objects:

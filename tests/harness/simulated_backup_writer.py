@@ -15,8 +15,8 @@ from types import SimpleNamespace
 from typing import Any, Final, Literal, cast
 
 from heroctl_core.backup.catalog import Location
-from heroctl_core.backup.continuous.segment_writer import steps_of
-from heroctl_core.backup.names import archive_name, piece_name
+from heroctl_core.backup.continuous.segment_writer import group_by_revision
+from heroctl_core.backup.names import build_archive_name, build_segment_name
 from heroctl_core.backup.position import ClusterPosition
 from heroctl_core.backup.save import write_view
 from heroctl_core.backup.timeline_monitor import TimelineMonitor
@@ -28,7 +28,7 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import StorageDenied
 from heroctl_core.raft.clocks import EntryTime
 from heroctl_core.recovery.revisions import ORIGIN_MS, choose_revision
-from heroctl_core.snapshot.change_segment import Piece, PieceHead, write_piece
+from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.commands import PutNode
 from heroctl_core.state.envelope import Envelope, encode
@@ -168,18 +168,18 @@ class BackupWriter:
             return
         machine, after, key = self.machine, states[0].view.revision - 1, self.site.keys[-1]
         assert machine.journal is not None
-        head = PieceHead(self.cluster_id, self.lineage, machine.epoch, after, machine.revision)
-        piece = Piece(
+        head = SegmentHeader(self.cluster_id, self.lineage, machine.epoch, after, machine.revision)
+        piece = ChangeSegment(
             head,
             machine.time_ms,
             states[-1].wall_ms,
             machine.versions,
             machine.audit.head(),
             machine.fingerprints(),
-            steps_of(machine.journal.after(after)),
+            group_by_revision(machine.journal.after(after)),
         )
-        data = write_piece(piece, None, [key], lambda _: None)
-        name = piece_name(head, sha256(data).hexdigest())
+        data = encode_segment(piece, None, [key], lambda _: None)
+        name = build_segment_name(head, sha256(data).hexdigest())
         self._store(StoredObject(name, states, False, key, [b.segments for b in buckets]), data)
 
     def save(self, buckets: Sequence[Bucket], *, accepts_older: bool = False) -> None:
@@ -208,7 +208,7 @@ class BackupWriter:
         )
         facts = self.cluster_id, self.lineage[-1][0], view.revision, self.clock_ms, saved.sha256
         copies = [bucket.snapshots for bucket in buckets]
-        stored = StoredObject(archive_name(CLUSTER, *facts), [state], True, key, copies)
+        stored = StoredObject(build_archive_name(CLUSTER, *facts), [state], True, key, copies)
         self._store(stored, file.read_bytes())
 
     def locate(self, flush: bool) -> ClusterPosition:

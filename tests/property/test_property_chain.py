@@ -5,11 +5,11 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heroctl_core.backup.names import parse_piece_name
+from heroctl_core.backup.names import parse_segment_name
 from heroctl_core.base.codec import unpack
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.recovery.chain import State, Target, follow
-from heroctl_core.snapshot.change_segment import read_piece
+from heroctl_core.snapshot.change_segment import decode_segment
 from heroctl_core.state.secrets import KEYRING_KEY, sealed_texts
 from tests.harness.changing import KEY, ChangingCluster
 
@@ -59,9 +59,12 @@ def test_any_revision_can_be_reached(
     if cluster.machine.revision > cluster.stored:
         cluster.store()
     wanted = data.draw(st.integers(state.now.revision, cluster.machine.revision))
-    names = {name: says for name in cluster.files if (says := parse_piece_name(name))}
+    names = {name: says for name in cluster.files if (says := parse_segment_name(name))}
     found = follow(
-        state, names, lambda name: read_piece(cluster.files[name], [KEY]), Target(before=wanted + 1)
+        state,
+        names,
+        lambda name: decode_segment(cluster.files[name], [KEY]),
+        Target(before=wanted + 1),
     )
     assert (found.foreign, found.behind_hole) == (0, 0)
     assert state.now.revision == wanted

@@ -20,8 +20,8 @@ from heroctl_core.snapshot.container import (
     ContainerWriter,
     GzipReader,
     GzipWriter,
+    build_tar_header,
     read_members,
-    tar_header,
 )
 
 SIZES = [1, 2, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 2 * BLOCK_BYTES, 20 * BLOCK_BYTES + 7]
@@ -96,7 +96,7 @@ def test_tar_of_any_members(contents: list[bytes], time_s: int) -> None:
     out: list[bytes] = []
     writer = ContainerWriter(out.append, time_s)
     for name, content in zip(NAMES, contents, strict=False):
-        writer.member(name, len(content), [content[:100], content[100:]])
+        writer.write_member(name, len(content), [content[:100], content[100:]])
     writer.finish()
     data = b"".join(out)
     with tarfile.open(fileobj=io.BytesIO(data), mode="r:gz") as tar:
@@ -116,10 +116,10 @@ def test_tar_of_any_members(contents: list[bytes], time_s: int) -> None:
 def test_what_ustar_cannot_say(size: int, time_s: int) -> None:
     """Beyond 11 octal digits nothing is written."""
     with pytest.raises(ValueError, match="does not fit into ustar"):
-        tar_header("SEAL", size, time_s)
+        build_tar_header("SEAL", size, time_s)
 
 
 def test_a_member_is_as_long_as_announced() -> None:
     """The header is written first, so a wrong size is an error of ours."""
     with pytest.raises(ValueError, match="wrote 2 bytes, expected 3"):
-        ContainerWriter(lambda _: None, 0).member("SEAL", 3, [b"ab"])
+        ContainerWriter(lambda _: None, 0).write_member("SEAL", 3, [b"ab"])

@@ -7,13 +7,18 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heroctl_core.backup.names import archive_name, parse_name, parse_piece_name, piece_name
+from heroctl_core.backup.names import (
+    build_archive_name,
+    build_segment_name,
+    parse_archive_name,
+    parse_segment_name,
+)
 from heroctl_core.backup.retention import DAY_MS, plan_retention
-from heroctl_core.backup.segment_retention import plan_pieces
-from heroctl_core.backup.storage.base import Listed
+from heroctl_core.backup.segment_retention import plan_segment_deletion
+from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.catalogue.backup_records import Run, RunState
 from heroctl_core.config.retention_policy import Policy
-from heroctl_core.snapshot.change_segment import PieceHead
+from heroctl_core.snapshot.change_segment import SegmentHeader
 
 OURS = "a1" * 16
 HOUR_MS = 3_600_000
@@ -22,13 +27,15 @@ CUT_H = 6  # a piece every so many hours
 
 
 def snapshot(hour: int) -> str:
-    return archive_name("shop", OURS, 1, 1000 + hour, START_MS + hour * HOUR_MS, f"{hour:064x}")
+    return build_archive_name(
+        "shop", OURS, 1, 1000 + hour, START_MS + hour * HOUR_MS, f"{hour:064x}"
+    )
 
 
-def piece(hour: int) -> Listed:
+def piece(hour: int) -> ListedObject:
     """Of the changes since the last one; the revision grows by one each hour."""
-    head = PieceHead(OURS, ((1, "ab" * 8),), 1, 1000 + hour - CUT_H, 1000 + hour)
-    return Listed(piece_name(head, f"{hour:064x}"), 1000, START_MS + hour * HOUR_MS)
+    head = SegmentHeader(OURS, ((1, "ab" * 8),), 1, 1000 + hour - CUT_H, 1000 + hour)
+    return ListedObject(build_segment_name(head, f"{hour:064x}"), 1000, START_MS + hour * HOUR_MS)
 
 
 @given(
@@ -44,7 +51,7 @@ def test_any_moment_of_the_last_days_can_be_restored(
 ) -> None:
     """Also with few snapshots, a short retention of these, and some that nobody could verify. What
     is kept beyond that is bounded."""
-    snapshots, verified, pieces = set[str](), set[str](), dict[str, Listed]()
+    snapshots, verified, pieces = set[str](), set[str](), dict[str, ListedObject]()
     for hour in range(0, days * 24, CUT_H):
         now_ms = START_MS + hour * HOUR_MS
         if hour:
@@ -64,18 +71,18 @@ def test_any_moment_of_the_last_days_can_be_restored(
         if not plan.doubt:  # else somebody has to say yes
             snapshots -= {*plan.deletes}
         listed = sorted(pieces.values(), key=lambda each: each.name)
-        gone = plan_pieces(listed, plan.base, since_ms, OURS).deletes if plan.base else ()
+        gone = plan_segment_deletion(listed, plan.base, since_ms, OURS).deletes if plan.base else ()
         pieces = {name: listed for name, listed in pieces.items() if name not in gone}
 
         oldest_ms = max(since_ms, START_MS)
-        good = [says for each in snapshots & verified if (says := parse_name(each))]
+        good = [says for each in snapshots & verified if (says := parse_archive_name(each))]
         base = max(
             (says for says in good if says.created_ms <= oldest_ms), key=lambda says: says.revision
         )
         held = sorted(
             (says.after, says.revision)
             for each in pieces
-            if (says := parse_piece_name(each)) and says.revision > base.revision
+            if (says := parse_segment_name(each)) and says.revision > base.revision
         )
         assert all(before[1] == after[0] for before, after in pairwise(held))
         if hour > (base.revision - 1000):

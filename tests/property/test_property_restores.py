@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from test_state_properties import machine_with_notes
 
-from heroctl_core.backup.save import keyring_of, write_view
+from heroctl_core.backup.save import unwrap_keyring, write_view
 from heroctl_core.base.codec import unpack
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
@@ -41,7 +41,7 @@ def write(machine: StateMachine, command: Command) -> None:
 
 def opened(view: View) -> dict[str, bytes]:
     """The secrets of a state, in the clear."""
-    keyring = keyring_of(view, [KEY])
+    keyring = unwrap_keyring(view, [KEY])
     assert keyring is not None
     return {name: keyring.open(name, unpack(row)["sealed"]) for name, row in view.items("secrets")}
 

@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heroctl_core.backup.names import archive_name, parse_name
+from heroctl_core.backup.names import build_archive_name, parse_archive_name
 from heroctl_core.backup.retention import DAY_MS, plan_retention
 from heroctl_core.base.clock import SLACK_MS
 from heroctl_core.catalogue.backup_records import Run, RunState
@@ -23,7 +23,9 @@ def name_of(age: int, revision: int, cluster: int) -> str:
     """One archive; the clusters' names are in no order, and every fifth is another cluster's."""
     cluster_id = THEIRS if cluster % 5 == 0 else OURS
     created_ms = START_MS - age * HALF_DAY_MS
-    return archive_name(f"c{cluster % 3}", cluster_id, 1, revision, created_ms, f"{revision:064x}")
+    return build_archive_name(
+        f"c{cluster % 3}", cluster_id, 1, revision, created_ms, f"{revision:064x}"
+    )
 
 
 NAMES = st.builds(name_of, st.integers(-9, 400), st.integers(1, 99), st.integers(0, 9))
@@ -59,7 +61,7 @@ def test_what_must_stay_stays(situation: tuple[set[str], dict[str, Any]]) -> Non
     names, known = situation
     gone = set(plan_retention(names, **known).deletes)
     limit_ms = known["now_ms"] + SLACK_MS
-    facts = {name: found for name in names if (found := parse_name(name))}
+    facts = {name: found for name in names if (found := parse_archive_name(name))}
     ours = {name for name, found in facts.items() if found.cluster_id == OURS[:12]}
     past = {name for name in ours if facts[name].created_ms <= limit_ms}
     good = past & known["verified"]
@@ -84,7 +86,7 @@ def test_nothing_goes_by_itself_when_the_clock_went_back(
     """After any history of half days. The time that counts is that of this clock, or of before."""
     history = {name_of(age, 1000 - age, 1) for age in ages}
     behind_ms = START_MS - min(ages) * HALF_DAY_MS - SLACK_MS - 1000 - back * HALF_DAY_MS
-    newest = archive_name("c1", OURS, 1, 1001, behind_ms, "ab" * 32)
+    newest = build_archive_name("c1", OURS, 1, 1001, behind_ms, "ab" * 32)
     run = Run(behind_ms, behind_ms, "n1", "m1", state=RunState.DONE, archive=newest)
     names, policy = history | {newest}, Policy(retention_days, 1)
     for now_ms in (behind_ms, START_MS):

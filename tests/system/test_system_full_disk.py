@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.run import rewrap_object
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.files import lock_dir, write_atomic
@@ -280,8 +280,8 @@ def test_a_rewrap_at_a_full_destination(stopped: Stopped) -> None:
     (old, new), folder = stopped.keys, stopped.archive.parent / "copies"
     folder.mkdir()
     storage, found = DirectoryStorage("copies", folder), outline(stopped.archive)
-    name = archive_of(found).name
-    storage.put(name, stopped.archive, metadata_of(found))
+    name = build_archive_record(found).name
+    storage.put(name, stopped.archive, build_metadata(found))
 
     def is_there(key: BackupKey) -> bool:
         (listed,) = storage.list()

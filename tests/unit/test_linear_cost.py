@@ -9,8 +9,8 @@ import pytest
 
 from heroctl_cli.terminal.tables import Layout
 from heroctl_core.alerts.alert import Alert, Severity
-from heroctl_core.alerts.alerts import Log
-from heroctl_core.alerts.notifier import Evaluation, Teller
+from heroctl_core.alerts.alerts import LogChannel
+from heroctl_core.alerts.notifier import Evaluation, Notifier
 from heroctl_core.base.codec import NotCanonical, canonical
 from heroctl_core.base.json_text import HIDDEN, differences
 from heroctl_core.config.documents import read_documents
@@ -67,7 +67,7 @@ def test_one_huge_cell_does_not_pad_the_other_rows() -> None:
 def test_notifying_of_many_alerts_does_not_compare_each_with_all() -> None:
     def notify(count: int) -> int:
         alerts = tuple(Alert("a", str(n), Severity.WARNING, "", "") for n in range(count))
-        notifier = Teller(Log(), "cluster", "node")
-        return count_calls(partial(notifier.tell, Evaluation(1, alerts, "own", "own")))
+        notifier = Notifier(LogChannel(), "cluster", "node")
+        return count_calls(partial(notifier.notify, Evaluation(1, alerts, "own", "own")))
 
     assert notify(500) < 12 * notify(50)

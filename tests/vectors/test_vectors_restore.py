@@ -29,7 +29,7 @@ from vector_parts import (
     tarred,
 )
 
-from heroctl_core.backup.save import keyring_of
+from heroctl_core.backup.save import unwrap_keyring
 from heroctl_core.base.codec import unpack
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.stream import CHUNK_BYTES
@@ -130,7 +130,7 @@ def test_what_a_release_saved_comes_back(name: str, tmp_path: Path) -> None:
     assert set(view.kinds) - found.keys() == {"keyring", "backups"}
     assert [name for name, _ in view.items("backups")] == ["hold"]
     assert not violations(view)
-    keyring = keyring_of(view, [KEY])
+    keyring = unwrap_keyring(view, [KEY])
     assert keyring is not None
     fields = {secret: unpack(row) for secret, row in view.items("secrets")}
     opened = {s: keyring.open(s, row["sealed"]).decode() for s, row in fields.items()}

@@ -21,8 +21,8 @@ from heroctl_core.base.codec import RecordPacker, RecordUnpacker, pack, shard_of
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.crypto.stream import ChunkSealer
-from heroctl_core.snapshot.archive import Record, Section, Wrapper, open_archive, write_archive
-from heroctl_core.snapshot.container import GzipWriter, sums_text, tar_header
+from heroctl_core.snapshot.archive import KeyWrapper, Record, Section, open_archive, write_archive
+from heroctl_core.snapshot.container import GzipWriter, build_tar_header, format_sums
 from heroctl_core.snapshot.file_keys import FileKeys
 from heroctl_core.snapshot.manifest import ManifestHeader
 
@@ -100,8 +100,8 @@ SAVED = saved_rows()
 
 
 def archive(
-    key: Wrapper | None = KEY,
-    *more_keys: Wrapper,
+    key: KeyWrapper | None = KEY,
+    *more_keys: KeyWrapper,
     header: ManifestHeader = HEADER,
     file_key: bytes = FILE_KEY,
     rows: Mapping[str, list[Record]] = SAVED,
@@ -142,7 +142,7 @@ def gzipped(tar: bytes) -> bytes:
 
 def member(name: str, content: bytes, *, time_s: int = TIME_MS // 1000) -> bytes:
     """One member of a tar."""
-    return tar_header(name, len(content), time_s) + content + bytes(-len(content) % 512)
+    return build_tar_header(name, len(content), time_s) + content + bytes(-len(content) % 512)
 
 
 def tarred(members: Members) -> bytes:
@@ -160,10 +160,10 @@ def edited(header: bytes, offset: int, value: bytes) -> bytes:
 def signed(members: Members, *, file_key: bytes = FILE_KEY) -> bytes:
     """An archive of these members, with right sums and, when there are keys, a right seal."""
     inner = {name: data for name, data in members.items() if name not in ("SHA256SUMS", "SEAL")}
-    sums = sums_text((name, sha256(data).digest()) for name, data in inner.items())
+    sums = format_sums((name, sha256(data).digest()) for name, data in inner.items())
     inner["SHA256SUMS"] = sums
     if "keys.json" in inner:
-        inner["SEAL"] = FileKeys.of(file_key).seal(sums)
+        inner["SEAL"] = FileKeys.from_file_key(file_key).seal(sums)
     return gzipped(tarred(inner))
 
 
@@ -216,13 +216,13 @@ def frame_of(data: bytes, path: str) -> bytes:
         return members[path]
     number = struct.pack(">I3xIB", section_number(path), 0, 1)
     binding = sha256(members["manifest.json"]).digest()
-    return AESGCM(FileKeys.of(FILE_KEY).data).decrypt(number, members[path], binding)
+    return AESGCM(FileKeys.from_file_key(FILE_KEY).data).decrypt(number, members[path], binding)
 
 
 def sealed(frame: bytes, path: str, manifest: bytes, *, file_key: bytes = FILE_KEY) -> bytes:
     """The chunks of a section."""
     binding = sha256(manifest).digest()
-    sealer = ChunkSealer(FileKeys.of(file_key).data, section_number(path), binding)
+    sealer = ChunkSealer(FileKeys.from_file_key(file_key).data, section_number(path), binding)
     return sealer.feed(frame) + sealer.finish()
 
 
@@ -245,7 +245,7 @@ def records(*items: Record) -> bytes:
 
 def other_keys_json(key: BackupKey = KEY) -> bytes:
     """A right keys.json of another archive."""
-    return FileKeys.of(OTHER_FILE_KEY).wrapped_for([key])
+    return FileKeys.from_file_key(OTHER_FILE_KEY).build_keys_json([key])
 
 
 def records_in(data: bytes, path: str) -> list[Record]:

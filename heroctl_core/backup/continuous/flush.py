@@ -20,7 +20,7 @@ from ...raft.interface import Replicator
 from ...state.audit import is_restore
 from ..position import ClusterPosition
 from ..rehearsal import refuse_in_rehearsal
-from .lag import Exposure
+from .lag import DestinationLag
 
 FLUSH_TIMEOUT_S: Final = 10.0
 _CALL_TIMEOUT_S: Final = 5.0
@@ -31,7 +31,7 @@ class SegmentThreads(Protocol):
     """The threads of continuous backup on this node."""
 
     @property
-    def exposures(self) -> Sequence[Exposure]:
+    def lags(self) -> Sequence[DestinationLag]:
         """The current backup lag of each destination."""
 
     def wake(self) -> None:
@@ -128,9 +128,7 @@ class ContinuousBackup:
             record = self._backups.record(FLUSH)
             if revision is None and record is not None and record["requested"] >= requested:
                 revision = record["revision"]
-            if revision is not None and all(
-                lag.sent_revision >= revision for lag in threads.exposures
-            ):
+            if revision is not None and all(lag.sent_revision >= revision for lag in threads.lags):
                 break
             time.sleep(_POLL_S)
         return revision
@@ -143,7 +141,7 @@ class ContinuousBackup:
         )
         if not status.lineage:
             raise ReadOnly("this node has not joined a cluster")
-        lags = () if threads is None else threads.exposures
+        lags = () if threads is None else threads.lags
         if flushed is None and threads is not None:
             complete = (lag.sent_revision for lag in lags if lag.waiting_since_ms is None)
             flushed = min(complete, default=machine.revision)

@@ -17,12 +17,12 @@ from ...base.clock import Clock, rfc3339
 from ...catalogue.backups import PROBLEM_PREFIX, Backups
 from ...errors import RecoveryError, StorageDenied
 from ...raft.interface import RaftStatus, Replicator
-from ..names import PieceName, names_up_to, parse_piece_name
-from ..scheduling import past_of
-from ..storage.base import Listed, Storage
-from .progress import newest_at
+from ..names import SegmentName, parse_segment_name, segment_listing_marker
+from ..scheduling import build_snapshot_history
+from ..storage.base import ListedObject, Storage
+from .progress import find_newest_snapshot_at
 
-EVERY_S: Final = 3600.0
+INSPECTION_INTERVAL_S: Final = 3600.0
 _BARRIER_TIMEOUT_S: Final = 5.0
 _FOREIGN_CHANGES_HINT: Final = (
     "stop the cloned cluster, or restore the stored state: heroctl snapshot restore --latest; to "
@@ -34,7 +34,7 @@ log: Final = logging.getLogger("heroctl.backup")
 SKEW_MS: Final = 900_000
 
 
-class Inspection:
+class SegmentInspection:
     """A periodic check of the change segments at one destination.
 
     Only one thread may call `check_if_due`. Any thread may read `problem`.
@@ -57,12 +57,12 @@ class Inspection:
         self._next_check_s = 0.0  # This is a monotonic time.
 
     @property
-    def trouble(self) -> str | None:
+    def problem(self) -> str | None:
         """The problem that the last check found with the stored segments, or None."""
         record = self._backups.record(self._record_name)
         return None if record is None else str(record["text"])
 
-    def whole_after(self, after: int, revision: int) -> int:
+    def check_if_due(self, after: int, revision: int) -> int:
         """Check the destination if due, and return where its gap-free chain of segments starts.
 
         The revisions greater than `after`, up to `revision`, have been uploaded. The result is
@@ -80,10 +80,10 @@ class Inspection:
         if leadership != self._checked_leadership or now_s >= self._next_check_s:
             after = self._check_listing(status, after, revision)
             self._raise_on_foreign_changes()
-            self._checked_leadership, self._next_check_s = leadership, now_s + EVERY_S
+            self._checked_leadership, self._next_check_s = leadership, now_s + INSPECTION_INTERVAL_S
         return after
 
-    def look_again(self) -> None:
+    def force_next_check(self) -> None:
         """Make the next call of `check_if_due` list the destination, even if it is not due."""
         self._next_check_s = 0.0
 
@@ -96,7 +96,7 @@ class Inspection:
             generation,
             self._replicator.machine.epoch,
         )
-        if is_current and not is_given_up(record["stored_ms"], self._find_accepted_ms()):
+        if is_current and not is_loss_accepted(record["stored_ms"], self._find_accepted_ms()):
             raise RecoveryError(
                 f"{self._storage.name}: {record['text']}", hint=_FOREIGN_CHANGES_HINT
             )
@@ -104,23 +104,31 @@ class Inspection:
 
     def _check_listing(self, status: RaftStatus, after: int, revision: int) -> int:
         generation = status.lineage[-1].number, status.lineage[-1].restore_id
-        snapshot = newest_at(self._storage.name, self._backups.archives(), generation[0])
+        snapshot = find_newest_snapshot_at(
+            self._storage.name, self._backups.archives(), generation[0]
+        )
         # Changes older than the newest snapshot are not needed.
         needed_after = max(after, snapshot.revision if snapshot else 0)
         try:
-            listed = self._storage.list(names_up_to(status.cluster_id, needed_after))
-            segments = own_pieces(listed, status.cluster_id, generation)
+            listed = self._storage.list(segment_listing_marker(status.cluster_id, needed_after))
+            segments = filter_own_segments(listed, status.cluster_id, generation)
         except StorageDenied:  # The credentials are write-only.
             return after
         # The barrier follows the listing, so this node has every entry that a leader had when it
         # uploaded the listed segments.
         self._replicator.read_barrier().result(_BARRIER_TIMEOUT_S)
         machine = self._replicator.machine
-        foreign = beyond(segments, machine.revision, self._find_accepted_ms(), machine.epoch)
-        chain_start, record = whole_after(segments, needed_after, revision), dict[str, object]()
+        foreign = find_foreign_segment(
+            segments, machine.revision, self._find_accepted_ms(), machine.epoch
+        )
+        chain_start, record = (
+            find_chain_start(segments, needed_after, revision),
+            dict[str, object](),
+        )
         if foreign is not None:
             record = {
-                "text": f"the destination has changes up to revision {foreign.says.revision}, "
+                "text": "the destination has changes up to revision "
+                f"{foreign.parsed_name.revision}, "
                 f"stored at {rfc3339(foreign.stored_ms)}, that this cluster does not have: the "
                 "cluster was rolled back to an older state, or a clone of it runs elsewhere",
                 "stored_ms": foreign.stored_ms,
@@ -137,24 +145,24 @@ class Inspection:
         return chain_start if chain_start > needed_after else after
 
     def _find_accepted_ms(self) -> int:
-        return past_of(self._backups.runs(), self._backups.archives()).accepted_ms
+        return build_snapshot_history(self._backups.runs(), self._backups.archives()).accepted_ms
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
+class ListedSegment:
     """A change segment of the cluster's current generation, and when it was stored."""
 
-    says: PieceName
+    parsed_name: SegmentName
     stored_ms: int
 
 
-def own_pieces(
-    listed: Iterable[Listed], cluster_id: str, generation: tuple[int, str]
-) -> list[Stored]:
+def filter_own_segments(
+    listed: Iterable[ListedObject], cluster_id: str, generation: tuple[int, str]
+) -> list[ListedSegment]:
     """Return the listed segments of this cluster with the given generation and restore id."""
-    named = ((parse_piece_name(entry.name), entry.modified_ms) for entry in listed)
+    named = ((parse_segment_name(entry.name), entry.modified_ms) for entry in listed)
     return [
-        Stored(parsed, stored_ms)
+        ListedSegment(parsed, stored_ms)
         for parsed, stored_ms in named
         if parsed is not None
         and parsed.cluster_id == cluster_id[:12]
@@ -162,22 +170,24 @@ def own_pieces(
     ]
 
 
-def whole_after(segments: Iterable[Stored], after: int, revision: int) -> int:
+def find_chain_start(segments: Iterable[ListedSegment], after: int, revision: int) -> int:
     """Return the revision after which the stored segments have no gap up to `revision`.
 
     The uploaded segments cover the revisions greater than `after`, up to `revision`. The result is
     `after` if all of them are still present.
     """
-    for parsed in sorted((segment.says for segment in segments), key=lambda says: -says.revision):
+    for parsed in sorted(
+        (segment.parsed_name for segment in segments), key=lambda says: -says.revision
+    ):
         if parsed.revision < revision:
             break
         revision = min(revision, parsed.after)
     return max(revision, after)
 
 
-def beyond(
-    segments: Iterable[Stored], revision: int, accepted_ms: int, epoch: int
-) -> Stored | None:
+def find_foreign_segment(
+    segments: Iterable[ListedSegment], revision: int, accepted_ms: int, epoch: int
+) -> ListedSegment | None:
     """Return the newest segment that a cluster at `revision` cannot have written, or None.
 
     Segments are ignored if they predate `epoch`, because the last online restore discarded them, or
@@ -186,13 +196,13 @@ def beyond(
     foreign = (
         segment
         for segment in segments
-        if segment.says.revision > revision
-        and segment.says.epoch >= epoch
-        and not is_given_up(segment.stored_ms, accepted_ms)
+        if segment.parsed_name.revision > revision
+        and segment.parsed_name.epoch >= epoch
+        and not is_loss_accepted(segment.stored_ms, accepted_ms)
     )
-    return max(foreign, key=lambda each: each.says.revision, default=None)
+    return max(foreign, key=lambda each: each.parsed_name.revision, default=None)
 
 
-def is_given_up(stored_ms: int, accepted_ms: int) -> bool:
+def is_loss_accepted(stored_ms: int, accepted_ms: int) -> bool:
     """Check whether an operator accepted an older state after an object was stored."""
     return stored_ms <= accepted_ms + SKEW_MS

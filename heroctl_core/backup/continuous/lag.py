@@ -17,7 +17,7 @@ from ..recovery_point import RecoveryPoint, compute_snapshot_recovery_point
 
 
 @dataclass(frozen=True, slots=True)
-class Exposure:
+class DestinationLag:
     """The continuous backup lag of one destination.
 
     Times are the state machine's (`Replicator.time_ms`). The leader knows the lag to the second.
@@ -45,7 +45,9 @@ class Exposure:
         return max(0, now_ms - self.waiting_since_ms) / 1000
 
 
-def stored(sent: UploadedChanges | None, snapshot: Archive | None) -> tuple[int, int]:
+def find_restorable_state(
+    sent: UploadedChanges | None, snapshot: Archive | None
+) -> tuple[int, int]:
     """Return the revision and time of the newest state that a destination can restore.
 
     That is the state of its newest `snapshot`, or of the segments that follow it without a gap.
@@ -60,7 +62,7 @@ def stored(sent: UploadedChanges | None, snapshot: Archive | None) -> tuple[int,
 
 
 @dataclass(frozen=True, slots=True)
-class Outlook:
+class LagSummary:
     """The continuous backup lag of all destinations, as one node sees it.
 
     Attributes:
@@ -72,7 +74,7 @@ class Outlook:
         conditions: The result of `find_conditions`.
     """
 
-    exposures: tuple[Exposure, ...]
+    exposures: tuple[DestinationLag, ...]
     offsite: Collection[str]
     now_ms: int
     leads: bool
@@ -85,11 +87,11 @@ class Outlook:
         return {lag.destination: lag.seconds_at(self.now_ms) for lag in self.exposures}
 
     @property
-    def best(self) -> Exposure | None:
+    def best(self) -> DestinationLag | None:
         """The destination with the smallest lag, among the offsite ones if there are any."""
         offsite = [lag for lag in self.exposures if lag.destination in self.offsite]
 
-        def sort_key(lag: Exposure) -> tuple[float, int, bool]:
+        def sort_key(lag: DestinationLag) -> tuple[float, int, bool]:
             is_conditional = lag.destination in self.conditions
             return lag.seconds_at(self.now_ms), -lag.sent_revision, is_conditional
 
@@ -103,7 +105,7 @@ class Outlook:
             return "no destination has the changes yet"
         if not self.has_leader:
             return f"changes are stored up to {rfc3339(best.sent_ms)}, at {best.destination}"
-        return recovery_point_of(self, (), (), self.offsite, self.now_ms, self.conditions).text
+        return compute_recovery_point(self, (), (), self.offsite, self.now_ms, self.conditions).text
 
     def to_json(self) -> dict[str, Any]:
         """Serialize the lag summary for the API and the command line."""
@@ -123,8 +125,8 @@ class Outlook:
         }
 
 
-def recovery_point_of(
-    summary: Outlook | None,
+def compute_recovery_point(
+    summary: LagSummary | None,
     archives: Sequence[Archive],
     destinations: Collection[str],
     offsite: Collection[str],

@@ -17,11 +17,11 @@ from ...catalogue.backup_records import Archive, CopyState, Run, RunState, Uploa
 from ..scheduling import retry_after_ms
 
 # The requester shown for snapshots that continuous backup starts.
-ASKED_BY: Final = "continuous backup"
+REQUESTED_BY: Final = "continuous backup"
 
 
 @dataclass(frozen=True, slots=True)
-class Spooled:
+class SpooledSegment:
     """A change segment in this node's spool.
 
     It holds the revisions greater than `after`, up to `revision`. `first_ms` and `time_ms` are the
@@ -36,12 +36,14 @@ class Spooled:
     size_bytes: int
 
 
-def next_piece(sent: UploadedChanges, segments: Iterable[Spooled]) -> Spooled | None:
+def find_next_segment(
+    sent: UploadedChanges, segments: Iterable[SpooledSegment]
+) -> SpooledSegment | None:
     """Return the next segment to upload, or None. `segments` is in ascending order."""
     return next((segment for segment in segments if segment.revision > sent.revision), None)
 
 
-def with_piece(sent: UploadedChanges, segment: Spooled) -> UploadedChanges:
+def advance_progress(sent: UploadedChanges, segment: SpooledSegment) -> UploadedChanges:
     """Return a destination's upload progress after it has also received `segment`."""
     if segment.revision <= sent.revision:
         return sent
@@ -49,7 +51,7 @@ def with_piece(sent: UploadedChanges, segment: Spooled) -> UploadedChanges:
     return UploadedChanges(after, segment.revision, segment.time_ms)
 
 
-def reach(sent: UploadedChanges, segments: Iterable[Spooled]) -> int:
+def find_reachable_revision(sent: UploadedChanges, segments: Iterable[SpooledSegment]) -> int:
     """Return the highest revision that a destination can reach without a gap from `segments`."""
     revision = sent.revision
     for segment in segments:
@@ -58,16 +60,20 @@ def reach(sent: UploadedChanges, segments: Iterable[Spooled]) -> int:
     return revision
 
 
-def begins_after(sent: UploadedChanges, segments: Iterable[Spooled], flushed_revision: int) -> int:
+def find_required_base_revision(
+    sent: UploadedChanges, segments: Iterable[SpooledSegment], flushed_revision: int
+) -> int:
     """Return the lowest snapshot revision from which a destination's changes will have no gap.
 
     The destination will receive `segments` and all changes after `flushed_revision`.
     """
-    sent = reduce(with_piece, segments, sent)
+    sent = reduce(advance_progress, segments, sent)
     return sent.after if flushed_revision <= sent.revision else flushed_revision
 
 
-def newest_at(destination: str, archives: Iterable[Archive], generation: int) -> Archive | None:
+def find_newest_snapshot_at(
+    destination: str, archives: Iterable[Archive], generation: int
+) -> Archive | None:
     """Return a generation's newest snapshot at a destination. `archives` is newest first."""
     return next(
         (
@@ -98,7 +104,7 @@ def needs_snapshot(
     )
 
 
-def may_ask(runs: Sequence[Run], now_ms: int) -> bool:
+def may_request_run(runs: Sequence[Run], now_ms: int) -> bool:
     """Check whether continuous backup may request a backup run now. `runs` is newest first.
 
     The scheduler starts a cluster's first run and retries its own failed runs.
@@ -106,8 +112,8 @@ def may_ask(runs: Sequence[Run], now_ms: int) -> bool:
     if not runs or runs[0].state in (RunState.REQUESTED, RunState.RUNNING):
         return False
     last = runs[0]
-    if last.by != ASKED_BY:
+    if last.by != REQUESTED_BY:
         return last.by_hand or last.state is RunState.DONE
-    failed = takewhile(lambda run: run.by == ASKED_BY and run.state is not RunState.DONE, runs)
+    failed = takewhile(lambda run: run.by == REQUESTED_BY and run.state is not RunState.DONE, runs)
     wait_ms = retry_after_ms(max(1, len([*failed])))
     return abs(now_ms - (last.ended_ms or last.started_ms)) >= wait_ms

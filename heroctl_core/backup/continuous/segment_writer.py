@@ -24,17 +24,31 @@ from ...catalogue.backups import CHANGES_PREFIX, FLUSH, Backups
 from ...catalogue.rotation import KeyringSource
 from ...errors import UsageError, WrongKey
 from ...raft.interface import RaftStatus, Replicator
-from ...snapshot.archive import Wrapper
-from ...snapshot.change_segment import Piece, PieceHead, RowChange, Step, write_piece
+from ...snapshot.archive import KeyWrapper
+from ...snapshot.change_segment import (
+    ChangeSegment,
+    RevisionChanges,
+    RowChange,
+    SegmentHeader,
+    encode_segment,
+)
 from ...state.audit import Audit
 from ...state.journal import Journal, Noted, rows_print
 from ...state.secrets import KEYRING_KEY
-from ..names import parse_piece_name, piece_name
-from ..scheduler import may_lead
+from ..names import build_segment_name, parse_segment_name
+from ..scheduler import is_active_leader
 from .flush import FLUSH_TIMEOUT_S
-from .lag import Exposure, stored
-from .progress import ASKED_BY, Spooled, begins_after, may_ask, needs_snapshot, newest_at, reach
-from .sender import Sender
+from .lag import DestinationLag, find_restorable_state
+from .progress import (
+    REQUESTED_BY,
+    SpooledSegment,
+    find_newest_snapshot_at,
+    find_reachable_revision,
+    find_required_base_revision,
+    may_request_run,
+    needs_snapshot,
+)
+from .sender import SegmentSender
 from .spool import Spool
 
 T = TypeVar("T")
@@ -46,7 +60,7 @@ _RECORD_EVERY_S: Final = 60.0
 log: Final = logging.getLogger("heroctl.backup")
 
 
-class Cutter:
+class SegmentWriter:
     """A writer that turns the leader's change journal into spooled segments.
 
     One thread calls `flush_if_due`, `run_maintenance` and `update_lag`, each regardless of whether
@@ -58,16 +72,16 @@ class Cutter:
         replicator: Replicator,
         backups: Backups,
         keyring: KeyringSource,
-        wrappers: Sequence[Wrapper],
+        wrappers: Sequence[KeyWrapper],
         spool: Spool,
-        senders: Sequence[Sender],
+        senders: Sequence[SegmentSender],
         clock: Clock,
         *,
         node: str,
         every_s: float,
     ) -> None:
-        self.exposures: tuple[Exposure, ...] = ()
-        self.is_called = threading.Event()  # Set to have `flush_if_due` called immediately.
+        self.lags: tuple[DestinationLag, ...] = ()
+        self.wakeup = threading.Event()  # Set to have `flush_if_due` called immediately.
         self._replicator = replicator
         self._backups = backups
         self._keyring = keyring
@@ -92,13 +106,13 @@ class Cutter:
         # Until then, another node may be waiting for the progress record.
         self._flush_until_s = 0.0
 
-    def look(self, *, force: bool = False) -> bool:
+    def flush_if_due(self, *, force: bool = False) -> bool:
         """Write pending changes to a new segment if the interval has elapsed or `force` is set.
 
         Returns whether there may be something new to upload. Does nothing unless this node is the
         active leader.
         """
-        if not may_lead(self._replicator):
+        if not is_active_leader(self._replicator):
             self._leadership = None
             return False
         status = self._replicator.status()
@@ -144,7 +158,7 @@ class Cutter:
 
     def _on_journal_full(self) -> None:
         self._is_journal_full = True
-        self.is_called.set()
+        self.wakeup.set()
 
     def _read_recorded_progress(self) -> dict[str, UploadedChanges]:
         """Return each destination's replicated progress, which may be up to a minute old."""
@@ -177,8 +191,8 @@ class Cutter:
         ends = []
         for sender in self._senders:
             sent = recorded.get(sender.name, UploadedChanges(newest, newest, 0))
-            sender.go_on(sent)
-            ends.append(reach(sent, self._spool.pieces))
+            sender.set_progress(sent)
+            ends.append(find_reachable_revision(sent, self._spool.segments))
         self._flushed_revision = self._examined_revision = min(
             (end for end in ends if end >= floor), default=floor
         )
@@ -192,7 +206,7 @@ class Cutter:
         self._next_flush_s = self._clock.monotonic_s() + self._every_s
         self._is_journal_full = False
         captured = self._call_with_journal(
-            lambda journal: cut(self._replicator, journal, self._flushed_revision)
+            lambda journal: capture_changes(self._replicator, journal, self._flushed_revision)
         )
         if captured.after > self._flushed_revision:
             log.warning(
@@ -202,7 +216,7 @@ class Cutter:
                 captured.after,
             )
             self._flushed_revision = captured.after
-        if captured.noted.events:
+        if captured.journal_events.events:
             try:
                 self._write_segment(captured)
             except (WrongKey, UsageError) as error:  # A retry would fail in the same way.
@@ -210,16 +224,16 @@ class Cutter:
             self._flushed_revision = captured.revision
         self._examined_revision = captured.revision
         self._state_fingerprint = rows_print(captured.epoch, captured.fingerprints)
-        return bool(captured.noted.events)
+        return bool(captured.journal_events.events)
 
-    def _write_segment(self, captured: Cut) -> None:
-        segment, unwrap_keyring = piece_of(captured), self._keyring.unwrap_row
-        data = write_piece(
+    def _write_segment(self, captured: CapturedChanges) -> None:
+        segment, unwrap_keyring = build_segment(captured), self._keyring.unwrap_row
+        data = encode_segment(
             segment, unwrap_keyring(captured.keyring), self._wrappers, unwrap_keyring
         )
-        name = piece_name(segment.head, sha256(data).hexdigest())
-        first_ms = captured.noted.times[0]
-        spooled = Spooled(
+        name = build_segment_name(segment.head, sha256(data).hexdigest())
+        first_ms = captured.journal_events.times[0]
+        spooled = SpooledSegment(
             name, captured.after, captured.revision, first_ms, captured.time_ms, len(data)
         )
         self._spool.add(spooled, data)
@@ -232,7 +246,7 @@ class Cutter:
         if newest != self._counted_from:
             self._counted_from, self._segment_count = newest, 0
 
-    def keep_up(self) -> None:
+    def run_maintenance(self) -> None:
         """Trim the spool, record upload progress, and request a snapshot if one is needed.
 
         Progress is recorded at most once a minute, except during a flush. A snapshot is needed if
@@ -244,10 +258,10 @@ class Cutter:
         if not self._flush_until_s <= self._clock.monotonic_s() < self._next_record_s:
             self._record_progress()
         reason, now_ms = self._find_snapshot_reason(), self._replicator.clock_ms()
-        if reason is not None and may_ask(self._backups.runs(), now_ms):
+        if reason is not None and may_request_run(self._backups.runs(), now_ms):
             log.info("requesting a snapshot: %s", reason)
             member_id = self._replicator.status().member_id
-            run = Run(now_ms, now_ms, self._node, member_id, by_hand=True, by=ASKED_BY)
+            run = Run(now_ms, now_ms, self._node, member_id, by_hand=True, by=REQUESTED_BY)
             self._backups.put_run(replace(run, state=RunState.REQUESTED))
 
     def _find_snapshot_reason(self) -> str | None:
@@ -277,7 +291,7 @@ class Cutter:
         """
         lineage, segments, recorded = (
             self._replicator.status().lineage,
-            self._spool.pieces,
+            self._spool.segments,
             self._read_recorded_progress(),
         )
         if not segments or not lineage:
@@ -286,27 +300,29 @@ class Cutter:
             recorded[s.name].revision if s.name in recorded else 0 for s in self._senders
         )
 
-        def is_obsolete(segment: Spooled) -> bool:
-            parsed = parse_piece_name(segment.name)
+        def is_obsolete(segment: SpooledSegment) -> bool:
+            parsed = parse_segment_name(segment.name)
             is_ours = parsed is not None and parsed.restore_id == lineage[-1].restore_id
             return segment.revision <= confirmed_revision or not is_ours
 
         if is_obsolete(segments[0]):  # This is the oldest segment.
             self._spool.drop(is_obsolete)
 
-    def _needs_snapshot(self, sender: Sender) -> bool:
+    def _needs_snapshot(self, sender: SegmentSender) -> bool:
         """Check whether a reachable destination needs a snapshot to start a new chain.
 
         During an outage no snapshot is requested, because it would be old by the time it is
         uploaded.
         """
-        if sender.sent is None or not sender.answers:
+        if sender.sent is None or not sender.is_reachable:
             return False
-        after = begins_after(sender.sent, self._spool.pieces, self._flushed_revision)
+        after = find_required_base_revision(
+            sender.sent, self._spool.segments, self._flushed_revision
+        )
         generation = self._replicator.status().lineage[-1].number
         return needs_snapshot(sender.name, after, self._backups.archives(), generation)
 
-    def expose(self) -> None:
+    def update_lag(self) -> None:
         """Recompute how far each backup destination is behind, and publish it in `lags`."""
         lineage, sent = self._replicator.status().lineage, self._current_progress()
         problems = [sender.problem for sender in self._senders]
@@ -315,7 +331,9 @@ class Cutter:
             return
         archives, generation = self._backups.archives(), lineage[-1].number
         restorable = {
-            sender.name: stored(sent.get(sender.name), newest_at(sender.name, archives, generation))
+            sender.name: find_restorable_state(
+                sent.get(sender.name), find_newest_snapshot_at(sender.name, archives, generation)
+            )
             for sender in self._senders
         }
 
@@ -332,8 +350,8 @@ class Cutter:
                 for revision, time_ms in restorable.values()
             ]
 
-        self.exposures = tuple(
-            Exposure(sender.name, since_ms, *restorable[sender.name], sender.problem)
+        self.lags = tuple(
+            DestinationLag(sender.name, since_ms, *restorable[sender.name], sender.problem)
             for sender, since_ms in zip(
                 self._senders, self._call_with_journal(find_oldest_missing_times), strict=True
             )
@@ -352,7 +370,7 @@ def _make_constant_update(value: UploadedChanges) -> Callable[[object], Uploaded
 
 
 @dataclass(frozen=True, slots=True)
-class Cut:
+class CapturedChanges:
     """The changes after revision `after`, with a summary of the state when they were captured."""
 
     status: RaftStatus
@@ -365,17 +383,17 @@ class Cut:
     fingerprints: Mapping[str, int]
     audit: Audit
     keyring: bytes | None  # The raw row of the keyring table.
-    noted: Noted
+    journal_events: Noted
 
 
-def cut(replicator: Replicator, journal: Journal, after: int) -> Cut:
+def capture_changes(replicator: Replicator, journal: Journal, after: int) -> CapturedChanges:
     """Capture the changes after revision `after`. Call this on the engine's thread.
 
     If the journal starts later than `after`, the capture starts there.
     """
     machine = replicator.machine
     age_ms = replicator.time_ms() - machine.time_ms  # This is the age of the newest entry.
-    return Cut(
+    return CapturedChanges(
         replicator.status(),
         max(after, journal.floor),
         machine.revision,
@@ -390,13 +408,13 @@ def cut(replicator: Replicator, journal: Journal, after: int) -> Cut:
     )
 
 
-def piece_of(captured: Cut) -> Piece:
+def build_segment(captured: CapturedChanges) -> ChangeSegment:
     """Build a change segment from captured changes. Any thread may call this."""
     lineage = tuple(
         (generation.number, generation.restore_id) for generation in captured.status.lineage
     )
-    return Piece(
-        PieceHead(
+    return ChangeSegment(
+        SegmentHeader(
             captured.status.cluster_id, lineage, captured.epoch, captured.after, captured.revision
         ),
         captured.time_ms,
@@ -404,16 +422,16 @@ def piece_of(captured: Cut) -> Piece:
         captured.versions,
         captured.audit.head(),
         captured.fingerprints,
-        steps_of(captured.noted),
+        group_by_revision(captured.journal_events),
     )
 
 
-def steps_of(noted: Noted) -> tuple[Step, ...]:
+def group_by_revision(noted: Noted) -> tuple[RevisionChanges, ...]:
     """Group journal events by revision into the steps of a change segment."""
-    steps: list[Step] = []
+    steps: list[RevisionChanges] = []
     for (revision, kind, key, row, is_deleted), time_ms in zip(*noted, strict=True):
         changes: tuple[RowChange, ...] = ((kind, key, None if is_deleted else row),)
         if steps and steps[-1].revision == revision:
             changes = steps.pop().changes + changes
-        steps.append(Step(revision, time_ms, changes))
+        steps.append(RevisionChanges(revision, time_ms, changes))
     return tuple(steps)

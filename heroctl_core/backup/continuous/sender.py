@@ -13,10 +13,10 @@ from ...catalogue.backup_records import UploadedChanges
 from ...catalogue.backups import Backups
 from ...errors import HeroctlError, ObjectMissing, StorageDenied
 from ...raft.interface import Replicator
-from ..scheduler import may_lead
+from ..scheduler import is_active_leader
 from ..storage.base import Storage
-from .inspection import EVERY_S, Inspection
-from .progress import Spooled, next_piece, with_piece
+from .inspection import INSPECTION_INTERVAL_S, SegmentInspection
+from .progress import SpooledSegment, advance_progress, find_next_segment
 from .spool import Spool
 
 # The first retry delay, which doubles with each failure, and the maximum.
@@ -26,7 +26,7 @@ _CHECK_EVERY_S: Final = 60.0  # Providers charge for each request.
 log: Final = logging.getLogger("heroctl.backup")
 
 
-class Sender:
+class SegmentSender:
     """An uploader of change segments to one destination, active while this node leads.
 
     Only one thread may call `send_due`.
@@ -52,7 +52,7 @@ class Sender:
         self._to_check = ""  # The segment that the next check will request.
         self._next_check_s = 0.0  # This is a monotonic time.
         self._denial = ""  # The reason why the last check was denied, so that it is logged once.
-        self._inspection = Inspection(storage, replicator, backups, clock)
+        self._inspection = SegmentInspection(storage, replicator, backups, clock)
         self._failure: str | None = None  # The error of the last attempt.
         self._failures = 0
         self._retry_at_s = 0.0  # This is a monotonic time.
@@ -63,21 +63,21 @@ class Sender:
         return self._storage.name
 
     @property
-    def answers(self) -> bool:
+    def is_reachable(self) -> bool:
         """Whether the last upload or check succeeded."""
         return self._failure is None
 
     @property
     def problem(self) -> str | None:
         """The reason why uploads fail, or the problem with the stored segments, or None."""
-        return self._failure or self._inspection.trouble
+        return self._failure or self._inspection.problem
 
     @property
     def sent(self) -> UploadedChanges | None:
         """The destination's upload progress, or None before `set_progress` is called."""
         return self._sent
 
-    def go_on(self, sent: UploadedChanges | None) -> None:
+    def set_progress(self, sent: UploadedChanges | None) -> None:
         """Set the progress from which uploads continue. None stops all uploads."""
         with self._lock:
             self._sent = sent
@@ -90,17 +90,17 @@ class Sender:
         """
         is_first = True
         while (previous := self._sent) is not None:
-            segment = next_piece(previous, self._spool.pieces)
-            if not may_lead(self._replicator):  # This may be only temporary.
-                return _RETRY_S[0] if segment else EVERY_S
+            segment = find_next_segment(previous, self._spool.segments)
+            if not is_active_leader(self._replicator):  # This may be only temporary.
+                return _RETRY_S[0] if segment else INSPECTION_INTERVAL_S
             now_s = self._clock.monotonic_s()
             if now_s < self._retry_at_s:
                 return self._retry_at_s - now_s
             try:
                 if segment and is_first and self._is_stored_segment_missing():
-                    self._inspection.look_again()
+                    self._inspection.force_next_check()
                 is_first = False
-                after = self._inspection.whole_after(previous.after, previous.revision)
+                after = self._inspection.check_if_due(previous.after, previous.revision)
                 if after != previous.after:
                     self._advance_progress(previous, replace(previous, after=after))
                     continue
@@ -115,10 +115,10 @@ class Sender:
                 continue
             self._record_success()
             if segment is None:
-                return EVERY_S
+                return INSPECTION_INTERVAL_S
             self._newest = segment.name
             self._uploaded_early.discard(segment.name)
-            self._advance_progress(previous, with_piece(previous, segment))
+            self._advance_progress(previous, advance_progress(previous, segment))
         return None
 
     def _is_stored_segment_missing(self) -> bool:
@@ -142,7 +142,7 @@ class Sender:
         self._to_check, self._next_check_s = self._newest, now_s + _CHECK_EVERY_S
         return is_missing
 
-    def _upload_segment(self, segment: Spooled) -> bool:
+    def _upload_segment(self, segment: SpooledSegment) -> bool:
         """Upload a segment. Return False if the spool no longer has it.
 
         A store that forbids overwrites denies the retry of an upload whose response was lost, and
@@ -154,7 +154,7 @@ class Sender:
         try:
             self._storage.put_bytes(segment.name, data)
         except StorageDenied:
-            newest = self._spool.pieces[-1]
+            newest = self._spool.segments[-1]
             if newest == segment or (newest_data := self._spool.read(newest)) is None:
                 raise
             self._storage.put_bytes(newest.name, newest_data)

@@ -13,9 +13,9 @@ from functools import partial
 from typing import Final, TypeVar
 
 from ...errors import HeroctlError
-from .lag import Exposure
-from .segment_writer import Cutter
-from .sender import Sender
+from .lag import DestinationLag
+from .segment_writer import SegmentWriter
+from .sender import SegmentSender
 
 T = TypeVar("T")
 
@@ -25,10 +25,10 @@ _CLOSE_TIMEOUT_S: Final = 2.0  # An unresponsive destination must not delay shut
 log: Final = logging.getLogger("heroctl.backup")
 
 
-class Continuous:
+class ContinuousBackupService:
     """The background service that uploads the cluster's changes while this node leads."""
 
-    def __init__(self, writer: Cutter, senders: Sequence[Sender]) -> None:
+    def __init__(self, writer: SegmentWriter, senders: Sequence[SegmentSender]) -> None:
         self._writer = writer
         self._senders = senders
         self._closing, self._final_flush_done = threading.Event(), threading.Event()
@@ -41,13 +41,13 @@ class Continuous:
         ]
 
     @property
-    def exposures(self) -> tuple[Exposure, ...]:
+    def lags(self) -> tuple[DestinationLag, ...]:
         """The backup lag of each destination, at most a second old."""
-        return self._writer.exposures
+        return self._writer.lags
 
     def wake(self) -> None:
         """Check for a flush request and refresh `lags` now."""
-        self._writer.is_called.set()
+        self._writer.wakeup.set()
 
     def start(self) -> None:
         """Start the writer and uploader threads."""
@@ -57,23 +57,23 @@ class Continuous:
     def close(self) -> None:
         """Upload pending changes if this node leads, and stop. Waits two seconds at most."""
         self._closing.set()
-        self._writer.is_called.set()
+        self._writer.wakeup.set()
         deadline_s = time.monotonic() + _CLOSE_TIMEOUT_S
         for thread in self._threads:
             if thread.is_alive():
                 thread.join(max(0.0, deadline_s - time.monotonic()))
         for sender in self._senders:  # The next leader uploads whatever is left.
-            sender.go_on(None)
+            sender.set_progress(None)
 
     def _run_writer(self) -> None:
         while not self._closing.is_set():
-            if _call_logging_errors(self._writer.look, True):
+            if _call_logging_errors(self._writer.flush_if_due, True):
                 self._wake_senders()
-            _call_logging_errors(self._writer.keep_up, None)
-            _call_logging_errors(self._writer.expose, None)
-            self._writer.is_called.wait(self._writer.wait_s)
-            self._writer.is_called.clear()
-        _call_logging_errors(partial(self._writer.look, force=True), False)
+            _call_logging_errors(self._writer.run_maintenance, None)
+            _call_logging_errors(self._writer.update_lag, None)
+            self._writer.wakeup.wait(self._writer.wait_s)
+            self._writer.wakeup.clear()
+        _call_logging_errors(partial(self._writer.flush_if_due, force=True), False)
         self._final_flush_done.set()
         self._wake_senders()
 
@@ -81,14 +81,14 @@ class Continuous:
         for changed in self._changed.values():
             changed.set()
 
-    def _run_sender(self, sender: Sender) -> None:
+    def _run_sender(self, sender: SegmentSender) -> None:
         is_last, changed = False, self._changed[sender.name]
         while not is_last:
             changed.clear()  # Clear the event first, so that no later wake-up is missed.
             is_last, before = self._final_flush_done.is_set(), sender.sent
             wait_s = _call_logging_errors(sender.send_due, _RETRY_S)
             if sender.sent is not before:
-                self._writer.is_called.set()  # The writer recomputes the destination's lag.
+                self._writer.wakeup.set()  # The writer recomputes the destination's lag.
             if not is_last:
                 changed.wait(wait_s)
 

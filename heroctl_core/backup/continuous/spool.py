@@ -16,8 +16,8 @@ from typing import Final
 
 from ... import limits
 from ...base.files import faults, write_atomic
-from ..names import parse_piece_name
-from .progress import Spooled
+from ..names import parse_segment_name
+from .progress import SpooledSegment
 
 log: Final = logging.getLogger("heroctl.backup")
 
@@ -37,14 +37,14 @@ class Spool:
                     path.unlink()
         complete = filter(None, files.values())
         in_order = sorted(complete, key=lambda piece: (piece.time_ms, piece.revision))
-        self.pieces = tuple(in_order)  # The newest segment is last.
+        self.segments = tuple(in_order)  # The newest segment is last.
 
-    def add(self, segment: Spooled, data: bytes) -> None:
+    def add(self, segment: SpooledSegment, data: bytes) -> None:
         """Store a segment durably, dropping the oldest ones to make room. Raises FileFault."""
         self._make_room(segment.size_bytes)
         write_atomic(self._segment_path(segment), data)
         with self._lock:
-            self.pieces = (*self.pieces, segment)
+            self.segments = (*self.segments, segment)
 
     def _make_room(self, size_bytes: int) -> None:
         """Drop the oldest segments until `size_bytes` more fit.
@@ -56,24 +56,26 @@ class Spool:
             # An operator may have deleted it to free up space.
             self._directory.mkdir(mode=0o700, exist_ok=True)
             budget_bytes = min(limits.SPOOL_BYTES, disk_usage(self._directory).free) - size_bytes
-        sizes = accumulate(spooled.size_bytes for spooled in reversed(self.pieces))
+        sizes = accumulate(spooled.size_bytes for spooled in reversed(self.segments))
         if excess := sum(size > budget_bytes for size in sizes):
             log.error("dropped %d change segments because the spool is full", excess)
-            self.drop(set(self.pieces[:excess]).__contains__)
+            self.drop(set(self.segments[:excess]).__contains__)
 
-    def drop(self, is_obsolete: Callable[[Spooled], bool]) -> None:
+    def drop(self, is_obsolete: Callable[[SpooledSegment], bool]) -> None:
         """Delete the spooled segments for which `is_obsolete` returns true."""
         with self._lock:
-            obsolete = dict.fromkeys(filter(is_obsolete, self.pieces))  # There may be 100,000.
+            obsolete = dict.fromkeys(filter(is_obsolete, self.segments))  # There may be 100,000.
             if obsolete:
-                self.pieces = tuple(segment for segment in self.pieces if segment not in obsolete)
+                self.segments = tuple(
+                    segment for segment in self.segments if segment not in obsolete
+                )
         for segment in obsolete:
             with faults(self._directory):
                 self._segment_path(segment).unlink(missing_ok=True)
 
-    def read(self, segment: Spooled) -> bytes | None:
+    def read(self, segment: SpooledSegment) -> bytes | None:
         """Return a segment's bytes. If its file is missing or damaged, drop it and return None."""
-        parsed = parse_piece_name(segment.name)
+        parsed = parse_segment_name(segment.name)
         try:
             data = self._segment_path(segment).read_bytes()
         except OSError as error:
@@ -85,15 +87,17 @@ class Spool:
         self.drop(lambda each: each is segment)
         return None
 
-    def _segment_path(self, segment: Spooled) -> Path:
+    def _segment_path(self, segment: SpooledSegment) -> Path:
         return self._directory / f"{segment.first_ms}-{segment.time_ms}-{segment.name}"
 
 
-def _parse_spool_file(path: Path) -> Spooled | None:
+def _parse_spool_file(path: Path) -> SpooledSegment | None:
     """Describe a spool file from its name, or return None if it is not a complete segment."""
     first, _, rest = path.name.partition("-")
     last, _, name = rest.partition("-")
-    parsed = parse_piece_name(name)
+    parsed = parse_segment_name(name)
     if parsed is None:
         return None
-    return Spooled(name, parsed.after, parsed.revision, int(first), int(last), path.stat().st_size)
+    return SpooledSegment(
+        name, parsed.after, parsed.revision, int(first), int(last), path.stat().st_size
+    )

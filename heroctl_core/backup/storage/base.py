@@ -15,7 +15,7 @@ NAME_BYTES: Final = 200
 
 # A callback that receives the number of newly transferred bytes. It may be called from other
 # threads, but never concurrently. An exception from it aborts the transfer.
-Progress = Callable[[int], None]
+ProgressCallback = Callable[[int], None]
 
 
 FULL_HINT: Final = (
@@ -48,7 +48,7 @@ def check_object_name(name: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class ListedObject:
     """An entry in a destination's listing. `name` excludes the destination's prefix."""
 
     name: str
@@ -57,7 +57,7 @@ class Listed:
 
 
 @dataclass(frozen=True, slots=True)
-class Head:
+class ObjectHead:
     """The size, modification time and metadata of a stored object.
 
     `locked_until_ms` is the end of its object lock, if these credentials can see one. `version` is
@@ -90,7 +90,7 @@ class Storage(Protocol):
         name: str,
         source: Path,
         metadata: Mapping[str, str],
-        progress: Progress = no_progress,
+        progress: ProgressCallback = no_progress,
     ) -> None:
         """Upload a file atomically, replacing any object with that name.
 
@@ -104,32 +104,32 @@ class Storage(Protocol):
         The same bytes may be uploaded twice, for example after a lost response.
         """
 
-    def get(self, name: str, sink: BinaryIO, progress: Progress = no_progress) -> None:
+    def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
         """Download an object's bytes unchanged into `sink`. Raises ObjectMissing."""
 
     def read_start(self, name: str, size_bytes: int) -> bytes:
         """Return the first bytes of an object, or all of a shorter one. Raises ObjectMissing."""
 
-    def head(self, name: str) -> Head:
+    def head(self, name: str) -> ObjectHead:
         """Return an object's size, modification time and metadata. Raises ObjectMissing."""
 
     def has_versions(self) -> bool | None:
         """Return whether deleted or replaced objects are kept as versions, or None if unknown."""
 
-    def sees_locks(self, name: str) -> bool | None:
+    def can_read_locks(self, name: str) -> bool | None:
         """Return whether `head` can report the object lock of the versioned object `name`.
 
         Returns None if these credentials cannot even tell whether the destination uses locks.
         """
 
-    def list(self, after: str = "") -> Iterator[Listed]:
+    def list(self, after: str = "") -> Iterator[ListedObject]:
         """Yield the objects directly under the prefix whose names sort after `after`, in order.
 
         This includes objects that HeroCtl did not write, but not subdirectories or names that
         `is_object_name` rejects. A caller that stops early has fetched at most 1,000 extra entries.
         """
 
-    def former(self, after: str = "") -> Iterator[Listed]:
+    def list_versions(self, after: str = "") -> Iterator[ListedObject]:
         """Yield the noncurrent versions of deleted or replaced objects that sort after `after`.
 
         Each name consists of the object's name, VERSION_SEPARATOR and the version id. Nothing is

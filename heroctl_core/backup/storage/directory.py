@@ -31,7 +31,15 @@ from ...errors import (
     UsageError,
 )
 from ...snapshot.strict_json import dump_json, load_json
-from .base import FULL_HINT, Head, Listed, Progress, check_object_name, is_object_name, no_progress
+from .base import (
+    FULL_HINT,
+    ListedObject,
+    ObjectHead,
+    ProgressCallback,
+    check_object_name,
+    is_object_name,
+    no_progress,
+)
 
 METADATA_DIR: Final = "metadata"
 _METADATA_BYTES: Final = 65_536
@@ -54,7 +62,7 @@ class DirectoryStorage:
         name: str,
         source: Path,
         metadata: Mapping[str, str],
-        progress: Progress = no_progress,
+        progress: ProgressCallback = no_progress,
     ) -> None:
         """Write the metadata file, then copy `source` into the directory atomically."""
         target = self._object_path(name)
@@ -79,7 +87,7 @@ class DirectoryStorage:
                 give_to_owner(copy.partial, self._path)
                 copy.write(data)
 
-    def get(self, name: str, sink: BinaryIO, progress: Progress = no_progress) -> None:
+    def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
         """Copy an object's file into `sink`."""
         path = self._object_path(name)
         with self._translate_errors(), faults(path):
@@ -99,22 +107,24 @@ class DirectoryStorage:
         with self._translate_errors(), faults(path), path.open("rb") as file:
             return file.read(size_bytes)
 
-    def head(self, name: str) -> Head:
+    def head(self, name: str) -> ObjectHead:
         """Return the size, modification time and metadata of an object's file."""
         path = self._object_path(name)
         with self._translate_errors(), faults(path):
             status = path.stat()
-        return Head(status.st_size, status.st_mtime_ns // 1_000_000, self._read_metadata(name))
+        return ObjectHead(
+            status.st_size, status.st_mtime_ns // 1_000_000, self._read_metadata(name)
+        )
 
     def has_versions(self) -> bool | None:
         """Return None, because file system snapshots are not detected."""
         return None
 
-    def sees_locks(self, name: str) -> bool | None:
+    def can_read_locks(self, name: str) -> bool | None:
         """Return True, because a directory has no object locks that could be hidden."""
         return True
 
-    def list(self, after: str = "") -> Iterator[Listed]:
+    def list(self, after: str = "") -> Iterator[ListedObject]:
         """Yield the regular files whose names sort after `after`, in name order."""
         try:
             with self._translate_errors(), faults(self._path):
@@ -130,9 +140,9 @@ class DirectoryStorage:
                     continue  # It was deleted meanwhile, or is a broken symbolic link.
                 raise self._unavailable_error(f"{path}: {error.strerror}") from error
             if path.is_file():
-                yield Listed(path.name, status.st_size, status.st_mtime_ns // 1_000_000)
+                yield ListedObject(path.name, status.st_size, status.st_mtime_ns // 1_000_000)
 
-    def former(self, after: str = "") -> Iterator[Listed]:
+    def list_versions(self, after: str = "") -> Iterator[ListedObject]:
         """Yield nothing, because a directory keeps no object versions."""
         return iter(())
 

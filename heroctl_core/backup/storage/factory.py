@@ -10,18 +10,22 @@ from ...config.s3_providers import check_bucket
 from ...errors import ConfigError
 from .base import Storage
 from .directory import DirectoryStorage
-from .s3 import PATIENCE, S3Storage
-from .s3_errors import Patience
+from .s3 import DEFAULT_RETRY_POLICY, S3Storage
+from .s3_errors import S3RetryPolicy
 
 CHANGES: Final = "changes/"
 
 
-def open_storage(config: StorageConfig, retry_policy: Patience = PATIENCE) -> Storage:
+def open_storage(
+    config: StorageConfig, retry_policy: S3RetryPolicy = DEFAULT_RETRY_POLICY
+) -> Storage:
     """Return the snapshot storage that `config` describes. No request is made until it is used."""
     return _create_adapter(config, "", retry_policy)
 
 
-def open_changes(config: StorageConfig, retry_policy: Patience = PATIENCE) -> Storage:
+def open_segment_storage(
+    config: StorageConfig, retry_policy: S3RetryPolicy = DEFAULT_RETRY_POLICY
+) -> Storage:
     """Return a destination's storage for change segments.
 
     It is a subdirectory of the snapshot storage, so snapshot listings do not include it.
@@ -29,7 +33,9 @@ def open_changes(config: StorageConfig, retry_policy: Patience = PATIENCE) -> St
     return _create_adapter(config, CHANGES, retry_policy)
 
 
-def _create_adapter(config: StorageConfig, subdirectory: str, retry_policy: Patience) -> Storage:
+def _create_adapter(
+    config: StorageConfig, subdirectory: str, retry_policy: S3RetryPolicy
+) -> Storage:
     if config.type == "local" and config.path is not None:
         return DirectoryStorage(config.name, config.path, subdirectory)
     if config.type == "s3" and config.bucket:

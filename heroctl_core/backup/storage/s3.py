@@ -12,15 +12,22 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 from ...config.model import Storage
 from ...errors import ObjectMissing, StorageDenied, StorageError, StorageUnavailable
-from ..names import VERSION
+from ..names import VERSION_SEPARATOR
 from ..object_metadata import DIGEST
-from .base import Head, Listed, Progress, check_object_name, is_object_name, no_progress
-from .s3_errors import Patience
+from .base import (
+    ListedObject,
+    ObjectHead,
+    ProgressCallback,
+    check_object_name,
+    is_object_name,
+    no_progress,
+)
+from .s3_errors import S3RetryPolicy
 
 if TYPE_CHECKING:
-    from .s3_client import Client
+    from .s3_client import S3Client
 
-PATIENCE: Final = Patience()
+DEFAULT_RETRY_POLICY: Final = S3RetryPolicy()
 _CHUNK_BYTES: Final = 1 << 20
 # A legal hold has no end, so use the end of the year 9999.
 _FOREVER_MS: Final = 253_402_300_799_000
@@ -29,20 +36,20 @@ _FOREVER_MS: Final = 253_402_300_799_000
 class S3Storage:
     """A `Storage` for the objects under a prefix in an S3-compatible bucket."""
 
-    def __init__(self, config: Storage, retry_policy: Patience = PATIENCE) -> None:
+    def __init__(self, config: Storage, retry_policy: S3RetryPolicy = DEFAULT_RETRY_POLICY) -> None:
         self.name = config.name
         self._config = config
         self._retry_policy = retry_policy
         self._lock = threading.Lock()
-        self._cached_client: Client | None = None
+        self._cached_client: S3Client | None = None
 
     @property
-    def _client(self) -> Client:
-        from .s3_client import Client
+    def _client(self) -> S3Client:
+        from .s3_client import S3Client
 
         with self._lock:
             if self._cached_client is None:
-                self._cached_client = Client(self._config, self._retry_policy)
+                self._cached_client = S3Client(self._config, self._retry_policy)
             return self._cached_client
 
     def put(
@@ -50,7 +57,7 @@ class S3Storage:
         name: str,
         source: Path,
         metadata: Mapping[str, str],
-        progress: Progress = no_progress,
+        progress: ProgressCallback = no_progress,
     ) -> None:
         """Upload a file, resuming an interrupted multipart upload of the same name."""
         from .s3_upload import Upload
@@ -67,7 +74,7 @@ class S3Storage:
         check_object_name(name)
         options = self._build_put_options({DIGEST: hashlib.sha256(data).hexdigest()})
         with self._translate_invalid_responses():
-            Upload(self._client, self._config.prefix, name, options, no_progress).run_once(data)
+            Upload(self._client, self._config.prefix, name, options, no_progress).upload_bytes(data)
 
     def _build_put_options(self, metadata: Mapping[str, str]) -> dict[str, object]:
         """Return the `put_object` parameters for metadata and server-side encryption."""
@@ -78,7 +85,7 @@ class S3Storage:
             options["SSEKMSKeyId"] = self._config.kms_key_id
         return options
 
-    def get(self, name: str, sink: BinaryIO, progress: Progress = no_progress) -> None:
+    def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
         """Download an object into `sink`, resuming after the last byte if the connection breaks."""
         key = self._key_parameters(name)
         received_bytes, etag = 0, ""
@@ -94,7 +101,7 @@ class S3Storage:
                 progress(len(chunk))
 
         with self._translate_invalid_responses():
-            self._client.attempt("get_object", key, download_remainder)
+            self._client.call_with_retries("get_object", key, download_remainder)
 
     def read_start(self, name: str, size_bytes: int) -> bytes:
         """Return the first bytes of an object, stopping early if the server ignores the range."""
@@ -117,9 +124,9 @@ class S3Storage:
             return data[:size_bytes]
 
         with self._translate_invalid_responses():
-            return self._client.attempt("get_object", key, download_range)
+            return self._client.call_with_retries("get_object", key, download_range)
 
-    def head(self, name: str) -> Head:
+    def head(self, name: str) -> ObjectHead:
         """Return an object's size, modification time, metadata, lock and version id."""
         key = self._key_parameters(name)
         with self._translate_invalid_responses():
@@ -133,7 +140,7 @@ class S3Storage:
             except StorageDenied as denied:
                 raise self._explain_denial(key) or denied from None
             version = response.get("VersionId", "null")
-            return Head(
+            return ObjectHead(
                 response["ContentLength"],
                 _to_unix_ms(response["LastModified"]),
                 {key.lower(): value for key, value in response["Metadata"].items()},
@@ -162,7 +169,7 @@ class S3Storage:
         except StorageError:
             return None
 
-    def sees_locks(self, name: str) -> bool | None:
+    def can_read_locks(self, name: str) -> bool | None:
         """Return whether the credentials can read object locks, or None if that is unknown.
 
         Without those permissions, a HEAD response omits the lock, and deleting a locked object
@@ -187,7 +194,7 @@ class S3Storage:
                 return None
         return False
 
-    def list(self, after: str = "") -> Iterator[Listed]:
+    def list(self, after: str = "") -> Iterator[ListedObject]:
         """Yield the objects after `after`, filtering locally for stores that ignore StartAfter."""
         listed = self._list_prefix(self._find_listing_prefix(), after)
         return (entry for entry in listed if entry.name > after)
@@ -215,7 +222,7 @@ class S3Storage:
             pass
         return configured
 
-    def _list_prefix(self, prefix: str, after: str = "") -> Iterator[Listed]:
+    def _list_prefix(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
         page = {"Prefix": prefix, "Delimiter": "/"}
         if after:
             page["StartAfter"] = prefix + after
@@ -224,7 +231,9 @@ class S3Storage:
             with self._translate_invalid_responses():
                 response = self._client.call("list_objects_v2", **page)
                 entries = [
-                    Listed(o["Key"].removeprefix(prefix), o["Size"], _to_unix_ms(o["LastModified"]))
+                    ListedObject(
+                        o["Key"].removeprefix(prefix), o["Size"], _to_unix_ms(o["LastModified"])
+                    )
                     for o in response.get("Contents", [])
                 ]
                 if is_truncated := response["IsTruncated"]:
@@ -237,7 +246,7 @@ class S3Storage:
                     page["ContinuationToken"] = next_token
             yield from (listed for listed in entries if is_object_name(listed.name))
 
-    def former(self, after: str = "") -> Iterator[Listed]:
+    def list_versions(self, after: str = "") -> Iterator[ListedObject]:
         """Yield the noncurrent object versions whose names sort after `after`."""
         prefix, is_truncated = self._find_listing_prefix(), True
         page = {"KeyMarker": prefix + after} if after else {}
@@ -249,8 +258,8 @@ class S3Storage:
                 except ObjectMissing:
                     return  # The store does not support versions.
                 entries = [
-                    Listed(
-                        entry["Key"].removeprefix(prefix) + VERSION + entry["VersionId"],
+                    ListedObject(
+                        entry["Key"].removeprefix(prefix) + VERSION_SEPARATOR + entry["VersionId"],
                         entry["Size"],
                         _to_unix_ms(entry["LastModified"]),
                     )
@@ -285,7 +294,7 @@ class S3Storage:
 
     def _key_parameters(self, name: str) -> dict[str, str]:
         """Return the request parameters that identify an object or one of its versions."""
-        bare, _, version = name.partition(VERSION)
+        bare, _, version = name.partition(VERSION_SEPARATOR)
         key = {"Key": self._config.prefix + check_object_name(bare)}
         return {**key, "VersionId": version} if version else key
 

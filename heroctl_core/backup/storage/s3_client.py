@@ -36,8 +36,15 @@ from ...config.model import Storage
 from ...config.s3_providers import endpoint_of, provider_of
 from ...errors import FileFault, StorageDenied, StorageUnavailable
 from ...version import __version__
-from .base import Progress
-from .s3_errors import KEY_HINT, Answer, Patience, Refusal, Then, refusal
+from .base import ProgressCallback
+from .s3_errors import (
+    KEY_HINT,
+    RetryAction,
+    S3ErrorResponse,
+    S3Failure,
+    S3RetryPolicy,
+    classify_error_response,
+)
 
 CONNECT_S: Final = 10
 _CREDENTIAL_RELOAD_S: Final = 60
@@ -57,25 +64,27 @@ _NO_RESPONSE: Final = (
 T = TypeVar("T")
 
 
-class Body(io.BytesIO):
+class ProgressBody(io.BytesIO):
     """A request body that reports upload progress.
 
     Each byte is reported once, even if the request is retried. Reads for signing are not reported.
     """
 
-    def __init__(self, data: bytes, progress: Progress) -> None:
+    def __init__(self, data: bytes, progress: ProgressCallback) -> None:
         super().__init__(data)
         self._progress = progress
         self._reported_bytes = 0
         self._is_signed = False
-        self.stopped: BaseException | None = None  # The callback's error, which boto3 would hide.
+        self.callback_error: BaseException | None = (
+            None  # The callback's error, which boto3 would hide.
+        )
 
     def start(self) -> None:
         """Rewind the body for a new attempt at the request."""
         self.seek(0)
         self._is_signed = False
 
-    def signed(self) -> None:
+    def mark_signed(self) -> None:
         """Mark the request as signed, so that further reads count as upload progress."""
         self._is_signed = True
 
@@ -87,15 +96,15 @@ class Body(io.BytesIO):
             try:
                 self._progress(new_bytes)
             except BaseException as error:
-                self.stopped = error
+                self.callback_error = error
                 raise
         return data
 
 
-class Client:
+class S3Client:
     """A client for the bucket of one destination. Thread-safe."""
 
-    def __init__(self, config: Storage, retry_policy: Patience) -> None:
+    def __init__(self, config: Storage, retry_policy: S3RetryPolicy) -> None:
         self._config = config
         self._retry_policy = retry_policy
         self._lock = threading.Lock()
@@ -110,20 +119,20 @@ class Client:
 
         def send_request(client: Any) -> dict[str, Any]:
             body = parameters.get("Body")
-            if isinstance(body, Body):
+            if isinstance(body, ProgressBody):
                 body.start()
             try:
                 call = getattr(client, operation)
                 response: dict[str, Any] = call(Bucket=self._config.bucket, **parameters)
             except boto.HTTPClientError as error:
-                if isinstance(body, Body) and body.stopped:
-                    raise body.stopped from error
+                if isinstance(body, ProgressBody) and body.callback_error:
+                    raise body.callback_error from error
                 raise
             return response
 
-        return self.attempt(operation, parameters, send_request)
+        return self.call_with_retries(operation, parameters, send_request)
 
-    def attempt(
+    def call_with_retries(
         self, operation: str, target: Mapping[str, object], request: Callable[[Any], T]
     ) -> T:
         """Call `request` with the boto3 client, retrying errors that may be temporary.
@@ -139,9 +148,9 @@ class Client:
                 return request(client)
             except (boto.BotoCoreError, boto.ClientError) as error:
                 failure = self._classify_exception(operation, key, error)
-                if failure.then is Then.RENEW and self._refresh_credentials(client):
+                if failure.action is RetryAction.RENEW and self._refresh_credentials(client):
                     continue
-                if failure.then is not Then.RETRY or not waits:
+                if failure.action is not RetryAction.RETRY or not waits:
                     raise failure.error from error
                 time.sleep(waits.pop(0) * random.uniform(0.5, 1.0))
 
@@ -179,7 +188,7 @@ class Client:
             # This class does its own retries.
             retries={"mode": "standard", "total_max_attempts": 1},
             connect_timeout=CONNECT_S,
-            read_timeout=self._retry_policy.silence_s or config.timeout_s,
+            read_timeout=self._retry_policy.idle_timeout_s or config.timeout_s,
             max_pool_connections=2 * self.connections,
             tcp_keepalive=True,
             proxies=proxies if config.proxy_url else None,
@@ -216,19 +225,23 @@ class Client:
                 text, hint="set ca_file to the certificate of the store's CA"
             ) from error
 
-    def _classify_exception(self, operation: str, key: str, error: Exception) -> Refusal:
+    def _classify_exception(self, operation: str, key: str, error: Exception) -> S3Failure:
         name, url = self._config.name, f"s3://{self._config.bucket}/{key}"
         if isinstance(error, boto.ClientError):
-            return refusal(name, url, operation, _parse_error_response(error.response))
+            return classify_error_response(
+                name, url, operation, _parse_error_response(error.response)
+            )
         if isinstance(error, _NO_CREDENTIALS):
             hint = (
                 "set access_key_id and secret_access_key, or configure the standard AWS credentials"
             )
-            return Refusal(StorageDenied(f"{name}: there are no credentials for {url}", hint=hint))
+            return S3Failure(
+                StorageDenied(f"{name}: there are no credentials for {url}", hint=hint)
+            )
         if isinstance(getattr(error, "kwargs", {}).get("error"), ValueError):
             text = f"{name}: the access key or its secret contains an invalid character"
             # The message must not repeat the key.
-            return Refusal(StorageDenied(text, hint=KEY_HINT))
+            return S3Failure(StorageDenied(text, hint=KEY_HINT))
         cause = _find_system_error(error)
         if isinstance(cause, ssl.SSLCertVerificationError):
             text = f"{name}: the certificate of the server is not valid: {cause.verify_message}"
@@ -238,14 +251,14 @@ class Client:
                 if is_by_date(reason)
                 else "set ca_file to the certificate of its CA"
             )
-            return Refusal(StorageUnavailable(text, hint=clock_first(reason, advice)))
+            return S3Failure(StorageUnavailable(text, hint=clock_first(reason, advice)))
         if isinstance(error, _NO_RESPONSE):
             detail = str((cause and cause.strerror) or cause or error).lower()
             text = f"{name}: no response for {url} at {self._describe_endpoint(error)}: {detail}"
             hint = "check endpoint_url, the network and the proxy"
-            return Refusal(StorageUnavailable(text, hint=hint), Then.RETRY)
+            return S3Failure(StorageUnavailable(text, hint=hint), RetryAction.RETRY)
         hint = "check this destination's settings in server.yaml"
-        return Refusal(StorageDenied(f"{name}: {error}", hint=hint))
+        return S3Failure(StorageDenied(f"{name}: {error}", hint=hint))
 
     def _describe_endpoint(self, error: Exception) -> str:
         """Return the scheme and host of the proxy or endpoint that failed, without credentials."""
@@ -261,8 +274,8 @@ class Client:
 
 def _mark_body_signed(request: Any, **_: object) -> None:
     """Mark a request's body as signed. This is the last `request-created` event handler."""
-    if isinstance(request.body, Body):
-        request.body.signed()
+    if isinstance(request.body, ProgressBody):
+        request.body.mark_signed()
 
 
 def _load_credentials(config: Storage) -> tuple[str | None, str | None]:
@@ -287,7 +300,7 @@ def _read_credential_file(config: Storage, path: Path) -> str:
         raise StorageDenied(f"{config.name}: {error}", hint=error.hint or KEY_HINT) from error
 
 
-def _parse_error_response(response: Mapping[str, Any]) -> Answer:
+def _parse_error_response(response: Mapping[str, Any]) -> S3ErrorResponse:
     """Extract the status, code, message and clock skew from a boto3 error response."""
     details, metadata = response.get("Error", {}), response.get("ResponseMetadata", {})
     try:
@@ -296,7 +309,9 @@ def _parse_error_response(response: Mapping[str, Any]) -> Answer:
     except (KeyError, ValueError, TypeError):
         skew_s = 0.0
     status = int(metadata.get("HTTPStatusCode", 0))
-    return Answer(status, str(details.get("Code", status)), str(details.get("Message", "")), skew_s)
+    return S3ErrorResponse(
+        status, str(details.get("Code", status)), str(details.get("Message", "")), skew_s
+    )
 
 
 def _find_system_error(error: BaseException | None) -> OSError | None:

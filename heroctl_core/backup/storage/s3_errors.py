@@ -19,7 +19,7 @@ SKEW_S: Final = 840
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class S3RetryPolicy:
     """The timeout and retry delays for S3 requests.
 
     Attributes:
@@ -28,11 +28,11 @@ class Patience:
         waits_s: The delay before each retry.
     """
 
-    silence_s: float | None = None
+    idle_timeout_s: float | None = None
     waits_s: tuple[float, ...] = (1.0, 2.0, 4.0, 8.0)
 
 
-class Then(Enum):
+class RetryAction(Enum):
     """The action to take after a failed S3 request."""
 
     STOP = "stop"
@@ -41,7 +41,7 @@ class Then(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class S3ErrorResponse:
     """An S3 error response. `skew_s` is how far the local clock is ahead of the server's."""
 
     status: int
@@ -51,11 +51,11 @@ class Answer:
 
 
 @dataclass(frozen=True, slots=True)
-class Refusal:
+class S3Failure:
     """The storage error for a failed S3 request, and the action to take before raising it."""
 
     error: StorageError
-    then: Then = Then.STOP
+    action: RetryAction = RetryAction.STOP
 
 
 _OPERATIONS: Final = {  # The description of each operation, and the permission that it needs.
@@ -135,36 +135,39 @@ _TRANSIENT_STATUSES: Final = frozenset({429, 500, 502, 503, 504})
 KEY_HINT: Final = "check this destination's access key in server.yaml, or in the files named there"
 
 
-def refusal(storage: str, url: str, operation: str, response: Answer) -> Refusal:
+def classify_error_response(
+    storage: str, url: str, operation: str, response: S3ErrorResponse
+) -> S3Failure:
     """Classify the error response to `operation` on `url` at the destination named `storage`."""
     action, permission = _OPERATIONS[operation]
     prefix = f"{storage}: cannot {action} {url}"
     if response.code in ("RequestTimeTooSkewed", "403") and abs(response.skew_s) > SKEW_S:
         side = "ahead of" if response.skew_s > 0 else "behind"
         text = f"{prefix}: this machine's clock is {abs(response.skew_s):.0f} s {side} the server's"
-        return Refusal(StorageDenied(text, hint="set the clock: timedatectl set-ntp true"))
+        return S3Failure(StorageDenied(text, hint="set the clock: timedatectl set-ntp true"))
     if response.code == "NoSuchBucket":
         hint = "create the bucket, or correct this destination's bucket setting"
-        return Refusal(StorageDenied(f"{prefix}: there is no such bucket", hint=hint))
+        return S3Failure(StorageDenied(f"{prefix}: there is no such bucket", hint=hint))
     if response.code in _MISSING_CODES or (
         operation in _OPTIONAL_OPERATIONS and response.status in _UNSUPPORTED_STATUSES
     ):
-        return Refusal(ObjectMissing(f"{storage}: there is no {url}"))
+        return S3Failure(ObjectMissing(f"{storage}: there is no {url}"))
     if response.code in _CREDENTIAL_ERRORS:
         error = StorageDenied(f"{prefix}: {_CREDENTIAL_ERRORS[response.code]}", hint=KEY_HINT)
-        return Refusal(error, Then.RENEW)
+        return S3Failure(error, RetryAction.RENEW)
     if _is_storage_full(response):
         text = f"{prefix}: the destination is full ({_format_response(response)})"
-        return Refusal(StorageUnavailable(text, hint=FULL_HINT))
+        return S3Failure(StorageUnavailable(text, hint=FULL_HINT))
     if response.code in _TRANSIENT_CODES or response.status in _TRANSIENT_STATUSES:
         hint = "the request failed several times; check whether the provider reports an outage"
-        return Refusal(
-            StorageUnavailable(f"{prefix}: {_format_response(response)}", hint=hint), Then.RETRY
+        return S3Failure(
+            StorageUnavailable(f"{prefix}: {_format_response(response)}", hint=hint),
+            RetryAction.RETRY,
         )
     return _classify_denial(prefix, permission, response)
 
 
-def _classify_denial(prefix: str, permission: str, response: Answer) -> Refusal:
+def _classify_denial(prefix: str, permission: str, response: S3ErrorResponse) -> S3Failure:
     """Classify a permanent failure, which may or may not be a missing permission.
 
     A HEAD request with an expired token gets a bare 400, so a numeric code renews the credentials.
@@ -172,7 +175,7 @@ def _classify_denial(prefix: str, permission: str, response: Answer) -> Refusal:
     code_and_message = f"{response.code} {response.message}"
     for pattern, description, hint in _OTHER_DENIALS:
         if pattern.search(code_and_message):
-            return Refusal(
+            return S3Failure(
                 StorageDenied(f"{prefix}: {description} ({_format_response(response)})", hint=hint)
             )
     if response.code in _PERMISSION_CODES:
@@ -180,20 +183,20 @@ def _classify_denial(prefix: str, permission: str, response: Answer) -> Refusal:
         permission = named[1] if named else permission
         text = f"{prefix}: {_format_response(response)}; the permission {permission} may be missing"
         error = StorageDenied(text, hint=f"allow {permission} for this access key")
-        return Refusal(error, Then.RENEW if response.code.isdigit() else Then.STOP)
+        return S3Failure(error, RetryAction.RENEW if response.code.isdigit() else RetryAction.STOP)
     hint = (
         "look up this error in the provider's documentation, and check this destination's settings"
     )
-    return Refusal(StorageDenied(f"{prefix}: {_format_response(response)}", hint=hint))
+    return S3Failure(StorageDenied(f"{prefix}: {_format_response(response)}", hint=hint))
 
 
-def _is_storage_full(response: Answer) -> bool:
+def _is_storage_full(response: S3ErrorResponse) -> bool:
     """Check whether a response means that the store is full or over its quota."""
     is_over_quota = response.code.endswith("QuotaExceeded")
     return response.status == 507 or is_over_quota or "storage cap exceeded" in response.message
 
 
-def _format_response(response: Answer) -> str:
+def _format_response(response: S3ErrorResponse) -> str:
     """Format a response's status, code and message as one line of limited length."""
     error_code, message = (
         " ".join(text.split())[:200] for text in (response.code, response.message)

@@ -30,10 +30,10 @@ from ...errors import (
     StorageError,
     StorageUnavailable,
 )
-from ..names import parse_name
+from ..names import parse_archive_name
 from ..object_metadata import DIGEST
-from .base import Progress
-from .s3_client import Body, Client
+from .base import ProgressCallback
+from .s3_client import ProgressBody, S3Client
 
 PART_BYTES: Final = 8 << 20  # S3 requires at least 5 MiB.
 _PARTS_MAX: Final = 10_000
@@ -73,11 +73,11 @@ class Upload:
 
     def __init__(
         self,
-        client: Client,
+        client: S3Client,
         prefix: str,
         name: str,
         options: Mapping[str, object],
-        progress: Progress,
+        progress: ProgressCallback,
     ) -> None:
         self._client = client
         self._prefix = prefix
@@ -97,7 +97,7 @@ class Upload:
             with self._ignore_denial_if_stored(file.size_bytes):
                 self._upload_file(file)
 
-    def run_once(self, data: bytes) -> None:
+    def upload_bytes(self, data: bytes) -> None:
         """Upload a small object in a single request."""
         self._remaining_bytes = len(data)
         with self._ignore_denial_if_stored(len(data)):
@@ -232,8 +232,8 @@ class Upload:
 
     def _is_abandoned(self, upload: Mapping[str, Any]) -> bool:
         own_name, other = (
-            parse_name(self._name),
-            parse_name(upload["Key"].removeprefix(self._prefix)),
+            parse_archive_name(self._name),
+            parse_archive_name(upload["Key"].removeprefix(self._prefix)),
         )
         same_cluster = own_name and other and own_name.cluster_id == other.cluster_id
         return bool(same_cluster) and datetime.now(UTC) - upload["Initiated"] > _ABANDONED_AFTER
@@ -243,7 +243,10 @@ class Upload:
 
     def _build_body_parameters(self, data: bytes) -> dict[str, object]:
         digest = md5(data, usedforsecurity=False).digest()
-        return {"Body": Body(data, self._report_progress), "ContentMD5": b64encode(digest).decode()}
+        return {
+            "Body": ProgressBody(data, self._report_progress),
+            "ContentMD5": b64encode(digest).decode(),
+        }
 
     def _report_progress(self, sent_bytes: int) -> None:
         if self._errors:

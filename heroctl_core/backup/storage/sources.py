@@ -13,27 +13,27 @@ from ...catalogue.backup_records import LOCAL_PREFIX
 from ...config import model
 from ...config.s3_providers import check_bucket
 from ...errors import Damaged, ObjectMissing, StorageError, UsageError
-from ..names import VERSION, parse_name
-from ..object_metadata import DIGEST, is_called
-from .base import Head, Progress, Storage, no_progress
+from ..names import VERSION_SEPARATOR, parse_archive_name
+from ..object_metadata import DIGEST, matches_object_name
+from .base import ObjectHead, ProgressCallback, Storage, no_progress
 
 _S3: Final = "s3://"
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class ObjectLocation:
     """An object name and the destination that holds the object."""
 
     storage: model.Storage
     name: str
 
 
-def own_folder(node: str, data_dir: Path) -> model.Storage:
+def local_backup_destination(node: str, data_dir: Path) -> model.Storage:
     """Return the destination configuration for a node's own backup directory."""
     return model.Storage("local", LOCAL_PREFIX + node, path=data_dir / "backups")
 
 
-def source_of(text: str, storages: Iterable[model.Storage]) -> Source | None:
+def resolve_location(text: str, storages: Iterable[model.Storage]) -> ObjectLocation | None:
     """Resolve `s3://BUCKET/KEY` or `DESTINATION/OBJECT`. Return None for anything else.
 
     A bucket uses the settings of the configured destination with that bucket, or else the standard
@@ -41,7 +41,9 @@ def source_of(text: str, storages: Iterable[model.Storage]) -> Source | None:
     """
     if text.startswith(_S3):
         bucket, _, key = text.removeprefix(_S3).partition("/")
-        key, separator, version = key.partition(VERSION)  # The version id may contain a slash too.
+        key, separator, version = key.partition(
+            VERSION_SEPARATOR
+        )  # The version id may contain a slash too.
         directory, slash, name = key.rpartition("/")
         if not bucket or not name:
             raise UsageError(f"{text} does not name an object", hint="use the form s3://BUCKET/KEY")
@@ -51,28 +53,34 @@ def source_of(text: str, storages: Iterable[model.Storage]) -> Source | None:
             raise UsageError(f"{text}: {error}") from error
         known = [storage for storage in storages if storage.bucket == bucket]
         storage = known[0] if known else model.Storage("s3", bucket, bucket=bucket)
-        return Source(replace(storage, prefix=directory + slash), name + separator + version)
+        return ObjectLocation(
+            replace(storage, prefix=directory + slash), name + separator + version
+        )
     destination, _, name = text.partition("/")
     for storage in storages:
         if storage.name == destination and name:
-            return Source(storage, name)
+            return ObjectLocation(storage, name)
     return None
 
 
 def fetch(
-    storage: Storage, name: str, head: Head, path: Path, progress: Progress = no_progress
+    storage: Storage,
+    name: str,
+    head: ObjectHead,
+    path: Path,
+    progress: ProgressCallback = no_progress,
 ) -> None:
     """Download an object into the new file `path` and check it against its name and `head`.
 
     Raises Damaged if the content does not match, ObjectMissing, or FileFault.
     """
-    expected, parsed = head.metadata.get(DIGEST), parse_name(name)
+    expected, parsed = head.metadata.get(DIGEST), parse_archive_name(name)
     with faults(path), path.open("xb") as file:
         storage.get(name, file, progress)
     with faults(path), path.open("rb") as file:
         actual = hashlib.file_digest(file, "sha256").hexdigest()
     is_same = actual.startswith(expected or (parsed.sha256 if parsed else ""))
-    if not is_same or (parsed is not None and not is_called(name, path)):
+    if not is_same or (parsed is not None and not matches_object_name(name, path)):
         raise Damaged(f"{name} at {storage.name} differs from the snapshot that was stored there")
 
 

@@ -154,9 +154,11 @@ class ArchiveTransfers:
                 exchange.actor = self._authenticator.authenticate(exchange.request)
 
             def run_restore() -> wire.ApiReply:
-                from ...snapshot.archive import called  # Imported late because it loads zstandard.
+                from ...snapshot.archive import (
+                    report_errors_as,  # Imported late because it loads zstandard.
+                )
 
-                with called(call.query.get("archive_name") or "the archive", path):
+                with report_errors_as(call.query.get("archive_name") or "the archive", path):
                     return restore(self._node, exchange.actor, call, path)
 
             return await self._pool.run(run_restore)

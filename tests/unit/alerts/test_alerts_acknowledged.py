@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.alerts.alerts import Alerts
-from heroctl_core.alerts.facts import Facts
+from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.message import QUIET_MS
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.errors import CommandRejected
@@ -25,14 +25,14 @@ class Node:
     """One of several that share a state; each has its own look at things."""
 
     def __init__(self, name: str, replicator: InMemoryReplicator, clock: ManualClock) -> None:
-        self.facts = Facts(now_ms=NOW_MS, since_ms=NOW_MS, node=name)
+        self.facts = AlertFacts(now_ms=NOW_MS, since_ms=NOW_MS, node=name)
         self._clock = clock
         own = acknowledged(replicator, name)
         self.alerts = Alerts(
             replicator, self._look, own, (), Path("unused"), clock, cluster="c", node=name
         )
 
-    def _look(self, _: Mapping[str, str]) -> Facts:
+    def _look(self, _: Mapping[str, str]) -> AlertFacts:
         return replace(self.facts, now_ms=self._clock.time_ms())
 
     def look(self) -> dict[str, str | None]:

@@ -16,7 +16,7 @@ from receivers import Mailbox, mailbox, private
 from heroctl_cli.cluster.local_cluster import free_ports
 from heroctl_core.alerts import channels, message
 from heroctl_core.alerts.alert import Alert, Severity
-from heroctl_core.alerts.message import REMIND_MS, Channel, Event, Message, Notice
+from heroctl_core.alerts.message import REMIND_MS, AlertMessage, Event, Notice, NotificationChannel
 from heroctl_core.config.model import AlertChannel, Secret
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.crypto.pki import CA_CERTIFICATE, issue, make_authority
@@ -29,7 +29,7 @@ OVERDUE = Alert(
 )
 FAILED = Alert("copy_failed", "far", Severity.WARNING, "far: é" + "x" * 600, "look there")
 SINCE_MS = 1_790_000_000_000
-MESSAGE = Message(
+MESSAGE = AlertMessage(
     "prod",
     "n1",
     SINCE_MS + 60_000,
@@ -37,7 +37,7 @@ MESSAGE = Message(
 )
 
 
-def web(url: str, kind: str = "webhook", **keys: Path) -> Channel:
+def web(url: str, kind: str = "webhook", **keys: Path) -> NotificationChannel:
     return open_channel(AlertChannel(kind, "chat", url=Secret(url), **keys))  # type: ignore[arg-type]
 
 
@@ -59,7 +59,7 @@ def test_a_webhook_gets_everything_as_json() -> None:
 def test_a_signature_proves_sender_and_time(tmp_path: Path) -> None:
     """By Standard Webhooks: first what their library signs, then a request with a key of ours."""
     key = base64.b64decode("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw")
-    example = channels.signature(
+    example = channels.build_signature_headers(
         key, "msg_p5jXN8AQM9LwM0D4loKWxJek", 1_614_265_330, b'{"test": 2432232314}'
     )
     assert example["webhook-signature"] == "v1,5tatmeHZX9+MEe0BLpRnAkuTnprszSui32iw1yJCu8s="
@@ -121,12 +121,12 @@ def test_a_server_says_when_it_takes_more() -> None:
 
 def test_a_server_that_is_silent_or_gone_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     """After a time, or at once."""
-    monkeypatch.setattr(channels, "SILENCE_MAX_S", 0.2)
+    monkeypatch.setattr(channels, "CHANNEL_TIMEOUT_S", 0.2)
     with hook(None) as taken, pytest.raises(ChannelError, match="timed out"):
         web(taken.url).send(MESSAGE)
     with pytest.raises(ChannelError, match="connection refused"):
         web(taken.url).send(MESSAGE)
-    assert message.SILENCE_MAX_S <= 10
+    assert message.CHANNEL_TIMEOUT_S <= 10
 
 
 @pytest.mark.parametrize("kind", ["webhook", "slack", "apprise"])
@@ -206,7 +206,7 @@ def test_apprise_is_an_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     assert caught.value.hint == "pip install 'heroctl[alerts]'"
 
 
-def mail(box: Mailbox, *to: str, password_file: Path | None = None) -> Channel:
+def mail(box: Mailbox, *to: str, password_file: Path | None = None) -> NotificationChannel:
     user = "heroctl" if password_file else None
     return open_channel(
         AlertChannel(

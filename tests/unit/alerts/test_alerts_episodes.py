@@ -14,9 +14,9 @@ from heroctl_core.alerts.message import (
     Episodes,
     Event,
     Notice,
-    due,
-    observed,
-    told,
+    find_due_notices,
+    mark_delivered,
+    update_episodes,
 )
 
 LOOK_MS = 5_000
@@ -36,10 +36,10 @@ class People:
     def observe(self, *alerts: Alert, after_ms: int = LOOK_MS, taken: bool = True) -> list[Event]:
         """What is told after that time, when these hold."""
         self.now_ms += after_ms
-        self.episodes = observed(self.episodes, alerts, self.now_ms)
-        notices = due(self.episodes, self.now_ms)
+        self.episodes = update_episodes(self.episodes, alerts, self.now_ms)
+        notices = find_due_notices(self.episodes, self.now_ms)
         if taken:
-            self.episodes = told(self.episodes, notices, self.now_ms)
+            self.episodes = mark_delivered(self.episodes, notices, self.now_ms)
             self.heard += [(self.now_ms, notice) for notice in notices]
         return [notice.event for notice in notices]
 

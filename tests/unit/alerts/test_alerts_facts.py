@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.alerts.facts import DAY_MS, HOUR_MS, Facts
+from heroctl_core.alerts.facts import DAY_MS, HOUR_MS, AlertFacts
 from heroctl_core.alerts.observer import Observer
-from heroctl_core.alerts.rules import holding
+from heroctl_core.alerts.rules import evaluate_rules
 from heroctl_core.catalogue.backup_records import (
     Archive,
     Copy,
@@ -63,15 +63,15 @@ class Watched:
             self.tasks,
         )
 
-    def facts(self) -> Facts:
-        found = self.observer.facts({})
+    def facts(self) -> AlertFacts:
+        found = self.observer.gather_facts({})
         assert found is not None
         return replace(found, disk=(1, 1))
 
     def names_after(self, milliseconds: int) -> set[str]:
         """The alerts of so much later."""
         self.clock.advance(milliseconds / 1000)
-        return {alert.name for alert in holding(self.facts())}
+        return {alert.name for alert in evaluate_rules(self.facts())}
 
 
 @pytest.fixture
@@ -121,7 +121,7 @@ def test_backups_that_were_switched_off_are_missed(watched: Watched) -> None:
     watched.backups.change_archive("a", lambda _: archive)
     assert watched.names_after(2 * DAY_MS) == set()
     assert watched.names_after(1000) == {"backup_overdue"}
-    [alert] = holding(watched.facts())
+    [alert] = evaluate_rules(watched.facts())
     assert alert.text.endswith(": automatic backups are off (backup.enabled)")
     watched.backups.change_archive("a", lambda _: None)
     assert watched.names_after(1000) == set()
@@ -191,7 +191,7 @@ def test_who_hears_of_a_test_without_a_verdict_hears_when_it_is_tried_again(
     ):
         test = replace(undecided, verdict=verdict)
         watched.backups.change(TEST_PREFIX + undecided.name, lambda _, test=test: test)
-        [alert] = holding(watched.facts())
+        [alert] = evaluate_rules(watched.facts())
         assert told in alert.text
 
 
@@ -237,7 +237,7 @@ def test_only_voters_that_are_away_are_silent(
 def test_a_node_without_a_cluster_has_no_facts(watched: Watched) -> None:
     """It waits to join one: nothing is overdue there."""
     watched.began_ms = None
-    assert watched.observer.facts({}) is None
+    assert watched.observer.gather_facts({}) is None
 
 
 def test_lost_changes_are_of_no_interest_without_continuous_backup(watched: Watched) -> None:
@@ -259,9 +259,11 @@ def test_failed_restore_test_alerts_until_that_destination_passes(
     def alerts_after(destination: str, verdict: Verdict) -> list[str]:
         test = RestoreTest(NOW_MS, NOW_MS, verdict, destination=destination)
         node.backups.change(f"{TEST_PREFIX}{destination}-{verdict}", lambda _: test)
-        facts = node.observer.facts({})
+        facts = node.observer.gather_facts({})
         assert facts is not None
-        return [alert.text for alert in holding(facts) if alert.name.startswith("restore_test")]
+        return [
+            alert.text for alert in evaluate_rules(facts) if alert.name.startswith("restore_test")
+        ]
 
     (text,) = alerts_after("far", Verdict.FAILED)
     assert text.endswith("from far failed")

@@ -10,8 +10,8 @@ from test_alerts_facts import Watched
 from test_alerts_rules import CALM
 
 from heroctl_core.alerts import rules
-from heroctl_core.alerts.alert import Found
-from heroctl_core.alerts.facts import DAY_MS, Facts
+from heroctl_core.alerts.alert import ProblemsBySubject
+from heroctl_core.alerts.facts import DAY_MS, AlertFacts
 from heroctl_core.state.cluster_commands import PutBackupRecord
 from heroctl_core.state.commands import PutTask
 from heroctl_core.tasks.records import TaskRecord
@@ -34,7 +34,7 @@ def test_a_failing_fact_keeps_its_last_value(
     tmp_path.rmdir()
     monkeypatch.setattr(watched.backups, "runs", lambda: 1 / 0)
     assert watched.names_after(3 * DAY_MS) == {"backup_overdue", "evaluation_failed"}
-    causes = {alert.subject: alert.cause for alert in rules.holding(watched.facts())}
+    causes = {alert.subject: alert.cause for alert in rules.evaluate_rules(watched.facts())}
     assert causes["fact backups"].startswith("ZeroDivisionError at test_alerts_isolation.py:")
     assert str(tmp_path) in causes["fact disk"]
     monkeypatch.undo()
@@ -43,13 +43,13 @@ def test_a_failing_fact_keeps_its_last_value(
 
 
 def test_a_failing_rule_keeps_its_previous_alerts(monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail(_: Facts) -> Found:
+    def fail(_: AlertFacts) -> ProblemsBySubject:
         raise ValueError("stored data")
 
-    previous = rules.holding(replace(CALM, diverged="n2 differs"))
+    previous = rules.evaluate_rules(replace(CALM, diverged="n2 differs"))
     broken = [replace(r, find=fail) if r.name == "state_differs" else r for r in rules.RULES]
     monkeypatch.setattr(rules, "RULES", broken)
-    alerts = rules.holding(replace(CALM, contested=True), previous)
+    alerts = rules.evaluate_rules(replace(CALM, contested=True), previous)
     assert [alert.name for alert in alerts] == ["state_differs", "contested", "evaluation_failed"]
     assert alerts[-1].subject == "rule state_differs"
     assert "stored data" not in alerts[-1].text

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.alerts.alert import Severity
-from heroctl_core.alerts.backup_rules import EXPOSED_S
-from heroctl_core.alerts.facts import DAY_MS, HOUR_MS, Backups, Facts, RestoreTests
-from heroctl_core.alerts.rules import RULES, holding
+from heroctl_core.alerts.backup_rules import LAG_LIMIT_S
+from heroctl_core.alerts.facts import DAY_MS, HOUR_MS, AlertFacts, BackupFacts, RestoreTestFacts
+from heroctl_core.alerts.rules import RULES, evaluate_rules
 from heroctl_core.catalogue.backup_records import (
     Archive,
     Copy,
@@ -26,7 +26,7 @@ NOW_MS = 1_790_000_000_000
 LONG_AGO_MS = NOW_MS - 400 * DAY_MS
 MAX_AGE_MS = 48 * HOUR_MS
 OK = CopyState.OK
-CALM = Facts(now_ms=NOW_MS, since_ms=LONG_AGO_MS, node="n1", disk=(50 * 10**9, 100 * 10**9))
+CALM = AlertFacts(now_ms=NOW_MS, since_ms=LONG_AGO_MS, node="n1", disk=(50 * 10**9, 100 * 10**9))
 
 
 def archive(age_ms: int, **states: CopyState) -> Archive:
@@ -44,14 +44,14 @@ def run(age_ms: int, state: RunState) -> Run:
     return Run(started_ms, started_ms, "n2", "m2", state=state, error="no space")
 
 
-def names(facts: Facts) -> set[tuple[str, str]]:
-    return {alert.key for alert in holding(facts)}
+def names(facts: AlertFacts) -> set[tuple[str, str]]:
+    return {alert.key for alert in evaluate_rules(facts)}
 
 
 def test_a_calm_node_has_no_alert() -> None:
     """Nothing is said while nothing is wrong, with fresh backups and without any plan for them."""
     good = archive(HOUR_MS, near=CopyState.OK)
-    backups = Backups(max_age_ms=MAX_AGE_MS, destinations=("near",), archives=(good,))
+    backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("near",), archives=(good,))
     assert names(CALM) == names(replace(CALM, backups=backups)) == set()
 
 
@@ -66,7 +66,7 @@ def test_no_verified_snapshot_for_too_long_is_an_alert_whatever_the_reason(
         archive(HOUR_MS, near=CopyState.UNVERIFIED),
     )
     runs = (run(HOUR_MS, RunState.DONE),)
-    facts = replace(CALM, backups=Backups(max_age_ms=MAX_AGE_MS, archives=archives, runs=runs))
+    facts = replace(CALM, backups=BackupFacts(max_age_ms=MAX_AGE_MS, archives=archives, runs=runs))
     assert (("backup_overdue", "") in names(facts)) is is_overdue
 
 
@@ -75,9 +75,11 @@ def test_a_destination_that_lacks_changes_for_too_long_is_an_alert(
     more_s: int, is_late: bool
 ) -> None:
     """Each on its own: one that has all of them does not speak for another."""
-    exposed = {"near": 0.0, "far": EXPOSED_S + more_s}
-    facts = replace(CALM, backups=Backups(max_age_ms=MAX_AGE_MS, exposed=exposed))
-    found = {alert.subject: alert.text for alert in holding(facts) if alert.name == "changes_late"}
+    exposed = {"near": 0.0, "far": LAG_LIMIT_S + more_s}
+    facts = replace(CALM, backups=BackupFacts(max_age_ms=MAX_AGE_MS, lag_s=exposed))
+    found = {
+        alert.subject: alert.text for alert in evaluate_rules(facts) if alert.name == "changes_late"
+    }
     assert found == (
         {"far": "far is missing the changes of the last 15 minutes"} if is_late else {}
     )
@@ -86,14 +88,14 @@ def test_a_destination_that_lacks_changes_for_too_long_is_an_alert(
 def test_changes_that_are_gone_or_of_another_cluster_are_an_alert() -> None:
     """Nobody else would find out who deletes them, or where a copy of the cluster runs."""
     troubles = {"far": "changes up to revision 9 were there, and some are gone"}
-    facts = replace(CALM, backups=Backups(max_age_ms=MAX_AGE_MS, troubles=troubles))
-    [found] = [alert for alert in holding(facts) if alert.name == "changes_wrong"]
+    facts = replace(CALM, backups=BackupFacts(max_age_ms=MAX_AGE_MS, segment_problems=troubles))
+    [found] = [alert for alert in evaluate_rules(facts) if alert.name == "changes_wrong"]
     assert (found.subject, found.text) == ("far", f"far: {troubles['far']}")
 
 
 def test_timeline_conflict_is_an_alert() -> None:
-    facts = replace(CALM, backups=Backups(max_age_ms=MAX_AGE_MS, conflict="two timelines"))
-    [found] = [alert for alert in holding(facts) if alert.name == "timeline_conflict"]
+    facts = replace(CALM, backups=BackupFacts(max_age_ms=MAX_AGE_MS, conflict="two timelines"))
+    [found] = [alert for alert in evaluate_rules(facts) if alert.name == "timeline_conflict"]
     assert found.text == "two timelines" and "--accept-older" in found.action
 
 
@@ -101,9 +103,9 @@ def test_timeline_conflict_is_an_alert() -> None:
 def test_what_a_wrong_clock_dated_ahead_is_no_success(ahead_ms: int) -> None:
     """Nobody knows how old it is, and it would silence the switch until its time has come."""
     ahead, old = archive(-ahead_ms, near=CopyState.OK), archive(3 * MAX_AGE_MS, near=CopyState.OK)
-    backups = Backups(max_age_ms=MAX_AGE_MS, destinations=("near",), archives=(old, ahead))
+    backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("near",), archives=(old, ahead))
     passed = RestoreTest(NOW_MS + ahead_ms, NOW_MS + ahead_ms, Verdict.PASSED)
-    tests = RestoreTests(max_age_ms=MAX_AGE_MS, ended=(passed,))
+    tests = RestoreTestFacts(max_age_ms=MAX_AGE_MS, ended=(passed,))
     found = names(replace(CALM, backups=backups, tests=tests))
     assert found == {("backup_overdue", ""), ("copy_failed", "near"), ("restore_test_overdue", "")}
 
@@ -111,7 +113,7 @@ def test_what_a_wrong_clock_dated_ahead_is_no_success(ahead_ms: int) -> None:
 def test_a_copy_on_a_node_is_enough_only_without_destinations() -> None:
     """What burns with the cluster is no backup for who asked for copies elsewhere."""
     here = replace(archive(HOUR_MS), copies={"local@n1": Copy(CopyState.OK, NOW_MS)})
-    backups = Backups(max_age_ms=MAX_AGE_MS, archives=(here,))
+    backups = BackupFacts(max_age_ms=MAX_AGE_MS, archives=(here,))
     assert names(replace(CALM, backups=backups)) == set()
     elsewhere = replace(backups, destinations=("far",))
     found = names(replace(CALM, backups=elsewhere))
@@ -122,7 +124,7 @@ def test_a_copy_on_a_node_is_enough_only_without_destinations() -> None:
 def test_a_young_cluster_has_time_for_its_first_snapshot(age_ms: int, is_overdue: bool) -> None:
     """Without any record the time counts from the start of the generation: also a scheduler that
     never ran is found."""
-    facts = replace(CALM, since_ms=NOW_MS - age_ms, backups=Backups(max_age_ms=MAX_AGE_MS))
+    facts = replace(CALM, since_ms=NOW_MS - age_ms, backups=BackupFacts(max_age_ms=MAX_AGE_MS))
     assert names(facts) == ({("backup_overdue", "")} if is_overdue else set())
 
 
@@ -131,8 +133,8 @@ def test_a_failed_backup_is_an_alert_until_the_next_one_is_done() -> None:
     failed = run(2 * HOUR_MS, RunState.FAILED)
     done = replace(run(HOUR_MS, RunState.DONE), error=None)
     fresh = archive(3 * HOUR_MS, near=CopyState.OK)
-    backups = Backups(max_age_ms=MAX_AGE_MS, runs=(failed,), archives=(fresh,))
-    (alert,) = holding(replace(CALM, backups=backups))
+    backups = BackupFacts(max_age_ms=MAX_AGE_MS, runs=(failed,), archives=(fresh,))
+    (alert,) = evaluate_rules(replace(CALM, backups=backups))
     assert alert.name == "backup_failed" and "on n2 failed: no space" in alert.text
     running = replace(failed, started_ms=NOW_MS, state=RunState.RUNNING)
     assert names(replace(CALM, backups=replace(backups, runs=(running, failed))))
@@ -143,7 +145,7 @@ def test_what_the_last_backup_left_out_is_an_alert() -> None:
     """Also while the next one runs or fails."""
     done = replace(run(HOUR_MS, RunState.DONE), error="without db version 2")
     runs = (run(0, RunState.FAILED), done, run(2 * HOUR_MS, RunState.DONE))
-    found = holding(replace(CALM, backups=Backups(max_age_ms=MAX_AGE_MS, runs=runs)))
+    found = evaluate_rules(replace(CALM, backups=BackupFacts(max_age_ms=MAX_AGE_MS, runs=runs)))
     assert {alert.name: alert.text for alert in found}["secret_closed"] == "without db version 2"
 
 
@@ -158,14 +160,16 @@ def test_each_destination_is_watched_by_itself() -> None:
     meant = {"new": Copy(CopyState.PENDING, 0)}
     later = (replace(each, copies={**each.copies, **meant}) for each in archives[:2])
     archives = (*later, archives[2])
-    backups = Backups(max_age_ms=MAX_AGE_MS, destinations=("near", "far", "new"), archives=archives)
+    backups = BackupFacts(
+        max_age_ms=MAX_AGE_MS, destinations=("near", "far", "new"), archives=archives
+    )
     facts = replace(CALM, backups=backups)
     assert names(facts) == {
         ("copy_failed", "far"),
         ("copy_failed", "new"),
         ("copy_missing", "near"),
     }
-    texts = {alert.subject: alert.text for alert in holding(facts)}
+    texts = {alert.subject: alert.text for alert in evaluate_rules(facts)}
     assert "a-3600000 could not be stored at far: denied" in texts["far"]
     assert "no snapshot was verified at new for 2 days" in texts["new"]
 
@@ -173,7 +177,7 @@ def test_each_destination_is_watched_by_itself() -> None:
 def test_a_destination_that_was_just_added_is_not_late() -> None:
     """Nothing that was made before it could be there, however old the cluster is."""
     good = archive(MAX_AGE_MS, near=CopyState.OK)
-    backups = Backups(max_age_ms=MAX_AGE_MS, destinations=("near", "new"), archives=(good,))
+    backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("near", "new"), archives=(good,))
     assert names(replace(CALM, backups=backups)) == set()
 
 
@@ -185,7 +189,7 @@ def test_a_destination_that_fails_has_an_hour(made_ms: int, age_ms: int, is_told
     last = archive(made_ms, far=CopyState.PENDING)
     failing = replace(last.copies["far"], failing_ms=NOW_MS - age_ms)
     archives = (replace(last, copies={"far": failing}), archive(25 * HOUR_MS, far=CopyState.OK))
-    backups = Backups(max_age_ms=MAX_AGE_MS, destinations=("far",), archives=archives)
+    backups = BackupFacts(max_age_ms=MAX_AGE_MS, destinations=("far",), archives=archives)
     assert names(replace(CALM, backups=backups)) == ({("copy_failed", "far")} if is_told else set())
 
 
@@ -193,22 +197,22 @@ def test_saved_but_not_pruned_is_a_warning_of_its_own() -> None:
     """Without the right to delete the snapshot is safe all the same."""
     good = archive(HOUR_MS, near=CopyState.OK)
     kept = {"near": "may not delete"}
-    backups = Backups(max_age_ms=MAX_AGE_MS, archives=(good,), kept=kept)
-    (alert,) = holding(replace(CALM, backups=backups))
+    backups = BackupFacts(max_age_ms=MAX_AGE_MS, archives=(good,), retention_warnings=kept)
+    (alert,) = evaluate_rules(replace(CALM, backups=backups))
     assert (alert.name, alert.severity) == ("retention_blocked", Severity.WARNING)
 
 
 def test_a_restore_test_must_pass_now_and_then() -> None:
     """One that failed, none for too long, and none at all are three ways to know nothing."""
     passed = RestoreTest(NOW_MS - DAY_MS, NOW_MS - DAY_MS, Verdict.PASSED)
-    tests = RestoreTests(max_age_ms=62 * DAY_MS, ended=(passed,))
+    tests = RestoreTestFacts(max_age_ms=62 * DAY_MS, ended=(passed,))
     assert not names(replace(CALM, tests=tests))
     for verdict, told in (
         (Verdict.FAILED, "failed: 3 jobs"),
         (Verdict.CANNOT_TEST, "could not be run: 3 jobs"),
     ):
         last = RestoreTest(NOW_MS, NOW_MS, verdict, error="3 jobs are missing")
-        (alert,) = holding(replace(CALM, tests=replace(tests, ended=(last, passed))))
+        (alert,) = evaluate_rules(replace(CALM, tests=replace(tests, ended=(last, passed))))
         assert alert.name == "restore_test_failed" and told in alert.text
     for ended in ((), (replace(passed, ended_ms=NOW_MS - 63 * DAY_MS),)):
         overdue = replace(CALM, tests=replace(tests, ended=ended))
@@ -233,8 +237,11 @@ def test_a_restore_test_must_pass_now_and_then() -> None:
         ({"clocks": {"n1": 0.0, "n2": 60.1}}, ("clock_wrong", "n2")),
         ({"clocks": {"n1": -86_400.0, "n2": 60.0}}, ("clock_wrong", "n1")),
         ({"failing": {"chat": "the answer was 500"}}, ("channel_failing", "chat")),
-        ({"backups": Backups(max_age_ms=500 * DAY_MS, has_key=False)}, ("key_missing", "")),
-        ({"backups": Backups(max_age_ms=500 * DAY_MS, uncopied_key="ab")}, ("key_not_copied", "")),
+        ({"backups": BackupFacts(max_age_ms=500 * DAY_MS, has_key=False)}, ("key_missing", "")),
+        (
+            {"backups": BackupFacts(max_age_ms=500 * DAY_MS, uncopied_key="ab")},
+            ("key_not_copied", ""),
+        ),
         ({"read_only_ms": NOW_MS - 59_999}, None),
         ({"silent": {"n2": 299.9}}, None),
         ({"certificates": {"n1.crt": NOW_MS + 14 * DAY_MS}}, None),
@@ -250,7 +257,7 @@ def test_a_wrong_clock_is_told_with_what_follows() -> None:
     out."""
     year_s = 365 * 86_400.0
     facts = replace(CALM, state_ahead_s=year_s, clocks={"n2": year_s, "n3": -7200.0})
-    n2, n3, ahead = holding(facts)
+    n2, n3, ahead = evaluate_rules(facts)
     assert n2.text == "the clock of n2 is 365 days ahead of the others"
     assert n3.text == "the clock of n3 is 2 hours behind the others"
     assert "365 days ahead of the clocks: tokens expire early" in ahead.text
@@ -261,9 +268,9 @@ def test_an_alert_says_what_why_since_when_and_what_to_type() -> None:
     """Each apart, for a page, and together for a message. A name of a node goes into the command as
     a shell takes it."""
     failed = replace(run(2 * HOUR_MS, RunState.FAILED), ended_ms=NOW_MS - HOUR_MS)
-    backups = Backups(max_age_ms=MAX_AGE_MS, runs=(failed,), archives=(archive(HOUR_MS, a=OK),))
+    backups = BackupFacts(max_age_ms=MAX_AGE_MS, runs=(failed,), archives=(archive(HOUR_MS, a=OK),))
     silent = {"n 3": 10_800.0}
-    failure, away = holding(replace(CALM, backups=backups, silent=silent))
+    failure, away = evaluate_rules(replace(CALM, backups=backups, silent=silent))
     assert (failure.cause, failure.since_ms) == ("no space", NOW_MS - HOUR_MS)
     assert failure.text == f"{failure.what}: no space" and failure.what.endswith("on n2 failed")
     assert (away.what, away.cause) == ("n 3 has not responded for 3 hours", "")
@@ -274,19 +281,21 @@ def test_an_alert_says_what_why_since_when_and_what_to_type() -> None:
 
 def test_a_node_that_systemd_does_not_run_is_started_by_hand() -> None:
     """As those of `heroctl dev`."""
-    (away,) = holding(replace(CALM, silent={"n3": 10_800.0}, has_unit=False))
+    (away,) = evaluate_rules(replace(CALM, silent={"n3": 10_800.0}, has_unit=False))
     assert away.commands == ("heroctl server --config FILE", "heroctl cluster remove n3")
 
 
 def test_no_backup_for_too_long_says_who_refused_it() -> None:
     """The absence of success is the alert, and what the destinations say of the newest is why."""
     old = archive(MAX_AGE_MS + DAY_MS, near=CopyState.OK)
-    backups = Backups(
+    backups = BackupFacts(
         max_age_ms=MAX_AGE_MS,
         destinations=("near",),
         archives=(archive(HOUR_MS, near=CopyState.PENDING), old),
     )
-    alert = next(a for a in holding(replace(CALM, backups=backups)) if a.name == "backup_overdue")
+    alert = next(
+        a for a in evaluate_rules(replace(CALM, backups=backups)) if a.name == "backup_overdue"
+    )
     assert (alert.cause, alert.since_ms) == ("near: denied", NOW_MS - DAY_MS)
 
 

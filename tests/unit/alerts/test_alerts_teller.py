@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.alerts.alert import Alert, Severity
-from heroctl_core.alerts.alerts import LEADERLESS_S, Alerts, speaker
-from heroctl_core.alerts.facts import Facts
-from heroctl_core.alerts.message import QUIET_MS, Message
-from heroctl_core.alerts.notifier import HAND_OVER_MS, Evaluation, Teller
+from heroctl_core.alerts.alerts import LEADERLESS_S, Alerts, choose_sender
+from heroctl_core.alerts.facts import AlertFacts
+from heroctl_core.alerts.message import QUIET_MS, AlertMessage
+from heroctl_core.alerts.notifier import HAND_OVER_MS, Evaluation, Notifier
 from heroctl_core.errors import ChannelError
 from heroctl_core.raft.interface import Member, RaftStatus
 from tests.harness.alerts import acknowledged
@@ -35,7 +35,7 @@ class Channel:
     retry_after_s: int = 0
     heard: list[str] = field(default_factory=list)
 
-    def send(self, message: Message) -> None:
+    def send(self, message: AlertMessage) -> None:
         if self.problem is not None:
             error = ChannelError(self.problem)
             error.retry_after_s = self.retry_after_s
@@ -43,15 +43,15 @@ class Channel:
         self.heard += [f"{n.event} {n.alert.name}" for n in message.notices]
 
 
-def teller(channel: Channel, path: Path | None = None) -> Teller:
-    return Teller(channel, "prod", "n1", path)
+def teller(channel: Channel, path: Path | None = None) -> Notifier:
+    return Notifier(channel, "prod", "n1", path)
 
 
 def test_the_node_that_speaks_tells_all_and_the_others_what_only_they_know() -> None:
     """Three nodes see the same alert: people hear it once."""
     leader, follower = Channel(), Channel()
-    teller(leader).tell(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
-    teller(follower).tell(Evaluation(NOW_MS, (SHARED, LOCAL), "n1", "n2"))
+    teller(leader).notify(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
+    teller(follower).notify(Evaluation(NOW_MS, (SHARED, LOCAL), "n1", "n2"))
     assert (leader.heard, follower.heard) == (
         ["begins backup_overdue"],
         ["begins disk_nearly_full"],
@@ -63,9 +63,9 @@ def test_a_new_speaker_tells_what_the_old_one_may_not_have(age_ms: int, is_told:
     """What began shortly before the leader was lost; not what it had time for."""
     channel = Channel()
     follower = teller(channel)
-    follower.tell(Evaluation(NOW_MS, (SHARED,), "n1", "n2"))
-    follower.tell(Evaluation(NOW_MS + age_ms, (SHARED,), "n1", "n2"))
-    follower.tell(Evaluation(NOW_MS + age_ms + 1, (SHARED,), "n1", "n1"))
+    follower.notify(Evaluation(NOW_MS, (SHARED,), "n1", "n2"))
+    follower.notify(Evaluation(NOW_MS + age_ms, (SHARED,), "n1", "n2"))
+    follower.notify(Evaluation(NOW_MS + age_ms + 1, (SHARED,), "n1", "n1"))
     assert channel.heard == (["begins backup_overdue"] if is_told else [])
 
 
@@ -73,16 +73,16 @@ def test_a_restart_tells_nothing_again_and_still_tells_the_end(tmp_path: Path) -
     """The memory is a file; one that is spoiled costs a repetition and no more."""
     channel, path = Channel(), tmp_path / "alerts" / "chat.json"
     look = Evaluation(NOW_MS, (SHARED, LOCAL), "n1", "n1")
-    teller(channel, path).tell(look)
+    teller(channel, path).notify(look)
     again = teller(channel, path)
-    again.tell(replace(look, now_ms=NOW_MS + 1))
+    again.notify(replace(look, now_ms=NOW_MS + 1))
     assert len(channel.heard) == 2
-    again.tell(Evaluation(NOW_MS + 2, (LOCAL,), "n1", "n1"))
-    again.tell(Evaluation(NOW_MS + 2 + QUIET_MS, (LOCAL,), "n1", "n1"))
+    again.notify(Evaluation(NOW_MS + 2, (LOCAL,), "n1", "n1"))
+    again.notify(Evaluation(NOW_MS + 2 + QUIET_MS, (LOCAL,), "n1", "n1"))
     assert channel.heard[2:] == ["ended backup_overdue"]
     assert [e["alert"]["name"] for e in json.loads(path.read_text())] == ["disk_nearly_full"]
     path.write_text('[{"alert": 3}]')
-    teller(channel, path).tell(look)
+    teller(channel, path).notify(look)
     assert len(channel.heard) == 5
 
 
@@ -91,7 +91,7 @@ def test_a_closed_teller_writes_nothing(tmp_path: Path) -> None:
     path = tmp_path / "alerts" / "chat.json"
     closed = teller(Channel(), path)
     closed.close()
-    closed.tell(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
+    closed.notify(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
     assert not path.exists()
 
 
@@ -104,7 +104,7 @@ def test_a_message_that_fails_is_sent_later_and_is_no_secret(
     channel = Channel(problem="the answer was 500")
     failing = teller(channel)
     for number in range(200):
-        failing.tell(Evaluation(NOW_MS + number, (SHARED,), "n1", "n1"))
+        failing.notify(Evaluation(NOW_MS + number, (SHARED,), "n1", "n1"))
     delivery = failing.delivery
     assert (delivery.problem, delivery.at_ms) == ("the answer was 500", NOW_MS)
     assert delivery.failures == 8  # after 1, 2, 4, 8, 16, 32, 61 and 61 looks
@@ -113,7 +113,7 @@ def test_a_message_that_fails_is_sent_later_and_is_no_secret(
     ]
     channel.problem = None
     for number in range(61):
-        failing.tell(Evaluation(NOW_MS + number, (SHARED,), "n1", "n1"))
+        failing.notify(Evaluation(NOW_MS + number, (SHARED,), "n1", "n1"))
     assert channel.heard == ["begins backup_overdue"]
     assert failing.delivery.problem is None and failing.delivery.failures == 8
 
@@ -140,20 +140,20 @@ def test_one_node_speaks(
     """The leader; when none is known for a while, the first of those that hear each other. A member
     that hangs silences nobody."""
     look = replace(InMemoryReplicator().status(), member_id="b", leader_id=leader)
-    assert speaker(replace(look, members=(member("b"), *others)), leaderless_s) == expected
+    assert choose_sender(replace(look, members=(member("b"), *others)), leaderless_s) == expected
 
 
 def test_a_channel_that_asks_for_time_gets_it() -> None:
     """As Slack does with Retry-After; then it hears what holds."""
     channel = Channel(problem="the answer was 429", retry_after_s=90)
     telling = teller(channel)
-    telling.tell(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
+    telling.notify(Evaluation(NOW_MS, (SHARED,), "n1", "n1"))
     channel.problem = None
     for second in range(15, 90, 15):
-        telling.tell(Evaluation(NOW_MS + 1_000 * second, (SHARED,), "n1", "n1"))
+        telling.notify(Evaluation(NOW_MS + 1_000 * second, (SHARED,), "n1", "n1"))
     assert channel.heard == []
     for second in (90, 105):
-        telling.tell(Evaluation(NOW_MS + 1_000 * second, (SHARED,), "n1", "n1"))
+        telling.notify(Evaluation(NOW_MS + 1_000 * second, (SHARED,), "n1", "n1"))
     assert channel.heard == ["begins backup_overdue"]
 
 
@@ -161,10 +161,10 @@ def test_a_clock_that_is_put_back_does_not_silence_a_channel() -> None:
     """For as long as it was ahead when the channel asked for time."""
     channel = Channel(problem="the answer was 429", retry_after_s=90)
     telling = teller(channel)
-    telling.tell(Evaluation(NOW_MS + 86_400_000, (SHARED,), "n1", "n1"))
+    telling.notify(Evaluation(NOW_MS + 86_400_000, (SHARED,), "n1", "n1"))
     channel.problem = None
     for second in (0, 15):
-        telling.tell(Evaluation(NOW_MS + 1_000 * second, (SHARED,), "n1", "n1"))
+        telling.notify(Evaluation(NOW_MS + 1_000 * second, (SHARED,), "n1", "n1"))
     assert channel.heard == ["begins backup_overdue"]
 
 
@@ -181,13 +181,13 @@ def test_the_end_is_told_by_who_told_the_rest(own: str, others: set[str], is_tol
     """A member that was away and now leads never saw that it was missed. When who told it is gone,
     the leader tells the end."""
     channel, known = Channel(), Channel()
-    node = Teller(known, "prod", own)
+    node = Notifier(known, "prod", own)
     speaks = "teller"
     for now_ms in (NOW_MS, NOW_MS + HAND_OVER_MS):
-        node.tell(Evaluation(now_ms, (SHARED,), own, speaks, frozenset(others)))
+        node.notify(Evaluation(now_ms, (SHARED,), own, speaks, frozenset(others)))
     node.channel, speaks = channel, "leader"
     for now_ms in (NOW_MS + HAND_OVER_MS + 1, NOW_MS + HAND_OVER_MS + 1 + QUIET_MS):
-        node.tell(Evaluation(now_ms, (), own, speaks, frozenset(others)))
+        node.notify(Evaluation(now_ms, (), own, speaks, frozenset(others)))
     assert channel.heard == (["ended backup_overdue"] if is_told else [])
 
 
@@ -223,9 +223,9 @@ class Cluster:
             members = tuple(member(each, connected=each in self.living) for each in "abc")
             return replace(look, member_id=name, leader_id=self.leader, role=role, members=members)
 
-        def facts(_: Mapping[str, str]) -> Facts:
+        def facts(_: Mapping[str, str]) -> AlertFacts:
             now_ms = self.clock.time_ms()
-            return Facts(now_ms=now_ms, since_ms=NOW_MS, node=name, diverged=self.diverged)
+            return AlertFacts(now_ms=now_ms, since_ms=NOW_MS, node=name, diverged=self.diverged)
 
         replicator.status = status  # type: ignore[method-assign]
         channels = [self.channels[name]]

@@ -13,8 +13,8 @@ import pytest
 from test_alerts_teller import NOW_MS, Channel
 
 from heroctl_core.alerts.alerts import Alerts
-from heroctl_core.alerts.facts import Facts
-from heroctl_core.alerts.message import Event, Message
+from heroctl_core.alerts.facts import AlertFacts
+from heroctl_core.alerts.message import AlertMessage, Event
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.catalogue import Catalogue
@@ -29,13 +29,13 @@ from tests.harness.hook import Hook, hook
 from tests.harness.polling import wait
 from tests.harness.replicator import InMemoryReplicator
 
-FACTS = Facts(now_ms=NOW_MS, since_ms=NOW_MS, node="n1", diverged="n2 had another state")
+FACTS = AlertFacts(now_ms=NOW_MS, since_ms=NOW_MS, node="n1", diverged="n2 had another state")
 
 
 def alerts(
     folder: Path,
     hooks: Mapping[str, Hook],
-    facts: Callable[[Mapping[str, str]], Facts | None] = lambda _: FACTS,
+    facts: Callable[[Mapping[str, str]], AlertFacts | None] = lambda _: FACTS,
 ) -> Alerts:
     """Those of a node that leads, with a webhook for each of the servers."""
     channels = [
@@ -140,7 +140,7 @@ def test_others_hear_that_a_channel_fails(tmp_path: Path) -> None:
     clock, seen = ManualClock(time_ms=NOW_MS), []
     broken = Channel("mail", "no route to host")
 
-    def facts(failing: Mapping[str, str]) -> Facts:
+    def facts(failing: Mapping[str, str]) -> AlertFacts:
         seen.append(dict(failing))
         return replace(FACTS, now_ms=clock.time_ms(), failing=failing)
 
@@ -173,11 +173,11 @@ def test_others_hear_of_an_answer_that_does_not_end(tmp_path: Path) -> None:
     begun, end = threading.Event(), threading.Event()
 
     class Endless(Channel):
-        def send(self, message: Message) -> None:
+        def send(self, message: AlertMessage) -> None:
             begun.set()
             end.wait()
 
-    def facts(failing: Mapping[str, str]) -> Facts:
+    def facts(failing: Mapping[str, str]) -> AlertFacts:
         seen.append(dict(failing))
         return FACTS
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from heroctl_core.backup.run import Runner, Tally
+from heroctl_core.backup.run import BackupCounters, Runner
 from heroctl_core.backup.scheduler import RunPlanner
 from heroctl_core.backup.storage.directory import DirectoryStorage
-from heroctl_core.backup.upload import Uploads
+from heroctl_core.backup.upload import SnapshotUploader
 from heroctl_core.base.schedule import Schedule
 from heroctl_core.catalogue.backup_records import Archive, Copy
 from tests.harness.clock import ManualClock
@@ -28,7 +28,7 @@ class BackedUp:
         self.backups = self.node.backups
         self.stores = {name: MemoryStorage(name, self.clock) for name in ("near", "far")}
         self.own = DirectoryStorage("local@memory", self.folder)
-        self.tally = Tally()
+        self.tally = BackupCounters()
         self.closing = False
         self._spool = folder
         self.runner = Runner(
@@ -50,7 +50,7 @@ class BackedUp:
     def restart(self) -> None:
         """What the uploads had in memory is gone."""
         self.uploads = {
-            store.name: Uploads(
+            store.name: SnapshotUploader(
                 self.node.replicator,
                 self.backups,
                 store,
@@ -58,7 +58,7 @@ class BackedUp:
                 self.clock,
                 self.tally,
                 node="memory",
-                folder=self.folder,
+                directory=self.folder,
                 spool_dir=self._spool,
                 is_closing=lambda: self.closing,
             )
@@ -68,7 +68,7 @@ class BackedUp:
     def store(self) -> None:
         """Each destination has its turn."""
         for uploads in self.uploads.values():
-            uploads.store_due()
+            uploads.upload_pending()
 
     @property
     def newest(self) -> Archive:

@@ -6,18 +6,18 @@ from pathlib import Path
 
 from backed_up import BackedUp
 
-from heroctl_core.backup.continuous.lag import Exposure
-from heroctl_core.backup.continuous.progress import ASKED_BY
-from heroctl_core.backup.continuous.segment_writer import Cutter
-from heroctl_core.backup.continuous.sender import Sender
+from heroctl_core.backup.continuous.lag import DestinationLag
+from heroctl_core.backup.continuous.progress import REQUESTED_BY
+from heroctl_core.backup.continuous.segment_writer import SegmentWriter
+from heroctl_core.backup.continuous.sender import SegmentSender
 from heroctl_core.backup.continuous.spool import Spool
-from heroctl_core.backup.names import PieceName, parse_name, parse_piece_name
+from heroctl_core.backup.names import SegmentName, parse_archive_name, parse_segment_name
 from heroctl_core.backup.segments import SegmentStore
 from heroctl_core.recovery.chain import Target
 from heroctl_core.recovery.content import read_content
 from heroctl_core.recovery.replay import rebuild
 from heroctl_core.snapshot.archive import open_archive
-from heroctl_core.snapshot.change_segment import Piece, read_piece
+from heroctl_core.snapshot.change_segment import ChangeSegment, decode_segment
 from heroctl_core.state.events import UNKEPT
 from heroctl_core.state.machine import View
 from tests.harness.memory_node import KEY
@@ -46,10 +46,10 @@ class Sending(BackedUp):
         replicator = self.node.replicator
         self.spool = Spool(self.folder / "unsent")
         self.senders = {
-            name: Sender(replicator, self.backups, store, self.spool, self.clock)
+            name: SegmentSender(replicator, self.backups, store, self.spool, self.clock)
             for name, store in self.changes.items()
         }
-        self.cutter = Cutter(
+        self.cutter = SegmentWriter(
             replicator,
             self.backups,
             self.node._keyring,
@@ -64,11 +64,11 @@ class Sending(BackedUp):
     def go(self, seconds: float = EVERY_S) -> None:
         """Lets time go by, then does what every thread would do."""
         self.clock.advance(seconds)
-        self.cutter.look()
+        self.cutter.flush_if_due()
         for sender in self.senders.values():
             sender.send_due()
-        self.cutter.keep_up()
-        self.cutter.expose()
+        self.cutter.run_maintenance()
+        self.cutter.update_lag()
 
     def save(self) -> bool:
         """Does the run that is due, if there is one, and stores it."""
@@ -76,29 +76,29 @@ class Sending(BackedUp):
         self.store()
         return is_due
 
-    def names(self, place: str = "near") -> list[PieceName]:
+    def names(self, place: str = "near") -> list[SegmentName]:
         """What the names of the pieces there say, in the order of revisions."""
-        found = [parse_piece_name(listed.name) for listed in self.changes[place].list()]
+        found = [parse_segment_name(listed.name) for listed in self.changes[place].list()]
         return sorted((each for each in found if each), key=lambda each: each.revision)
 
     def ranges(self, place: str = "near") -> list[tuple[int, int]]:
         """The revisions of the pieces there."""
         return [(each.after, each.revision) for each in self.names(place)]
 
-    def pieces(self, place: str = "near") -> list[Piece]:
+    def pieces(self, place: str = "near") -> list[ChangeSegment]:
         """The pieces there, in the order of revisions."""
         store = self.changes[place]
-        found = [read_piece(store._objects[listed.name][0], [KEY]) for listed in store.list()]
+        found = [decode_segment(store._objects[listed.name][0], [KEY]) for listed in store.list()]
         return sorted(found, key=lambda piece: piece.head.revision)
 
-    def exposure(self, place: str = "near") -> Exposure:
+    def exposure(self, place: str = "near") -> DestinationLag:
         """What a destination lacks, as the node says it."""
-        return next(each for each in self.cutter.exposures if each.destination == place)
+        return next(each for each in self.cutter.lags if each.destination == place)
 
     def restored(self, place: str, folder: Path) -> dict[str, int]:
         """The fingerprints of the newest state that this destination alone gives back."""
         archives = self.stores[place]
-        says = {listed.name: parse_name(listed.name) for listed in archives.list()}
+        says = {listed.name: parse_archive_name(listed.name) for listed in archives.list()}
         newest = max((named.state, name) for name, named in says.items() if named)[1]
         snapshot, made = folder / "snapshot", folder / "made"
         snapshot.write_bytes(archives._objects[newest][0])
@@ -129,4 +129,4 @@ def started(node: Sending) -> int:
 
 def asked(node: Sending) -> bool:
     """Whether continuous backup wants a snapshot."""
-    return node.backups.runs()[0].by == ASKED_BY
+    return node.backups.runs()[0].by == REQUESTED_BY

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.prune import Retention
 from heroctl_core.backup.retention import DAY_MS
 from heroctl_core.backup.storage.base import Storage
@@ -55,8 +55,8 @@ class Shop:
 
     def put(self, storage: Storage, outline: Outline) -> str:
         """Stores an archive that nobody remembers; its name."""
-        name = archive_of(outline).name
-        storage.put(name, self._source, metadata_of(outline))
+        name = build_archive_record(outline).name
+        storage.put(name, self._source, build_metadata(outline))
         return name
 
     def remember(self, outline: Outline, **states: CopyState) -> Archive:
@@ -65,7 +65,7 @@ class Shop:
             {"local": "local@n1"}.get(name, name): Copy(state, NOW_MS, verified_ms=NOW_MS)
             for name, state in states.items()
         }
-        archive = replace(archive_of(outline), copies=copies)
+        archive = replace(build_archive_record(outline), copies=copies)
         self.backups.change_archive(archive.name, lambda _: archive)
         return archive
 

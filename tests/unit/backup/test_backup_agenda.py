@@ -6,16 +6,16 @@ from dataclasses import replace
 
 import pytest
 
-from heroctl_core.backup.names import archive_name
+from heroctl_core.backup.names import build_archive_name
 from heroctl_core.backup.scheduling import (
-    OPEN_EVERY_MS,
-    is_to_be_opened,
-    newer_state,
-    next_run,
-    past_of,
+    VERIFY_INTERVAL_MS,
+    build_snapshot_history,
+    choose_next_run,
+    find_non_ancestor_snapshot,
+    find_pending_uploads,
+    is_full_verification_due,
+    latest_due_time_ms,
     retry_after_ms,
-    scheduled_ms,
-    to_store,
 )
 from heroctl_core.base.schedule import Schedule, jitter_ms
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, Run, RunState
@@ -31,7 +31,7 @@ ASKED = Run(T + 7, T + 7, "n2", "m2", by_hand=True, state=RunState.REQUESTED)
 
 
 def begun(runs: list[Run], due_ms: int | None, now_ms: int) -> tuple[int, int] | None:
-    run = next_run(runs, due_ms, now_ms)
+    run = choose_next_run(runs, due_ms, now_ms)
     return None if run is None else (run.scheduled_ms, run.attempt)
 
 
@@ -69,8 +69,8 @@ def test_what_a_lost_leader_began_is_begun_anew_at_once() -> None:
 
 def test_a_run_by_hand_goes_first() -> None:
     """A lost leader does not end it, and its failure is the caller's."""
-    assert next_run([DONE, ASKED], T + DAY_MS, T + DAY_MS) == ASKED
-    assert next_run([ASKED], T, T) == ASKED
+    assert choose_next_run([DONE, ASKED], T + DAY_MS, T + DAY_MS) == ASKED
+    assert choose_next_run([ASKED], T, T) == ASKED
     assert begun([DONE, replace(ASKED, state=RunState.ABANDONED)], T, T) == (T + 7, 2)
     assert begun([DONE, replace(ASKED, state=RunState.ABANDONED, attempt=3)], T, T) is None
     assert begun([DONE, replace(ASKED, state=RunState.FAILED)], T, T + HOUR_MS) is None
@@ -82,9 +82,9 @@ def test_jitter_delays_a_run_and_skips_none() -> None:
     schedule = Schedule("0 3 * * *")
     late_ms = jitter_ms("c1", T, 1800)
     assert late_ms > 0
-    assert scheduled_ms(schedule, "c1", 1800, T + late_ms) == T
-    assert scheduled_ms(schedule, "c1", 1800, T + late_ms - 1) == T - DAY_MS
-    assert scheduled_ms(schedule, "c1", 0, T) == T
+    assert latest_due_time_ms(schedule, "c1", 1800, T + late_ms) == T
+    assert latest_due_time_ms(schedule, "c1", 1800, T + late_ms - 1) == T - DAY_MS
+    assert latest_due_time_ms(schedule, "c1", 0, T) == T
 
 
 def archive(number: int, **copies: CopyState) -> Archive:
@@ -102,22 +102,22 @@ def test_a_node_stores_what_it_has_the_newest_first() -> None:
         archive(4, s3=CopyState.FAILED),
         archive(5, far=CopyState.PENDING),
     ]
-    assert [found.name for found in to_store(archives, "n1", "s3")] == ["a3", "a1"]
-    assert to_store(archives, "n2", "s3") == []
+    assert [found.name for found in find_pending_uploads(archives, "n1", "s3")] == ["a3", "a1"]
+    assert find_pending_uploads(archives, "n2", "s3") == []
 
 
 def test_one_copy_of_each_destination_is_opened_in_a_week() -> None:
     """The first one at once."""
     opened = archive(1, s3=CopyState.OK)
     opened = replace(opened, copies={"s3": Copy(CopyState.OK, 1, opened_ms=DAY_MS)})
-    assert is_to_be_opened([], "s3", DAY_MS * 9)
-    assert not is_to_be_opened([opened, archive(2)], "s3", DAY_MS + OPEN_EVERY_MS - 1)
-    assert is_to_be_opened([opened, archive(2)], "s3", DAY_MS + OPEN_EVERY_MS)
-    assert is_to_be_opened([opened], "far", DAY_MS * 9)
+    assert is_full_verification_due([], "s3", DAY_MS * 9)
+    assert not is_full_verification_due([opened, archive(2)], "s3", DAY_MS + VERIFY_INTERVAL_MS - 1)
+    assert is_full_verification_due([opened, archive(2)], "s3", DAY_MS + VERIFY_INTERVAL_MS)
+    assert is_full_verification_due([opened], "far", DAY_MS * 9)
 
 
 def named(day: int, generation: int, revision: int, cluster: str = "c" * 12) -> str:
-    return archive_name("prod", cluster, generation, revision, day * DAY_MS, "ab" * 32)
+    return build_archive_name("prod", cluster, generation, revision, day * DAY_MS, "ab" * 32)
 
 
 def ran(day: int, archive: str) -> Run:
@@ -141,8 +141,8 @@ def ran(day: int, archive: str) -> Run:
 )
 def test_a_cluster_that_went_back_is_noticed(others: list[str], *, is_refused: bool) -> None:
     """Its newest backup of before is not on its record."""
-    past = past_of([ran(2, named(2, 1, 40))], [])
-    assert (newer_state(named(3, 1, 50), others, past) is not None) is is_refused
+    past = build_snapshot_history([ran(2, named(2, 1, 40))], [])
+    assert (find_non_ancestor_snapshot(named(3, 1, 50), others, past) is not None) is is_refused
 
 
 def test_a_backup_that_was_only_found_is_not_the_states_own() -> None:
@@ -151,23 +151,48 @@ def test_a_backup_that_was_only_found_is_not_the_states_own() -> None:
     found = replace(archive(1, s3=CopyState.OK), name=named(1, 1, 40))
     rewrapped = named(1, 1, 40).replace("-abababab", "-cdcdcdcd")
     made = replace(found, run="1-1")
-    assert newer_state(named(3, 1, 50), [rewrapped], past_of([], [found])) == rewrapped
-    assert newer_state(named(3, 1, 50), [rewrapped], past_of([], [made])) is None
+    assert (
+        find_non_ancestor_snapshot(
+            named(3, 1, 50), [rewrapped], build_snapshot_history([], [found])
+        )
+        == rewrapped
+    )
+    assert (
+        find_non_ancestor_snapshot(named(3, 1, 50), [rewrapped], build_snapshot_history([], [made]))
+        is None
+    )
 
 
 def test_who_accepted_an_older_state_did_so_everywhere() -> None:
     """A destination that was away then gets the next backup, too."""
     accepted = replace(archive(2), run="2-1", accepts_older=True, created_ms=2 * DAY_MS)
     others = [named(1, 1, 99)]
-    assert newer_state(named(3, 1, 50), others, past_of([], [accepted])) is None
-    assert newer_state(named(3, 1, 50), others, past_of([], [])) is not None
+    assert (
+        find_non_ancestor_snapshot(named(3, 1, 50), others, build_snapshot_history([], [accepted]))
+        is None
+    )
+    assert (
+        find_non_ancestor_snapshot(named(3, 1, 50), others, build_snapshot_history([], []))
+        is not None
+    )
 
 
 def test_what_the_cluster_may_have_forgotten_goes_by_its_revision() -> None:
     """A destination that was away for hundreds of runs is no proof of anything."""
     runs = [ran(9, "")] * (BACKUP_RECORDS - 1) + [ran(5, "")]
     new = named(10, 1, 50)
-    assert newer_state(new, [named(4, 1, 49)], past_of(runs, [])) is None
-    assert newer_state(new, [named(4, 1, 51)], past_of(runs, [])) is not None
-    assert newer_state(new, [named(6, 1, 49)], past_of(runs, [])) is not None
-    assert newer_state(new, [named(4, 1, 49)], past_of(runs[1:], [])) is not None
+    assert (
+        find_non_ancestor_snapshot(new, [named(4, 1, 49)], build_snapshot_history(runs, [])) is None
+    )
+    assert (
+        find_non_ancestor_snapshot(new, [named(4, 1, 51)], build_snapshot_history(runs, []))
+        is not None
+    )
+    assert (
+        find_non_ancestor_snapshot(new, [named(6, 1, 49)], build_snapshot_history(runs, []))
+        is not None
+    )
+    assert (
+        find_non_ancestor_snapshot(new, [named(4, 1, 49)], build_snapshot_history(runs[1:], []))
+        is not None
+    )

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 from sending import Sending, asked, compared, put, started
 
-from heroctl_core.backup.names import parse_piece_name, piece_name
+from heroctl_core.backup.names import build_segment_name, parse_segment_name
 from heroctl_core.catalogue.access_control.authorization import LEADER
 from heroctl_core.catalogue.backup_records import UploadedChanges
 from heroctl_core.config import model
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
 from heroctl_core.errors import StorageUnavailable
-from heroctl_core.snapshot.change_segment import PieceHead
+from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.state import journal
 from heroctl_core.state.backups import PAUSED
 from heroctl_core.state.cluster_commands import CommitRestore, StageRows
@@ -207,11 +207,11 @@ def test_many_changes_do_not_wait_for_the_interval(
     node.begin()
     node.go()
     count = len(node.ranges())
-    node.cutter.is_called.clear()
+    node.cutter.wakeup.clear()
     for number in range(100):
         put(node, f"x{number}")
-        if node.cutter.is_called.is_set():
-            node.cutter.is_called.clear()
+        if node.cutter.wakeup.is_set():
+            node.cutter.wakeup.clear()
             node.go(0)
     node.go()
     assert len(node.ranges()) >= count + 3
@@ -241,7 +241,7 @@ def test_a_running_node_begins_and_ends_it(tmp_path: Path) -> None:
         wait(lambda: is_sent() and [*(near / "changes").glob("*.piece")])
         last = plane.jobs.put("web", {}).revision
         plane.reload(before)
-        names = (parse_piece_name(path.name) for path in (near / "changes").glob("*.piece"))
+        names = (parse_segment_name(path.name) for path in (near / "changes").glob("*.piece"))
         assert max(says.revision for says in names if says) >= last, "the end sends what there is"
         plane.jobs.put("web", {})
         assert machine.journal is None
@@ -264,7 +264,7 @@ def test_pieces_of_one_moment_are_sent_in_their_order(node: Sending) -> None:
     """Also after a restart. The state's time stands still while a new leader's clock is behind."""
     folder = node.folder / "unsent"
     for revision in range(9, 0, -1):
-        head = PieceHead("a" * 32, ((1, "r"),), 1, revision - 1, revision)
-        (folder / f"5-9-{piece_name(head, f'{revision:064x}')}").touch()
+        head = SegmentHeader("a" * 32, ((1, "r"),), 1, revision - 1, revision)
+        (folder / f"5-9-{build_segment_name(head, f'{revision:064x}')}").touch()
     node.begin()
     assert [piece.revision for piece in node.spool.pieces] == [*range(1, 10)]

@@ -6,7 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.destination_doctor import check_changes, days_to_keep
+from heroctl_core.backup.destination_doctor import (
+    check_segment_storage,
+    required_segment_retention_days,
+)
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.model import Backup, Config, Continuous, Node, Storage
 from heroctl_core.errors import StorageDenied
@@ -34,7 +37,7 @@ def test_what_a_key_may_not_do_is_told(
     storage = MemoryStorage()
     for right in denied:
         storage.failures[right] = StorageDenied(f"memory: no {right}", hint=f"allow {right}")
-    found = check_changes(storage, WEEKLY)
+    found = check_segment_storage(storage, WEEKLY)
     assert (found.level, found.subject) == (level, "memory")
     assert text in found.text and action in found.action
     storage.failures.clear()
@@ -43,8 +46,11 @@ def test_what_a_key_may_not_do_is_told(
 
 def test_a_rule_of_the_bucket_keeps_whole_chains() -> None:
     """For the days that were promised, and the time between two snapshots."""
-    assert days_to_keep(WEEKLY) == 3 + 7
-    assert days_to_keep(Backup(schedule="0 * * * *", continuous=Continuous())) == 7 + 1
+    assert required_segment_retention_days(WEEKLY) == 3 + 7
+    assert (
+        required_segment_retention_days(Backup(schedule="0 * * * *", continuous=Continuous()))
+        == 7 + 1
+    )
 
 
 def test_only_destinations_of_continuous_backup_are_tried(tmp_path: Path) -> None:
@@ -63,5 +69,5 @@ def test_doctor_does_not_list_the_stored_segments() -> None:
     storage = VersionedStorage("far")
     for number in range(50):
         storage.put_bytes(f"heroctl-{'f' * 12}-r{number:012}.piece", b"x")
-    assert check_changes(storage, Backup()).level == "ok"
+    assert check_segment_storage(storage, Backup()).level == "ok"
     assert storage.counts["listed"] == 1

@@ -14,11 +14,11 @@ from sending import Sending, asked, compared, put, started
 
 from heroctl_core import limits
 from heroctl_core.backup.continuous import service, spool
-from heroctl_core.backup.continuous.inspection import EVERY_S
-from heroctl_core.backup.names import piece_name
+from heroctl_core.backup.continuous.inspection import INSPECTION_INTERVAL_S
+from heroctl_core.backup.names import build_segment_name
 from heroctl_core.catalogue.backup_records import RunState
 from heroctl_core.errors import StorageDenied, StorageUnavailable
-from heroctl_core.snapshot.change_segment import PieceHead
+from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.memory_storage import MemoryStorage
 
 
@@ -122,8 +122,8 @@ def test_it_stops_where_a_clone_of_the_cluster_sends(node: Sending) -> None:
     """Until somebody says that this state is the one to keep."""
     started(node)
     says = node.names()[-1]
-    theirs = PieceHead(says.cluster_id, ((1, says.restore_id),), 1, says.revision, 10**6)
-    node.changes["near"].put_bytes(piece_name(theirs, "ab" * 32), b"of another cluster")
+    theirs = SegmentHeader(says.cluster_id, ((1, says.restore_id),), 1, says.revision, 10**6)
+    node.changes["near"].put_bytes(build_segment_name(theirs, "ab" * 32), b"of another cluster")
     count = len(node.ranges())
     node.begin()
     put(node, "c")
@@ -131,7 +131,7 @@ def test_it_stops_where_a_clone_of_the_cluster_sends(node: Sending) -> None:
     assert len(node.ranges("near")) == count < len(node.ranges("far")) + 1
     told = node.exposure("near").problem
     assert told is not None and "up to revision 1000000 are there" in told
-    node.node.planned.ask(accept_older=True)
+    node.node.planned.request_run(accept_older=True)
     node.save()
     node.go(60)
     assert len(node.ranges("near")) == count + 1
@@ -231,7 +231,7 @@ def test_nothing_more_is_sent_after_its_end(node: Sending, monkeypatch: pytest.M
         put_bytes(name, data)
 
     monkeypatch.setattr(near, "put_bytes", silent)
-    running = service.Continuous(node.cutter, [*node.senders.values()])
+    running = service.ContinuousBackupService(node.cutter, [*node.senders.values()])
     running.start()
     assert asked_for.wait(10)
     running.close()
@@ -246,12 +246,12 @@ def test_a_piece_waits_no_longer_than_the_quorum_is_away(node: Sending) -> None:
     started(node)
     put(node, "c")
     node.clock.advance(10)
-    assert node.cutter.look()
+    assert node.cutter.flush_if_due()
     sender, before = node.senders["near"], len(node.ranges())
     node.node.replicator.go_read_only()
     assert sender.send_due() == 1.0
     node.node.replicator.go_normal()
-    assert sender.send_due() == EVERY_S
+    assert sender.send_due() == INSPECTION_INTERVAL_S
     assert len(node.ranges()) == before + 1
 
 
@@ -259,8 +259,8 @@ def test_a_node_that_is_too_busy_says_so(
     node: Sending, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The error of a Future that is late has no text."""
-    monkeypatch.setattr(node.cutter, "look", partial(Future[bool]().result, 0))
-    running = service.Continuous(node.cutter, [*node.senders.values()])
+    monkeypatch.setattr(node.cutter, "flush_if_due", partial(Future[bool]().result, 0))
+    running = service.ContinuousBackupService(node.cutter, [*node.senders.values()])
     running.start()
     running.close()
     assert caplog.messages[0] == "continuous backup is delayed: this node is too busy"

@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 from shop_backups import Shop, outline_of
 
-from heroctl_core.backup.continuous.inspection import EVERY_S, Inspection
-from heroctl_core.backup.names import piece_name
-from heroctl_core.backup.object_metadata import archive_of
-from heroctl_core.backup.storage.base import Listed
+from heroctl_core.backup.continuous.inspection import INSPECTION_INTERVAL_S, SegmentInspection
+from heroctl_core.backup.names import build_segment_name
+from heroctl_core.backup.object_metadata import build_archive_record
+from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.catalogue.backup_records import Copy, CopyState
 from heroctl_core.errors import RecoveryError, StorageDenied, StorageUnavailable
-from heroctl_core.snapshot.change_segment import PieceHead
+from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.memory_storage import MemoryStorage
 
 
@@ -25,7 +25,7 @@ class Counting(MemoryStorage):
 
     listings = 0
 
-    def list(self, after: str = "") -> Iterator[Listed]:
+    def list(self, after: str = "") -> Iterator[ListedObject]:
         self.listings += 1
         return super().list(after)
 
@@ -56,44 +56,46 @@ def storage(shop: Shop) -> Counting:
 def piece(shop: Shop, after: int, revision: int) -> str:
     status = shop.replicator.status()
     lineage = tuple((each.number, each.restore_id) for each in status.lineage)
-    return piece_name(PieceHead(status.cluster_id, lineage, 1, after, revision), f"{after:032x}")
+    return build_segment_name(
+        SegmentHeader(status.cluster_id, lineage, 1, after, revision), f"{after:032x}"
+    )
 
 
 @pytest.fixture
-def inspection(shop: Shop, storage: Counting) -> Inspection:
-    return Inspection(storage, shop.replicator, shop.backups, shop.clock)
+def inspection(shop: Shop, storage: Counting) -> SegmentInspection:
+    return SegmentInspection(storage, shop.replicator, shop.backups, shop.clock)
 
 
 def test_it_looks_before_the_first_piece_and_every_hour(
-    shop: Shop, storage: Counting, inspection: Inspection
+    shop: Shop, storage: Counting, inspection: SegmentInspection
 ) -> None:
     """A listing of a week costs sixty requests."""
     for _ in range(3):
-        assert inspection.whole_after(0, 20) == 0
+        assert inspection.check_if_due(0, 20) == 0
     assert storage.listings == 1
     storage.delete(piece(shop, 5, 10))
-    shop.clock.advance(EVERY_S)
-    assert inspection.whole_after(0, 20) == 10
-    assert inspection.trouble == "some of the stored changes up to revision 10 have disappeared"
-    shop.clock.advance(EVERY_S)
-    assert inspection.whole_after(10, 20) == 10
-    assert (storage.listings, inspection.trouble) == (3, None)
+    shop.clock.advance(INSPECTION_INTERVAL_S)
+    assert inspection.check_if_due(0, 20) == 10
+    assert inspection.problem == "some of the stored changes up to revision 10 have disappeared"
+    shop.clock.advance(INSPECTION_INTERVAL_S)
+    assert inspection.check_if_due(10, 20) == 10
+    assert (storage.listings, inspection.problem) == (3, None)
 
 
 def test_what_retention_deletes_is_no_trouble(
-    shop: Shop, storage: Counting, inspection: Inspection
+    shop: Shop, storage: Counting, inspection: SegmentInspection
 ) -> None:
     """The oldest changes go, and a snapshot has them. Nobody lists them all again either."""
     storage.delete(piece(shop, 0, 5))
-    snapshot = replace(archive_of(outline_of(0)), revision=7)
+    snapshot = replace(build_archive_record(outline_of(0)), revision=7)
     copies = {"far": Copy(CopyState.OK, 0)}
     shop.backups.change_archive(snapshot.name, lambda _: replace(snapshot, copies=copies))
-    assert inspection.whole_after(0, 20) == 0
-    assert inspection.trouble is None
+    assert inspection.check_if_due(0, 20) == 0
+    assert inspection.problem is None
 
 
 def test_a_cluster_that_went_back_sends_nothing_until_somebody_decides(
-    shop: Shop, storage: Counting, inspection: Inspection
+    shop: Shop, storage: Counting, inspection: SegmentInspection
 ) -> None:
     """The newer state may be the one to keep, also when the present one has come further by now,
     under another leader. Once a backup accepts the present one, what was there before counts no
@@ -101,43 +103,43 @@ def test_a_cluster_that_went_back_sends_nothing_until_somebody_decides(
     storage.put_bytes(piece(shop, 20, 50), b"")
     for _ in range(3):
         with pytest.raises(RecoveryError, match=r"far: changes up to revision 50 .* 2026-12-16T03"):
-            inspection.whole_after(0, 20)
+            inspection.check_if_due(0, 20)
     assert storage.listings == 1
-    assert inspection.trouble is not None and "a clone of it runs elsewhere" in inspection.trouble
+    assert inspection.problem is not None and "a clone of it runs elsewhere" in inspection.problem
     grow(shop, 60)
-    inspection = Inspection(storage, shop.replicator, shop.backups, shop.clock)
+    inspection = SegmentInspection(storage, shop.replicator, shop.backups, shop.clock)
     with pytest.raises(RecoveryError, match="revision 50"):
-        inspection.whole_after(0, 20)
-    accepted = replace(archive_of(outline_of(0)), run="1", accepts_older=True)
+        inspection.check_if_due(0, 20)
+    accepted = replace(build_archive_record(outline_of(0)), run="1", accepts_older=True)
     shop.backups.change_archive(accepted.name, lambda _: accepted)
-    assert inspection.whole_after(0, 20) == 0
-    assert inspection.trouble is None
-    shop.clock.advance(EVERY_S)
+    assert inspection.check_if_due(0, 20) == 0
+    assert inspection.problem is None
+    shop.clock.advance(INSPECTION_INTERVAL_S)
     storage.put_bytes(piece(shop, 50, 510), b"")
     with pytest.raises(RecoveryError, match="revision 510"):
-        inspection.whole_after(0, 20)
+        inspection.check_if_due(0, 20)
 
 
 def test_a_restore_into_the_cluster_decides_as_well(
-    shop: Shop, storage: Counting, inspection: Inspection
+    shop: Shop, storage: Counting, inspection: SegmentInspection
 ) -> None:
     """All states of before are given up then, and the next one is sent."""
     storage.put_bytes(piece(shop, 20, 500), b"")
     with pytest.raises(RecoveryError):
-        inspection.whole_after(0, 20)
+        inspection.check_if_due(0, 20)
     shop.replicator.machine._rows.epoch += 1
-    assert inspection.whole_after(20, 20) == 20
-    assert inspection.trouble is None
+    assert inspection.check_if_due(20, 20) == 20
+    assert inspection.problem is None
 
 
 def test_who_may_not_list_sends_all_the_same(
-    storage: Counting, inspection: Inspection, shop: Shop
+    storage: Counting, inspection: SegmentInspection, shop: Shop
 ) -> None:
     """A key that may only write is a choice; a destination that does not answer is tried again."""
     storage.put_bytes(piece(shop, 20, 500), b"")
     storage.failures["list"] = StorageUnavailable("far: no answer")
     for _ in range(2):
         with pytest.raises(StorageUnavailable):
-            inspection.whole_after(0, 20)
+            inspection.check_if_due(0, 20)
     storage.failures["list"] = StorageDenied("far: AccessDenied")
-    assert inspection.whole_after(0, 20) == 0
+    assert inspection.check_if_due(0, 20) == 0

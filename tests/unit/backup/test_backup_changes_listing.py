@@ -6,10 +6,15 @@ from itertools import pairwise
 
 import pytest
 
-from heroctl_core.backup.continuous.inspection import SKEW_MS, beyond, own_pieces, whole_after
-from heroctl_core.backup.names import piece_name
-from heroctl_core.backup.storage.base import Listed
-from heroctl_core.snapshot.change_segment import PieceHead
+from heroctl_core.backup.continuous.inspection import (
+    SKEW_MS,
+    filter_own_segments,
+    find_chain_start,
+    find_foreign_segment,
+)
+from heroctl_core.backup.names import build_segment_name
+from heroctl_core.backup.storage.base import ListedObject
+from heroctl_core.snapshot.change_segment import SegmentHeader
 
 OURS, THEIRS = "a1" * 16, "b2" * 16
 FIRST, SECOND = (1, "ab" * 8), (2, "cd" * 8)
@@ -21,14 +26,14 @@ def piece(
     stored_ms: int = 0,
     cluster_id: str = OURS,
     lineage: tuple[tuple[int, str], ...] = (FIRST,),
-) -> Listed:
-    head = PieceHead(cluster_id, lineage, 1, after, revision)
-    return Listed(piece_name(head, f"{after:032x}{revision:032x}"), 1, stored_ms)
+) -> ListedObject:
+    head = SegmentHeader(cluster_id, lineage, 1, after, revision)
+    return ListedObject(build_segment_name(head, f"{after:032x}{revision:032x}"), 1, stored_ms)
 
 
 def sent_whole_after(revisions: list[tuple[int, int]], after: int, revision: int) -> int:
     listed = [piece(*each) for each in revisions]
-    return whole_after(own_pieces(listed, OURS, FIRST), after, revision)
+    return find_chain_start(filter_own_segments(listed, OURS, FIRST), after, revision)
 
 
 CHAIN = [*pairwise(range(0, 110, 10))]  # up to revision 100
@@ -65,18 +70,22 @@ def test_only_pieces_of_the_own_generation_count() -> None:
     """Before a restore, and in another cluster, the same revisions had other changes."""
     again = (FIRST, SECOND)
     listed = [piece(0, 10), piece(10, 20, cluster_id=THEIRS), piece(10, 20, lineage=again)]
-    listed.append(Listed("notes.txt", 1, 0))
-    [first] = own_pieces(listed, OURS, FIRST)
-    [second] = own_pieces(listed, OURS, SECOND)
-    assert (first.says.revision, second.says.revision) == (10, 20)
+    listed.append(ListedObject("notes.txt", 1, 0))
+    [first] = filter_own_segments(listed, OURS, FIRST)
+    [second] = filter_own_segments(listed, OURS, SECOND)
+    assert (first.parsed_name.revision, second.parsed_name.revision) == (10, 20)
 
 
 def test_a_state_that_the_cluster_never_had_is_a_strangers() -> None:
     """It went back, or runs twice. What somebody accepted was stored before; what comes later,
     clocks that differ aside, is another one's again."""
-    pieces = own_pieces([piece(0, 10, 500), piece(10, 21, 500), piece(10, 22, 400)], OURS, FIRST)
-    assert beyond(pieces, 22, 0, 1) is None
-    found = beyond(pieces, 20, 500 - SKEW_MS - 1, 1)
-    assert found is not None and (found.says.revision, found.stored_ms) == (21, 500)
-    assert beyond(pieces, 20, 500 - SKEW_MS, 1) is None
-    assert beyond(pieces, 20, 0, 2) is None  # a restore into the cluster replaced all of it
+    pieces = filter_own_segments(
+        [piece(0, 10, 500), piece(10, 21, 500), piece(10, 22, 400)], OURS, FIRST
+    )
+    assert find_foreign_segment(pieces, 22, 0, 1) is None
+    found = find_foreign_segment(pieces, 20, 500 - SKEW_MS - 1, 1)
+    assert found is not None and (found.parsed_name.revision, found.stored_ms) == (21, 500)
+    assert find_foreign_segment(pieces, 20, 500 - SKEW_MS, 1) is None
+    assert (
+        find_foreign_segment(pieces, 20, 0, 2) is None
+    )  # a restore into the cluster replaced all of it

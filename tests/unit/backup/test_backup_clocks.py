@@ -10,7 +10,7 @@ from backed_up import DAY_MS, BackedUp
 
 from heroctl_core.backup.planned import Planned
 from heroctl_core.backup.scheduler import RunPlanner
-from heroctl_core.backup.scheduling import next_run
+from heroctl_core.backup.scheduling import choose_next_run
 from heroctl_core.base.schedule import Schedule
 from heroctl_core.catalogue.backup_records import Run, RunState
 from heroctl_core.config.model import Backup
@@ -101,10 +101,10 @@ def test_a_time_that_a_wrong_clock_used_up_comes_again() -> None:
     same, as one more attempt, for a record has a name of its own."""
     ahead = [done(T + YEAR_MS + day * DAY_MS) for day in (1, 0)]
     since = [done(T + YEAR_MS - DAY_MS), done(T)]
-    run = next_run([*since, *ahead], T + YEAR_MS, T + YEAR_MS)
+    run = choose_next_run([*since, *ahead], T + YEAR_MS, T + YEAR_MS)
     assert run is not None and (run.scheduled_ms, run.attempt) == (T + YEAR_MS, 2)
     begun = done(T + YEAR_MS, attempt=2)
-    assert next_run([begun, *since, *ahead], T + YEAR_MS, T + YEAR_MS + 1) is None
+    assert choose_next_run([begun, *since, *ahead], T + YEAR_MS, T + YEAR_MS + 1) is None
 
 
 def test_a_backup_is_dated_by_most_clocks(node: BackedUp) -> None:

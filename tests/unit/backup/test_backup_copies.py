@@ -4,8 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.backup.destination_contents import Coverage, cover, places_of, snapshots_of
-from heroctl_core.backup.names import archive_name
+from heroctl_core.backup.destination_contents import (
+    CopyRedundancy,
+    check_redundancy,
+    describe_destinations,
+    merge_rewrapped_records,
+)
+from heroctl_core.backup.names import build_archive_name
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState
 from heroctl_core.config.model import Storage
 
@@ -14,12 +19,12 @@ FAR = Storage("s3", "far", offsite=True)
 OK, MISSING = CopyState.OK, CopyState.MISSING
 
 
-def coverage(*storages: Storage, stale: bool = False, **states: CopyState) -> Coverage:
+def coverage(*storages: Storage, stale: bool = False, **states: CopyState) -> CopyRedundancy:
     """Of an archive that one node keeps, with copies in these states."""
     known = {"local@n1": OK, **states}
     copies = {name: Copy(state, 0) for name, state in known.items()}
     archive = Archive("a.tar.gz", "a1" * 16, 1, 41, 0, 1000, "0" * 64, stale=stale, copies=copies)
-    return cover(archive, places_of(storages))
+    return check_redundancy(archive, describe_destinations(storages))
 
 
 def test_the_guides_three_copies_are_enough() -> None:
@@ -46,15 +51,15 @@ def test_copies_under_another_key_are_of_the_same_snapshot() -> None:
     """They have another name. The folder of a node keeps the old one until it has its turn."""
 
     def archive(revision: int, sha256: str, **states: CopyState) -> Archive:
-        name = archive_name("prod", "a1" * 16, 1, revision, 0, sha256)
+        name = build_archive_name("prod", "a1" * 16, 1, revision, 0, sha256)
         copies = {place: Copy(state, 0) for place, state in states.items()}
         return Archive(name, "a1" * 16, 1, revision, 0, 1000, sha256, copies=copies)
 
     renamed = archive(41, "b" * 64, near=OK, far=OK)
     before = archive(41, "a" * 64, **{"local@n1": OK}, far=MISSING)
-    [newest, other] = snapshots_of([renamed, before, archive(40, "c" * 64, near=OK)])
+    [newest, other] = merge_rewrapped_records([renamed, before, archive(40, "c" * 64, near=OK)])
     assert newest.name == renamed.name and other.revision == 40
-    assert cover(newest, places_of([NEAR, FAR])).lacks == ()
+    assert check_redundancy(newest, describe_destinations([NEAR, FAR])).lacks == ()
 
 
 def test_a_stale_snapshot_is_no_full_backup_anywhere() -> None:

@@ -12,9 +12,14 @@ import pytest
 from shop_backups import NOW_MS, OURS, THEIRS, Shop, outline_of
 
 from heroctl_core import limits
-from heroctl_core.backup.destination_contents import archives_at, merged, reconcile, without_copy
-from heroctl_core.backup.object_metadata import archive_of
-from heroctl_core.backup.storage.base import Head, Progress, no_progress
+from heroctl_core.backup.destination_contents import (
+    list_stored_archives,
+    merge_listings,
+    reconcile,
+    remove_copy_from_record,
+)
+from heroctl_core.backup.object_metadata import build_archive_record
+from heroctl_core.backup.storage.base import ObjectHead, ProgressCallback, no_progress
 from heroctl_core.catalogue.backup_records import CopyState
 from heroctl_core.errors import FileFault
 from heroctl_core.snapshot.archive import outline
@@ -59,7 +64,7 @@ def test_a_damaged_copy_is_listed_as_one_that_is_to_be_stored(
     shop.put(far, outline_of(1))
     shop.put(far, outline_of(2))
     shop.remember(outline_of(1), far=CopyState.PENDING)
-    listed = merged(shop.backups.archives(), {"far": archives_at(far)})
+    listed = merge_listings(shop.backups.archives(), {"far": list_stored_archives(far)})
     assert [each.copies["far"] for each in listed] == [CopyState.PENDING, CopyState.UNVERIFIED]
 
 
@@ -71,7 +76,7 @@ def test_the_records_are_made_again_from_a_destination(shop: Shop, far: MemorySt
     reconcile(shop.backups, far, OURS, NOW_MS)
     assert copies(shop) == dict.fromkeys(ours, CopyState.UNVERIFIED)
     found = shop.backups.archives()[0]
-    assert found.sha256 == archive_of(outline_of(0)).sha256
+    assert found.sha256 == build_archive_record(outline_of(0)).sha256
 
 
 def test_records_are_bounded_however_many_objects_there_are(shop: Shop, far: MemoryStorage) -> None:
@@ -95,16 +100,16 @@ def test_an_object_that_was_cut_short_is_not_taken_for_a_backup(
 class Vast(MemoryStorage):
     """Has objects that no disk can hold, as somebody may have put them there."""
 
-    def head(self, name: str) -> Head:
+    def head(self, name: str) -> ObjectHead:
         return replace(super().head(name), size_bytes=10**18)
 
-    def get(self, name: str, sink: BinaryIO, progress: Progress = no_progress) -> None:
+    def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
         pytest.fail("it is fetched, and fills the disk that the node lives on")
 
 
 def test_an_object_that_may_fill_the_disk_is_not_looked_into(shop: Shop, tmp_path: Path) -> None:
     """It has no metadata, and a name like ours."""
-    far, name = Vast("far"), archive_of(outline_of(0)).name
+    far, name = Vast("far"), build_archive_record(outline_of(0)).name
     (tmp_path / "vast").write_bytes(b"x")
     far.put(name, tmp_path / "vast", {})
     reconcile(shop.backups, far, OURS, NOW_MS)
@@ -150,16 +155,16 @@ def test_a_copy_whose_source_is_deleted_waits_no_more(shop: Shop) -> None:
     waiting = shop.remember(
         outline_of(40), local=CopyState.OK, near=CopyState.OK, far=CopyState.PENDING
     )
-    left = without_copy(waiting, "local@n1")
+    left = remove_copy_from_record(waiting, "local@n1")
     assert left is not None
     assert set(left.copies) == {"near"}
-    assert without_copy(left, "near") is None
+    assert remove_copy_from_record(left, "near") is None
 
 
 def test_a_copy_without_metadata_tells_by_itself_what_it_is(shop: Shop, far: MemoryStorage) -> None:
     """A folder or bucket that was copied with another tool is a destination again."""
     path = Path(__file__).parents[2] / "vectors" / "good-encrypted.tar.gz"
-    archive = archive_of(outline(path))
+    archive = build_archive_record(outline(path))
     far.put(archive.name, path, {"mtime": "1797390000"})
     reconcile(shop.backups, far, archive.cluster_id, NOW_MS)
     [found] = shop.backups.archives()
@@ -169,7 +174,7 @@ def test_a_copy_without_metadata_tells_by_itself_what_it_is(shop: Shop, far: Mem
 def test_a_full_disk_here_is_not_the_destinations(shop: Shop, far: MemoryStorage) -> None:
     """What has no metadata is fetched; the error names the folder that has no room for it."""
     path = Path(__file__).parents[2] / "vectors" / "good-encrypted.tar.gz"
-    archive = archive_of(outline(path))
+    archive = build_archive_record(outline(path))
     far.put(archive.name, path, {})
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (100, before[1]))

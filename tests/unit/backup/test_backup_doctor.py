@@ -19,9 +19,9 @@ from heroctl_core.backup.destination_doctor import (
     check_schedule,
     check_space,
 )
-from heroctl_core.backup.names import archive_name
+from heroctl_core.backup.names import build_archive_name
 from heroctl_core.backup.object_metadata import KEY_IDS
-from heroctl_core.backup.storage.base import Listed, Progress, no_progress
+from heroctl_core.backup.storage.base import ListedObject, ProgressCallback, no_progress
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.load import load
@@ -41,7 +41,7 @@ def levels(findings: list[Finding], level: str) -> list[str]:
 
 def archive(storage: MemoryStorage, folder: Path, key_id: str) -> None:
     """An object that is called like a backup and says which key it needs."""
-    name = archive_name("prod", "c" * 32, 1, 7, 10**12, "ab" * 32)
+    name = build_archive_name("prod", "c" * 32, 1, 7, 10**12, "ab" * 32)
     (folder / "archive").write_bytes(b"x")
     storage.put(name, folder / "archive", {KEY_IDS: key_id})
 
@@ -93,7 +93,7 @@ def test_a_destination_that_changes_bytes_fails() -> None:
     """Nothing else would show it before a restore."""
 
     class Changing(MemoryStorage):
-        def get(self, name: str, sink: BinaryIO, progress: Progress = no_progress) -> None:
+        def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
             sink.write(b"differs from the uploaded one")
 
     [text] = levels(check_destination(Changing(), [], SystemClock()), "fail")
@@ -105,7 +105,7 @@ def test_the_newest_is_not_one_of_a_clock_that_was_ahead(tmp_path: Path) -> None
     storage, clock = MemoryStorage(), ManualClock(time_ms=10**12 - 365 * 86_400_000)
     archive(storage, tmp_path, "a" * 16)
     assert "the newest from 2001-" in levels(check_destination(storage, [], clock), "ok")[0]
-    name = archive_name("prod", "c" * 32, 1, 9, clock.time_ms(), "cd" * 32)
+    name = build_archive_name("prod", "c" * 32, 1, 9, clock.time_ms(), "cd" * 32)
     storage.put(name, tmp_path / "archive", {})
     assert (
         "2 backups, the newest from 2000-" in levels(check_destination(storage, [], clock), "ok")[0]
@@ -133,7 +133,7 @@ def test_what_is_stored_must_be_listed() -> None:
     """Otherwise every copy counts as missing, and a restore finds nothing."""
 
     class Unlisted(MemoryStorage):
-        def list(self, after: str = "") -> Iterator[Listed]:
+        def list(self, after: str = "") -> Iterator[ListedObject]:
             return iter(())
 
     [text] = levels(check_destination(Unlisted(), [], SystemClock()), "fail")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.object_metadata import archive_of, metadata_of, read_metadata
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata, read_metadata
 from heroctl_core.snapshot.archive import Outline, outline
 
 VECTORS = Path(__file__).parents[2] / "vectors"
@@ -21,16 +21,16 @@ def archive() -> Outline:
 
 def test_an_object_tells_what_its_archive_says(archive: Outline) -> None:
     """Name and metadata are enough to know the archive again."""
-    record = archive_of(archive)
+    record = build_archive_record(archive)
     assert record.sha256 == archive.sha256
     assert record.revision == archive.manifest.header.revision
-    assert read_metadata(record.name, metadata_of(archive)) == record
+    assert read_metadata(record.name, build_metadata(archive)) == record
 
 
 def test_metadata_fit_into_what_s3_allows(archive: Outline) -> None:
     """2 KB of ASCII with lower-case keys, also with as many keys as an archive can have."""
     most = replace(archive, key_ids=tuple(f"{number:016x}" for number in range(64)))
-    found = metadata_of(most)
+    found = build_metadata(most)
     assert sum(len(f"{key}{value}".encode("ascii")) for key, value in found.items()) < 2048
     assert all(key == key.lower() for key in found)
 
@@ -51,14 +51,14 @@ def test_metadata_that_say_something_else_count_for_nothing(
     archive: Outline, key: str, value: str | None
 ) -> None:
     """Another archive under this name, or an object without all of it, is not taken for ours."""
-    found = metadata_of(archive)
+    found = build_metadata(archive)
     if value is None:
         del found[key]
     else:
         found[key] = value
-    assert read_metadata(archive_of(archive).name, found) is None
+    assert read_metadata(build_archive_record(archive).name, found) is None
 
 
 def test_an_object_of_another_name_is_not_ours(archive: Outline) -> None:
     """Whatever its metadata are."""
-    assert read_metadata("copy.tar.gz", metadata_of(archive)) is None
+    assert read_metadata("copy.tar.gz", build_metadata(archive)) is None

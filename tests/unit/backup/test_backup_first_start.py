@@ -11,7 +11,7 @@ import pytest
 
 from heroctl_cli.cluster.local_cluster import free_ports
 from heroctl_core import ControlPlane
-from heroctl_core.backup.names import archive_name
+from heroctl_core.backup.names import build_archive_name
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft, Storage
 from heroctl_core.config.values import tree
@@ -38,7 +38,7 @@ def config(tmp_path: Path) -> Config:
 
 
 def store(tmp_path: Path, cluster: str, revision: int) -> str:
-    name = archive_name(cluster, "c" * 32, 1, revision, revision * 1000, "d" * 64)
+    name = build_archive_name(cluster, "c" * 32, 1, revision, revision * 1000, "d" * 64)
     (tmp_path / "far" / name).write_bytes(b"")
     return name
 

@@ -11,7 +11,7 @@ from sending import Sending, put, started
 
 from heroctl_core.backup.continuous import flush
 from heroctl_core.backup.continuous.flush import ContinuousBackup
-from heroctl_core.backup.continuous.lag import Exposure
+from heroctl_core.backup.continuous.lag import DestinationLag
 from heroctl_core.backup.position import ClusterPosition
 from heroctl_core.errors import StorageUnavailable, UsageError
 
@@ -24,14 +24,14 @@ class Threads:
     reacts: bool = True
 
     @property
-    def exposures(self) -> Sequence[Exposure]:
+    def lags(self) -> Sequence[DestinationLag]:
         return self.node.cutter.exposures
 
     def wake(self) -> None:
         self.node.clock.advance(1)
         if self.reacts:
             self.node.go(0)
-        self.node.cutter.expose()
+        self.node.cutter.update_lag()
 
 
 @pytest.fixture

@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 from shop_backups import NOW_MS, OURS, Shop, names_at, outline_of
 
-from heroctl_core.backup.names import piece_name
+from heroctl_core.backup.names import build_segment_name
 from heroctl_core.backup.retention import DAY_MS, policy_in_force
 from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.catalogue.backup_records import RetentionHold
 from heroctl_core.catalogue.backups import HOLD
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import Policy
-from heroctl_core.snapshot.change_segment import PieceHead
+from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.memory_storage import MemoryStorage
 
 MONTHLY = Policy(5, 3, Keep(monthly=3))
@@ -89,8 +89,8 @@ def test_older_segments_are_kept_for_the_stored_window(
     far, changes, segments = MemoryStorage("far"), MemoryStorage("far", shop.clock), {}
     for days in (7, 4):
         revision = outline_of(days).manifest.header.revision
-        head = PieceHead(OURS, ((1, "ab"),), 1, revision - 1, revision)
-        segments[days] = piece_name(head, "ab" * 32)
+        head = SegmentHeader(OURS, ((1, "ab"),), 1, revision - 1, revision)
+        segments[days] = build_segment_name(head, "ab" * 32)
         shop.clock.set_time_ms(NOW_MS - days * DAY_MS)
         changes.put_bytes(segments[days], b"changes")
     shop.clock.set_time_ms(NOW_MS)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.backup.names import NamedArchive, archive_name, parse_name
+from heroctl_core.backup.names import ArchiveName, build_archive_name, parse_archive_name
 
 ID, DIGEST = "c3f9a1b2c4d5" + 20 * "0", "8e7f6a5b" + 56 * "0"
 CREATED_MS = 1_797_390_000_000  # 2026-12-16T03:00:00Z
@@ -12,9 +12,9 @@ CREATED_MS = 1_797_390_000_000  # 2026-12-16T03:00:00Z
 
 def test_a_name_says_what_retention_needs() -> None:
     """Cluster, time, generation, revision, and the first digits of id and digest."""
-    name = archive_name("shop-eu", ID, 2, 4711, CREATED_MS, DIGEST)
+    name = build_archive_name("shop-eu", ID, 2, 4711, CREATED_MS, DIGEST)
     assert name == "heroctl-shop-eu-20261216T030000Z-g2-r4711-c3f9a1b2c4d5-8e7f6a5b.tar.gz"
-    assert parse_name(name) == NamedArchive(
+    assert parse_archive_name(name) == ArchiveName(
         "shop-eu", "c3f9a1b2c4d5", 2, 4711, CREATED_MS, "8e7f6a5b"
     )
 
@@ -30,4 +30,4 @@ def test_a_name_says_what_retention_needs() -> None:
 )
 def test_foreign_objects_have_no_such_name(name: str) -> None:
     """What somebody else put there is never taken for ours."""
-    assert parse_name(name) is None
+    assert parse_archive_name(name) is None

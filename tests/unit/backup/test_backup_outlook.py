@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.backup.continuous.lag import Exposure, Outlook
+from heroctl_core.backup.continuous.lag import DestinationLag, LagSummary
 
 NOW_MS = 1_790_000_000_000
 STORED = "2026-09-21T14:13:10Z"  # ten seconds before
 
 
-def lacking(name: str, age_ms: int | None, revision: int = 100) -> Exposure:
+def lacking(name: str, age_ms: int | None, revision: int = 100) -> DestinationLag:
     """A destination whose oldest missing change is so old; None: it lacks none."""
     since_ms = None if age_ms is None else NOW_MS - age_ms
-    return Exposure(name, since_ms, revision, NOW_MS - 10_000)
+    return DestinationLag(name, since_ms, revision, NOW_MS - 10_000)
 
 
 def outlook(
-    *exposures: Exposure, offsite: str = "far", leads: bool = True, has_leader: bool = True
-) -> Outlook:
-    return Outlook(exposures, {offsite}, NOW_MS, leads=leads, has_leader=has_leader)
+    *exposures: DestinationLag, offsite: str = "far", leads: bool = True, has_leader: bool = True
+) -> LagSummary:
+    return LagSummary(exposures, {offsite}, NOW_MS, leads=leads, has_leader=has_leader)
 
 
 def test_the_headline_is_of_the_best_offsite_destination() -> None:
@@ -65,7 +65,7 @@ def test_without_a_leader_it_says_what_is_stored() -> None:
 
 def test_before_the_first_changes_are_stored() -> None:
     """A destination that has nothing yet promises nothing."""
-    nothing = Exposure("far", NOW_MS, 0, 0)
+    nothing = DestinationLag("far", NOW_MS, 0, 0)
     for told in (outlook(), outlook(nothing)):
         assert told.text == "no destination has the changes yet"
     assert outlook(nothing).to_json()["destinations"]["far"]["stored_until"] is None

@@ -37,10 +37,10 @@ def test_only_one_run_is_asked_for_at_a_time(node: BackedUp) -> None:
     """The same request, sent again, is the same run. The audit log says who it was."""
     node.planner.run_due()
     request_id = node.clock.time_ms().to_bytes(6) + bytes(10)
-    asked = planned(node).ask(request_id=request_id, actor=replace(OPERATOR, name="alice"))
-    assert planned(node).ask(request_id=request_id) == asked
+    asked = planned(node).request_run(request_id=request_id, actor=replace(OPERATOR, name="alice"))
+    assert planned(node).request_run(request_id=request_id) == asked
     with pytest.raises(Busy, match="is already requested"):
-        planned(node).ask()
+        planned(node).request_run()
     node.planner.run_due()
     done = planned(node).progress(asked.run.name)
     assert done.run.state == "done" and done.copies.keys() == {"local@memory", "near", "far"}
@@ -51,13 +51,13 @@ def test_only_one_run_is_asked_for_at_a_time(node: BackedUp) -> None:
 
 def test_a_run_that_another_node_took_is_found(node: BackedUp) -> None:
     """Also by a node that has not applied it yet; without a quorum that node says try again."""
-    run = planned(node).ask().run
+    run = planned(node).request_run().run
     replicator = node.node.replicator
     replicator.fall_behind()
     assert planned(node).progress(run.name).run == run
     replicator.fall_behind()
     with pytest.raises(Busy):
-        planned(node).ask()
+        planned(node).request_run()
     replicator.fall_behind()
     replicator.go_read_only()
     with pytest.raises(ReadOnly):
@@ -67,9 +67,9 @@ def test_a_run_that_another_node_took_is_found(node: BackedUp) -> None:
 def test_who_has_no_backups_is_told_how_to_have_some(node: BackedUp) -> None:
     """And nobody asks without the right, or for a run that never was."""
     with pytest.raises(UsageError, match=r"backup\.enabled is false"):
-        planned(node, Backup()).ask()
+        planned(node, Backup()).request_run()
     with pytest.raises(CommandRejected, match="may not write backup"):
-        planned(node).ask(actor=Actor("ci"))
+        planned(node).request_run(actor=Actor("ci"))
     with pytest.raises(CommandRejected, match="is not known"):
         planned(node).progress("1-1")
 
@@ -78,7 +78,7 @@ def test_a_paused_cluster_says_so_at_once(node: BackedUp) -> None:
     """Nobody would begin the run until somebody resumes, so it is not even noted."""
     node.backups.change(PAUSED, lambda _: {})
     with pytest.raises(RecoveryError, match="the cluster is paused") as refused:
-        planned(node).ask()
+        planned(node).request_run()
     assert "heroctl cluster resume" in str(refused.value.hint)
     assert planned(node).runs() == []
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from shop_backups import NOW_MS, OURS, THEIRS, Shop, names_at, outline_of
 
-from heroctl_core.backup.names import without_version
+from heroctl_core.backup.names import strip_version
 from heroctl_core.backup.retention import DAY_MS
-from heroctl_core.backup.storage.base import Head, Storage
+from heroctl_core.backup.storage.base import ObjectHead, Storage
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.base.codec import pack
 from heroctl_core.catalogue.backup_records import Copy, CopyState, with_copy
@@ -164,13 +164,13 @@ def test_former_versions_go_when_they_are_asked_for(shop: Shop, tmp_path: Path) 
         assert set(done.names) == set(names[5:]) and done.keeps_versions
         storage.delete(names[1])  # by somebody who should not
         plan = retention.plan_versions()
-        assert {without_version(name) for name in plan.deletes} == set(names[5:])
+        assert {strip_version(name) for name in plan.deletes} == set(names[5:])
         assert not retention.delete(plan.deletes).keeps_versions
-        assert [without_version(listed.name) for listed in storage.former()] == [names[1]]
+        assert [strip_version(listed.name) for listed in storage.list_versions()] == [names[1]]
         locked = open_storage(running.bucket("locked", lock_days=1).storage())
         name = shop.put(locked, outline_of(9))
         locked.delete(name)
-        [version] = [listed.name for listed in locked.former()]
+        [version] = [listed.name for listed in locked.list_versions()]
         assert "locked until" in shop.retention(locked).delete([version]).skipped[version]
 
 
@@ -260,7 +260,7 @@ def test_who_may_only_write_leaves_old_ones_to_the_bucket(shop: Shop) -> None:
 class LockedStorage(MemoryStorage):
     """With an object lock of a year."""
 
-    def head(self, name: str) -> Head:
+    def head(self, name: str) -> ObjectHead:
         return replace(super().head(name), locked_until_ms=NOW_MS + 365 * DAY_MS)
 
 

@@ -8,21 +8,21 @@ from pathlib import Path
 import pytest
 from shop_backups import NOW_MS, OURS, THEIRS, Shop, names_at, outline_of
 
-from heroctl_core.backup.names import archive_name, piece_name
-from heroctl_core.backup.object_metadata import archive_of
+from heroctl_core.backup.names import build_archive_name, build_segment_name
+from heroctl_core.backup.object_metadata import build_archive_record
 from heroctl_core.backup.retention import DAY_MS
-from heroctl_core.backup.segment_retention import delete_some, plan_pieces
-from heroctl_core.backup.storage.base import Listed
+from heroctl_core.backup.segment_retention import delete_within_time_limit, plan_segment_deletion
+from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.errors import StorageDenied, StorageUnavailable
-from heroctl_core.snapshot.change_segment import PieceHead
+from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.memory_storage import MemoryStorage
 
 
 def piece(days_ago: float, cluster_id: str = OURS, generation: int = 1) -> str:
     """The name of one with the changes of two hours; its state is that of outline_of(days_ago)."""
     revision = 10_000 - int(days_ago * 10)
-    head = PieceHead(cluster_id, ((generation, "ab" * 8),), 1, revision - 1, revision)
-    return piece_name(head, f"{revision:064x}")
+    head = SegmentHeader(cluster_id, ((generation, "ab" * 8),), 1, revision - 1, revision)
+    return build_segment_name(head, f"{revision:064x}")
 
 
 @pytest.fixture
@@ -58,14 +58,14 @@ def test_pieces_go_when_the_snapshot_before_the_window_has_them(
     retention.prune_due()
     retention.prune_due()
     assert names_at(changes) == {piece(day / 2) for day in range(6)}
-    assert names_at(far) == {archive_of(outline_of(day)).name for day in range(4)}
+    assert names_at(far) == {build_archive_record(outline_of(day)).name for day in range(4)}
     assert shop.backups.pruned()["far"].warning is None
 
 
 def test_only_old_pieces_of_this_cluster_go(shop: Shop, changes: MemoryStorage) -> None:
     """Not those of others in the same place, nor what a cluster that went back sends now, nor what
     a later generation has."""
-    base = archive_name("shop", OURS, 2, 9_970, NOW_MS - 3 * DAY_MS, "ab" * 32)
+    base = build_archive_name("shop", OURS, 2, 9_970, NOW_MS - 3 * DAY_MS, "ab" * 32)
     since_ms = NOW_MS - 3 * DAY_MS
     going = [piece(5), piece(4, generation=2), piece(3, generation=2) + "?versionId=1"]
     staying = [
@@ -77,14 +77,14 @@ def test_only_old_pieces_of_this_cluster_go(shop: Shop, changes: MemoryStorage) 
         "a.txt",
         "z.txt",
     ]
-    listed = [Listed(name, 1, since_ms) for name in sorted(going + staying)]
-    plan = plan_pieces(listed, base, since_ms, OURS)
+    listed = [ListedObject(name, 1, since_ms) for name in sorted(going + staying)]
+    plan = plan_segment_deletion(listed, base, since_ms, OURS)
     assert (plan.deletes, plan.reason) == (
         tuple(going),
         "the backup from 2026-12-13T03:00:00Z contains their changes",
     )
-    young = [Listed(name, 1, since_ms + 1) for name in sorted(going)]
-    plan = plan_pieces(young, base, since_ms, OURS)
+    young = [ListedObject(name, 1, since_ms + 1) for name in sorted(going)]
+    plan = plan_segment_deletion(young, base, since_ms, OURS)
     assert (plan.deletes, plan.reason) == (
         (),
         "the backup from 2026-12-13T03:00:00Z covers no stored change segments",
@@ -93,9 +93,9 @@ def test_only_old_pieces_of_this_cluster_go(shop: Shop, changes: MemoryStorage) 
 
 def test_pieces_that_stay_are_not_listed(shop: Shop) -> None:
     """A week has sixty thousand, and somebody may wait for the answer."""
-    base = archive_name("shop", OURS, 1, 9_970, NOW_MS - 3 * DAY_MS, "ab" * 32)
-    listed = iter([Listed(piece(day), 1, 0) for day in (5, 4, 3, 2, 1, 0)])
-    assert len(plan_pieces(listed, base, NOW_MS, OURS).deletes) == 3
+    base = build_archive_name("shop", OURS, 1, 9_970, NOW_MS - 3 * DAY_MS, "ab" * 32)
+    listed = iter([ListedObject(piece(day), 1, 0) for day in (5, 4, 3, 2, 1, 0)])
+    assert len(plan_segment_deletion(listed, base, NOW_MS, OURS).deletes) == 3
     assert [each.name for each in listed] == [piece(1), piece(0)]
 
 
@@ -153,7 +153,7 @@ def test_deleting_goes_on_where_it_was_cut_off() -> None:
     for name in names:
         storage.put_bytes(name, b"")
     left, delete = deque(names), storage.delete
-    assert delete_some(storage, left, seconds=0) == 0 and len(left) == 100
+    assert delete_within_time_limit(storage, left, seconds=0) == 0 and len(left) == 100
 
     def cut_off(name: str) -> None:
         if name == "050":
@@ -162,8 +162,8 @@ def test_deleting_goes_on_where_it_was_cut_off() -> None:
 
     storage.delete = cut_off  # type: ignore[method-assign]
     with pytest.raises(StorageUnavailable):
-        delete_some(storage, left)
+        delete_within_time_limit(storage, left)
     assert "050" in left and names_at(storage) == {*left}
     storage.delete = delete  # type: ignore[method-assign]
-    assert delete_some(storage, left) > 0
+    assert delete_within_time_limit(storage, left) > 0
     assert not left and not names_at(storage)

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from heroctl_core.backup.continuous.lag import Exposure, Outlook, recovery_point_of
+from heroctl_core.backup.continuous.lag import DestinationLag, LagSummary, compute_recovery_point
 from heroctl_core.backup.recovery_point import find_conditions
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState
 from heroctl_core.config.model import Storage
@@ -53,16 +53,16 @@ def test_the_newest_snapshot_that_outlives_the_nodes_counts(
     destinations: list[str], offsite: list[str], seconds: int | None, text: str
 ) -> None:
     """A copy that is on its way is none, and one on a node burns with it."""
-    found = recovery_point_of(None, ARCHIVES, destinations, offsite, NOW_MS)
+    found = compute_recovery_point(None, ARCHIVES, destinations, offsite, NOW_MS)
     assert (found.seconds, found.text) == (seconds, text)
 
 
 def test_changes_that_were_sent_count_more() -> None:
     """Until they are there, the snapshot does."""
     for sent, seconds in ((0, 28 * HOUR_S), (7, 8)):
-        exposure = Exposure("far", NOW_MS - 7_200, sent, NOW_MS)
-        outlook = Outlook((exposure,), ["far"], NOW_MS, leads=True, has_leader=True)
-        found = recovery_point_of(outlook, ARCHIVES, ["far"], ["far"], NOW_MS)
+        exposure = DestinationLag("far", NOW_MS - 7_200, sent, NOW_MS)
+        outlook = LagSummary((exposure,), ["far"], NOW_MS, leads=True, has_leader=True)
+        found = compute_recovery_point(outlook, ARCHIVES, ["far"], ["far"], NOW_MS)
         assert found.seconds == seconds
 
 
@@ -88,8 +88,10 @@ def test_recovery_point_names_its_condition(
     archives = [replace(archive(1), copies=copies)]
     conditions = find_conditions(storages, archives)
     offsite = [each.name for each in storages if each.offsite]
-    exposures = tuple(Exposure(name, None, 7, NOW_MS) for name in names)
-    outlook = Outlook(exposures, offsite, NOW_MS, True, True, conditions) if is_continuous else None
-    found = recovery_point_of(outlook, archives, names, offsite, NOW_MS, conditions)
+    exposures = tuple(DestinationLag(name, None, 7, NOW_MS) for name in names)
+    outlook = (
+        LagSummary(exposures, offsite, NOW_MS, True, True, conditions) if is_continuous else None
+    )
+    found = compute_recovery_point(outlook, archives, names, offsite, NOW_MS, conditions)
     assert found.to_json()["condition"] == condition
     assert (f", provided that {condition}" in (outlook or found).text) == (condition is not None)

@@ -14,7 +14,7 @@ from tests.harness.memory_storage import MemoryStorage
 def test_rehearsal_stores_neither_snapshots_nor_segments(tmp_path: Path) -> None:
     node = Sending(tmp_path)
     started(node)
-    node.node.planned.ask()
+    node.node.planned.request_run()
     assert node.planner.run_due() is not None, "this leaves an upload pending"
     storages = [*node.stores.values(), *node.changes.values()]
     before = [names_at(storage) for storage in storages]

@@ -9,7 +9,7 @@ from typing import cast
 
 from shop_backups import NOW_MS, Shop, outline_of
 
-from heroctl_core.backup.object_metadata import archive_of
+from heroctl_core.backup.object_metadata import build_archive_record
 from heroctl_core.backup.restore_test_history import (
     REPEAT_INTERVAL_MS,
     choose_destination,
@@ -25,8 +25,8 @@ from tests.harness.memory_storage import MemoryStorage
 
 BOTH = ["far", "near"]
 READABLE, WRITE_ONLY = Copy(CopyState.OK, 0, verified_ms=0), Copy(CopyState.OK, 0)
-OLD = replace(archive_of(outline_of(1)), copies={"far": READABLE, "near": READABLE})
-NEW = replace(archive_of(outline_of(0)), copies=OLD.copies)
+OLD = replace(build_archive_record(outline_of(1)), copies={"far": READABLE, "near": READABLE})
+NEW = replace(build_archive_record(outline_of(0)), copies=OLD.copies)
 TESTED_MS = NOW_MS - 60_000
 
 

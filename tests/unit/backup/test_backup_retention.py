@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.backup.names import archive_name
+from heroctl_core.backup.names import build_archive_name
 from heroctl_core.backup.retention import DAY_MS, Plan, plan_retention, plan_versions
 from heroctl_core.catalogue.backup_records import RestoreTest, Run, RunState, Verdict
 from heroctl_core.config.model import Keep
@@ -20,7 +20,7 @@ def archive(days_ago: float, *, cluster_id: str = OURS, revision: int | None = N
     """The name of a backup of a cluster whose revision grows by ten each day."""
     created_ms = NOW_MS - int(days_ago * DAY_MS)
     revision = 10_000 - int(days_ago * 10) if revision is None else revision
-    return archive_name("shop", cluster_id, 1, revision, created_ms, f"{revision:064x}")
+    return build_archive_name("shop", cluster_id, 1, revision, created_ms, f"{revision:064x}")
 
 
 def daily(days: int, *, newest: int = 0) -> list[str]:
@@ -106,7 +106,7 @@ def test_former_versions_go_by_the_rules_of_what_is_there() -> None:
 
 def test_a_name_does_not_decide_which_is_newest() -> None:
     """A renamed cluster's new backups have names that come first."""
-    renamed = archive_name("a-new-name", OURS, 1, 10_000, NOW_MS, "0" * 64)
+    renamed = build_archive_name("a-new-name", OURS, 1, 10_000, NOW_MS, "0" * 64)
     old = [archive(age) for age in (40, 50, 60)]
     found = plan([renamed, *old], Policy(30, 1))
     assert found.deletes == tuple(reversed(old))

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 import pytest
 from shop_backups import NOW_MS, OURS, Shop
 
-from heroctl_core.backup.names import VERSION
-from heroctl_core.backup.object_metadata import archive_of, metadata_of, read_metadata
+from heroctl_core.backup.names import VERSION_SEPARATOR
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata, read_metadata
 from heroctl_core.backup.run import rewrap_object
-from heroctl_core.backup.storage.base import Listed, Storage
+from heroctl_core.backup.storage.base import ListedObject, Storage
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.crypto.keys import BackupKey
@@ -36,8 +36,8 @@ def stored(storage: Storage, folder: Path, header: ManifestHeader = HEADER) -> s
     sections = [Section(name, 1, []) for name in SECTIONS if name != DIGESTS]
     write_archive(path, sections, header, [OLD], folder, overwrite=True)
     found = outline(path)
-    name = archive_of(found).name
-    storage.put(name, path, metadata_of(found))
+    name = build_archive_record(found).name
+    storage.put(name, path, build_metadata(found))
     return name
 
 
@@ -138,15 +138,15 @@ def test_killed_anywhere(tmp_path: Path, killed: Killed) -> None:
 class Versioned(MemoryStorage):
     """Keeps what is deleted."""
 
-    def list(self, after: str = "") -> Iterator[Listed]:
-        return (listed for listed in super().list(after) if VERSION not in listed.name)
+    def list(self, after: str = "") -> Iterator[ListedObject]:
+        return (listed for listed in super().list(after) if VERSION_SEPARATOR not in listed.name)
 
-    def former(self) -> Iterator[Listed]:
-        return (listed for listed in super().list() if VERSION in listed.name)
+    def list_versions(self) -> Iterator[ListedObject]:
+        return (listed for listed in super().list() if VERSION_SEPARATOR in listed.name)
 
     def delete(self, name: str) -> None:
-        if VERSION not in name:
-            self._objects[f"{name}{VERSION}1"] = self._objects[name]
+        if VERSION_SEPARATOR not in name:
+            self._objects[f"{name}{VERSION_SEPARATOR}1"] = self._objects[name]
         super().delete(name)
 
 
@@ -168,5 +168,5 @@ def test_a_former_version_goes_once_the_new_one_was_opened(tmp_path: Path, held:
     assert [each["instead"] for each in retention.plan_versions().to_json()["archives"]] == [new]
     done = StoredBackups(shop.replicator, shop.backups, [retention], {}).prune("far", [version])
     assert done.names == ((version,) if held == "our key" else ())
-    assert [listed.name for listed in storage.former()] == ([] if done.names else [version])
+    assert [listed.name for listed in storage.list_versions()] == ([] if done.names else [version])
     assert all(f"{new}, which should hold the same state" in why for why in done.skipped.values())

@@ -11,8 +11,8 @@ from dataclasses import replace
 import pytest
 from backed_up import DAY_MS, BackedUp
 
-from heroctl_core.backup.object_metadata import metadata_of
-from heroctl_core.backup.scheduler import Destination, RunPlanner, Scheduler
+from heroctl_core.backup.object_metadata import build_metadata
+from heroctl_core.backup.scheduler import DestinationTasks, RunPlanner, Scheduler
 from heroctl_core.base.codec import unpack
 from heroctl_core.base.schedule import Schedule, jitter_ms
 from heroctl_core.catalogue.backup_records import CopyState, Run, RunState
@@ -140,7 +140,7 @@ def test_a_destination_that_cannot_be_examined_keeps_no_backup_waiting(
         looked.set()
         raise StorageUnavailable("far: no answer")
 
-    scheduler = Scheduler(node.planner, [Destination("far", [look])], closing, node.tally)
+    scheduler = Scheduler(node.planner, [DestinationTasks("far", [look])], closing, node.tally)
     scheduler.start()
     assert looked.wait(10)
     scheduler.close()
@@ -180,7 +180,7 @@ def test_a_state_that_went_back_replaces_no_good_backup(node: BackedUp) -> None:
     newest = node.newest
     ahead = newest.name.replace(f"-r{newest.revision}-", f"-r{newest.revision + 900}-")
     source = node.folder / newest.name
-    told = {**metadata_of(outline(source)), "revision": str(newest.revision + 900)}
+    told = {**build_metadata(outline(source)), "revision": str(newest.revision + 900)}
     node.stores["near"].put(ahead, source, told)
     node.stores["far"].put(ahead, source, {})  # it has the name alone, which stops nothing
     node.clock.advance(DAY_MS / 1000)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.backup.storage.s3_errors import Answer, refusal
+from heroctl_core.backup.storage.s3_errors import S3ErrorResponse, classify_error_response
 from heroctl_core.errors import StorageDenied
 
 USER = "User: arn:aws:iam::123456789012:user/backup is not authorized to perform: "
@@ -13,35 +13,51 @@ USER = "User: arn:aws:iam::123456789012:user/backup is not authorized to perform
 @pytest.mark.parametrize(
     ("answer", "words", "hint"),
     [
-        (Answer(403, "ObjectLockedByBucketPolicy"), "the object is locked", "lock"),  # R2
-        (Answer(400, "InvalidRequest", "Object is WORM protected"), "the object is locked", "lock"),
+        (S3ErrorResponse(403, "ObjectLockedByBucketPolicy"), "the object is locked", "lock"),  # R2
         (
-            Answer(403, "AccessDenied", "object protected by object lock."),
+            S3ErrorResponse(400, "InvalidRequest", "Object is WORM protected"),
             "the object is locked",
             "lock",
         ),
-        (Answer(403, "InvalidObjectState"), "an archive storage class", "restore it"),  # Glacier
-        (Answer(403, "AccountProblem"), "problem with the account", "at the provider"),
-        (Answer(403, "NotSignedUp"), "problem with the account", "at the provider"),
         (
-            Answer(403, "AccessDenied", "Download cap exceeded"),
+            S3ErrorResponse(403, "AccessDenied", "object protected by object lock."),
+            "the object is locked",
+            "lock",
+        ),
+        (
+            S3ErrorResponse(403, "InvalidObjectState"),
+            "an archive storage class",
+            "restore it",
+        ),  # Glacier
+        (S3ErrorResponse(403, "AccountProblem"), "problem with the account", "at the provider"),
+        (S3ErrorResponse(403, "NotSignedUp"), "problem with the account", "at the provider"),
+        (
+            S3ErrorResponse(403, "AccessDenied", "Download cap exceeded"),
             "a usage cap of the account",
             "raise the cap",
         ),
-        (Answer(403, "KMS.DisabledException"), "its encryption key cannot be used", "the KMS key"),
         (
-            Answer(403, "AccessDenied", f"{USER}kms:GenerateDataKey on resource"),
+            S3ErrorResponse(403, "KMS.DisabledException"),
+            "its encryption key cannot be used",
+            "the KMS key",
+        ),
+        (
+            S3ErrorResponse(403, "AccessDenied", f"{USER}kms:GenerateDataKey on resource"),
             "its encryption key cannot be used",
             "allow this access key to use it",
         ),
-        (Answer(403, "Surprise", "Never heard of"), "403 Surprise (Never heard of)", "provider"),
+        (
+            S3ErrorResponse(403, "Surprise", "Never heard of"),
+            "403 Surprise (Never heard of)",
+            "provider",
+        ),
     ],
 )
 def test_what_is_no_matter_of_rights_is_called_what_it_is(
-    answer: Answer, words: str, hint: str
+    answer: S3ErrorResponse, words: str, hint: str
 ) -> None:
     """Whoever is told of a missing right looks for it all night."""
-    error = refusal("far", "s3://b/a", "get_object", answer).error
+    error = classify_error_response("far", "s3://b/a", "get_object", answer).error
     assert isinstance(error, StorageDenied)
     assert str(error).startswith("far: cannot read s3://b/a: ") and words in str(error)
     assert "right" not in str(error) and hint in str(error.hint)
@@ -53,5 +69,7 @@ def test_what_is_no_matter_of_rights_is_called_what_it_is(
 )
 def test_a_missing_right_is_the_one_that_the_store_names(message: str, right: str) -> None:
     """AWS says which one; others leave it to us to know what the call needs."""
-    error = refusal("far", "s3://b/a", "get_object", Answer(403, "AccessDenied", message)).error
+    error = classify_error_response(
+        "far", "s3://b/a", "get_object", S3ErrorResponse(403, "AccessDenied", message)
+    ).error
     assert error.hint == f"allow {right} for this access key"

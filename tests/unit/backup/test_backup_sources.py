@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.names import archive_name
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
-from heroctl_core.backup.storage.sources import Source, fetch, source_of
+from heroctl_core.backup.names import build_archive_name
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
+from heroctl_core.backup.storage.sources import ObjectLocation, fetch, resolve_location
 from heroctl_core.config.model import Storage
 from heroctl_core.errors import Damaged, UsageError
 from heroctl_core.snapshot.archive import outline
@@ -20,39 +20,39 @@ NEAR = Storage("local", "near", path=Path("/srv/backups"))
 
 def test_a_destination_and_its_object_are_a_source() -> None:
     """As `snapshot list` shows them; every other text may be the path of a file."""
-    assert source_of("near/a.tar.gz", [FAR, NEAR]) == Source(NEAR, "a.tar.gz")
-    assert source_of("here/a.tar.gz", [FAR, NEAR]) is None
-    assert source_of("near", [FAR, NEAR]) is None
-    assert source_of("/srv/backups/a.tar.gz", [FAR, NEAR]) is None
+    assert resolve_location("near/a.tar.gz", [FAR, NEAR]) == ObjectLocation(NEAR, "a.tar.gz")
+    assert resolve_location("here/a.tar.gz", [FAR, NEAR]) is None
+    assert resolve_location("near", [FAR, NEAR]) is None
+    assert resolve_location("/srv/backups/a.tar.gz", [FAR, NEAR]) is None
 
 
 def test_an_address_in_s3_uses_what_is_configured_for_its_bucket() -> None:
     """Endpoint and credentials are the storage's, the folder is that of the address."""
-    found = source_of("s3://backups/old/2025/a.tar.gz", [NEAR, FAR])
+    found = resolve_location("s3://backups/old/2025/a.tar.gz", [NEAR, FAR])
     assert found is not None
     assert (found.name, found.storage.prefix) == ("a.tar.gz", "old/2025/")
     assert found.storage.endpoint_url == FAR.endpoint_url
     version = "?versionId=3/L4kqtJlcpXroDTDmJ+rm"
-    former = source_of(f"s3://backups/old/a.tar.gz{version}", [FAR])
+    former = resolve_location(f"s3://backups/old/a.tar.gz{version}", [FAR])
     assert former is not None and (former.name, former.storage.prefix) == (
         f"a.tar.gz{version}",
         "old/",
     )
-    other = source_of("s3://elsewhere/a.tar.gz", [FAR])
-    assert other == Source(Storage("s3", "elsewhere", bucket="elsewhere"), "a.tar.gz")
+    other = resolve_location("s3://elsewhere/a.tar.gz", [FAR])
+    assert other == ObjectLocation(Storage("s3", "elsewhere", bucket="elsewhere"), "a.tar.gz")
 
 
 @pytest.mark.parametrize("text", ["s3://", "s3://backups", "s3://backups/", "s3://backups/prod/"])
 def test_an_address_without_an_object_is_refused(text: str) -> None:
     """It would be taken for a path otherwise."""
     with pytest.raises(UsageError, match="does not name an object"):
-        source_of(text, [FAR])
+        resolve_location(text, [FAR])
 
 
 def test_an_address_whose_bucket_is_none_is_refused() -> None:
     """In our words; the library would print a regular expression."""
     with pytest.raises(UsageError, match="'my backups' is not a bucket name"):
-        source_of("s3://my backups/a.tar.gz", [FAR])
+        resolve_location("s3://my backups/a.tar.gz", [FAR])
 
 
 def test_bytes_that_changed_in_the_store_are_found(tmp_path: Path) -> None:
@@ -74,11 +74,11 @@ def test_an_old_archive_under_a_newer_name_is_refused(tmp_path: Path) -> None:
     bytes are those of a backup, and the right key opens them."""
     source = Path(__file__).parents[2] / "vectors" / "good-encrypted.tar.gz"
     found = outline(source)
-    old = archive_of(found)
-    newer = archive_name("prod", old.cluster_id, 1, 10**6, old.created_ms, old.sha256)
+    old = build_archive_record(found)
+    newer = build_archive_name("prod", old.cluster_id, 1, 10**6, old.created_ms, old.sha256)
     storage = MemoryStorage("near")
     for name in (old.name, newer):
-        storage.put(name, source, metadata_of(found))
+        storage.put(name, source, build_metadata(found))
     fetch(storage, old.name, storage.head(old.name), tmp_path / old.name)
     with pytest.raises(Damaged, match=f"{newer} at near differs from the snapshot"):
         fetch(storage, newer, storage.head(newer), tmp_path / newer)

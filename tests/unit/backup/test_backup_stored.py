@@ -15,8 +15,8 @@ import pytest
 from shop_backups import Shop, outline_of
 
 from heroctl_core import ControlPlane
-from heroctl_core.backup.storage.base import Head
-from heroctl_core.backup.stored_archives import StoredBackups, ask_all
+from heroctl_core.backup.storage.base import ObjectHead
+from heroctl_core.backup.stored_archives import StoredBackups, call_in_parallel
 from heroctl_core.catalogue.backup_records import CopyState
 from heroctl_core.config.model import Storage
 from heroctl_core.errors import HeroctlError, ObjectMissing, UsageError
@@ -26,7 +26,7 @@ from tests.harness.memory_storage import MemoryStorage
 def test_a_silent_destination_does_not_hide_the_others() -> None:
     """Who lists backups in an emergency does not wait for a datacenter that is gone."""
     end = threading.Event()
-    answers = ask_all({"near": lambda: True, "gone": end.wait}, timeout_s=0.05)
+    answers = call_in_parallel({"near": lambda: True, "gone": end.wait}, timeout_s=0.05)
     end.set()
     assert answers["near"] is True
     assert isinstance(answers["gone"], HeroctlError)
@@ -39,7 +39,7 @@ def test_a_defect_is_no_silence() -> None:
     def fail() -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    assert "No space left on device" in str(ask_all({"near": fail})["near"])
+    assert "No space left on device" in str(call_in_parallel({"near": fail})["near"])
 
 
 def test_a_wrong_argument_is_named(tmp_path: Path) -> None:
@@ -72,12 +72,13 @@ def test_a_deletion_ends_without_a_destination_that_is_silent(
 ) -> None:
     """Its thread is the server's, which could not stop before S3 had given up after ten minutes."""
     monkeypatch.setattr(
-        "heroctl_core.backup.stored_archives.ask_all", partial(ask_all, timeout_s=0.5)
+        "heroctl_core.backup.stored_archives.call_in_parallel",
+        partial(call_in_parallel, timeout_s=0.5),
     )
     shop, end = Shop(tmp_path), threading.Event()
 
     class Silent(MemoryStorage):
-        def head(self, name: str) -> Head:
+        def head(self, name: str) -> ObjectHead:
             end.wait()
             return super().head(name)
 

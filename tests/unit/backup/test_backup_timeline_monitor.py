@@ -10,7 +10,7 @@ import pytest
 from backed_up import BackedUp
 
 from heroctl_core.backup.catalog import Location, read_header
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.prune import Retention
 from heroctl_core.backup.timeline_monitor import CHECK_EVERY_S, REQUESTED_BY, TimelineMonitor
 from heroctl_core.backup.timelines import format_timeline_id
@@ -47,7 +47,7 @@ class Leader(BackedUp):
     def back_up(self, *, accept_older: bool = False) -> dict[str, int]:
         """Store a snapshot, check the timelines, and return the snapshot's `replaces`."""
         self.clock.advance(600)
-        self.node.planned.ask(accept_older=accept_older)
+        self.node.planned.request_run(accept_older=accept_older)
         return self.work()
 
     def work(self) -> dict[str, int]:
@@ -68,7 +68,7 @@ class Leader(BackedUp):
         other.name, other.cluster_id, other.lineage = CLUSTER, cluster_id, lineage
         other.save(file)
         found = outline(file)
-        self.stores["far"].put(archive_of(found).name, file, metadata_of(found))
+        self.stores["far"].put(build_archive_record(found).name, file, build_metadata(found))
         return format_timeline_id(cluster_id, *lineage[-1])
 
     @property

@@ -10,7 +10,7 @@ import pytest
 from backed_up import DAY_MS, BackedUp
 
 from heroctl_core.backup.prune import Retention
-from heroctl_core.backup.scheduler import AWAY_S
+from heroctl_core.backup.scheduler import UNREACHABLE_AFTER_S
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RunState, with_copy
 from heroctl_core.config.retention_policy import Policy
 from heroctl_core.errors import StorageDenied, StorageUnavailable
@@ -232,10 +232,10 @@ def test_a_backup_that_only_a_silent_node_has_is_made_anew(node: BackedUp) -> No
 
     node.node.replicator.status = with_another  # type: ignore[method-assign]
     made_by(node, "n2")
-    heard_s = AWAY_S - 1
+    heard_s = UNREACHABLE_AFTER_S - 1
     node.clock.advance(10)
     assert node.planner.run_due() is None
-    heard_s = AWAY_S
+    heard_s = UNREACHABLE_AFTER_S
     node.clock.advance(10)
     again = node.planner.run_due()
     assert again is not None and (again.state, again.attempt) == (RunState.DONE, 2)

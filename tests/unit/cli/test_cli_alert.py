@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from heroctl_core.alerts.alerts import Alerts
-from heroctl_core.alerts.facts import Facts
+from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.rules import RULES
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import ChannelError
@@ -33,7 +33,7 @@ class Channel:
 
 def use(served: ServedNode, folder: Path, *channels: Channel) -> Alerts:
     """Lets the node tell its alerts over these."""
-    facts = Facts(now_ms=1, since_ms=1, node="memory", diverged="n2 had another state")
+    facts = AlertFacts(now_ms=1, since_ms=1, node="memory", diverged="n2 had another state")
     replicator = served.node.replicator
     served.node.alerts = Alerts(
         replicator, lambda _: facts, acknowledged(replicator), channels, folder, SystemClock(),

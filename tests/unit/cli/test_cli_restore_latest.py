@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.snapshot.archive import outline
 
@@ -29,7 +29,9 @@ def test_a_forgery_does_not_stand_before_the_newest_backup(
     for place, vector in (("near", "seal-of-another-key.Damaged"), ("far", "good-encrypted")):
         (folder := tmp_path / place).mkdir()
         found = outline(path := VECTORS / f"{vector}.tar.gz")
-        DirectoryStorage(place, folder).put(archive_of(found).name, path, metadata_of(found))
+        DirectoryStorage(place, folder).put(
+            build_archive_record(found).name, path, build_metadata(found)
+        )
         entries.append(f"{{type: local, name: {place}, path: {folder}}}")
     config.write_text(
         f"cluster: {{name: vectors}}\n"
@@ -61,8 +63,8 @@ def test_what_list_shows_in_the_folder_of_this_node_is_taken_by_its_name(
     hint says what is missing."""
     found = outline(path := VECTORS / "good-encrypted.tar.gz")
     (folder := tmp_path / "data" / "backups").mkdir(parents=True)
-    name = archive_of(found).name
-    DirectoryStorage("local@n1", folder).put(name, path, metadata_of(found))
+    name = build_archive_record(found).name
+    DirectoryStorage("local@n1", folder).put(name, path, build_metadata(found))
     (config := tmp_path / "server.yaml").write_text(
         f"node: {{name: n1, data_dir: {tmp_path / 'data'}}}\n"
     )

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
-from heroctl_core.backup.storage.factory import open_changes, open_storage
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
+from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.config import model
 from heroctl_core.snapshot.archive import outline
@@ -40,11 +40,11 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ChangingCluster:
     cluster.change(30)
     cluster.save(file := tmp_path / "saved")
     found = outline(file)
-    open_storage(near).put(archive_of(found).name, file, metadata_of(found))
+    open_storage(near).put(build_archive_record(found).name, file, build_metadata(found))
     for _ in range(10):
         cluster.change(5)
         cluster.store()
-    cluster.upload(open_changes(near))
+    cluster.upload(open_segment_storage(near))
     return cluster
 
 

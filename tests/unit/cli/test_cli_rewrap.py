@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.backup.names import piece_name
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
+from heroctl_core.backup.names import build_segment_name
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.snapshot.archive import outline
-from heroctl_core.snapshot.change_segment import Piece, PieceHead, write_piece
+from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
 from tests.harness.memory_node import KEY, ServedNode
 
 
@@ -37,7 +37,7 @@ def near(
         path = tmp_path / f"snap-{number}"
         cli("snapshot", "save", path)
         found = outline(path)
-        storage.put(archive_of(found).name, path, metadata_of(found))
+        storage.put(build_archive_record(found).name, path, build_metadata(found))
     (folder / "README").write_text("not ours")
     for name in ("new.key", "old.key", "lost.key"):
         cli("key", "generate", tmp_path / name)
@@ -100,7 +100,7 @@ def test_one_that_cannot_be_opened_does_not_keep_the_others(
     assert cli("snapshot", "rewrap", copy, *keys).code == 0
     found = outline(copy)
     near.delete(lost)
-    near.put(archive_of(found).name, copy, metadata_of(found))
+    near.put(build_archive_record(found).name, copy, build_metadata(found))
     done = cli("snapshot", "rewrap", "--dest", "near")
     assert done.code == 8 and "1 archive could not be rewrapped" in done.err
     assert f"needs key {found.key_ids[0]}" in done.err
@@ -118,10 +118,10 @@ def test_rewrap_warns_that_segments_keep_the_former_key(
     cli: Callable[..., Any], near: DirectoryStorage, tmp_path: Path
 ) -> None:
     header = outline(tmp_path / "snap-1").manifest.header
-    head = PieceHead(header.cluster_id, header.lineage, 1, header.revision, header.revision + 1)
-    data = write_piece(Piece(head, 0, 0, {}, b"", {}, ()), None, [KEY], lambda _: None)
+    head = SegmentHeader(header.cluster_id, header.lineage, 1, header.revision, header.revision + 1)
+    data = encode_segment(ChangeSegment(head, 0, 0, {}, b"", {}, ()), None, [KEY], lambda _: None)
     changes = DirectoryStorage("near", tmp_path / "near", "changes/")
-    changes.put_bytes(piece_name(head, "ab" * 32), data)
+    changes.put_bytes(build_segment_name(head, "ab" * 32), data)
     done = cli("snapshot", "rewrap", "--dest", "near")
     assert done.code == 0, done.err
     assert f"near: the newest changes need the former key {KEY.key_id}" in done.err

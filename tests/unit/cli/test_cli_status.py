@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.backup.continuous.lag import Exposure, Outlook
+from heroctl_core.backup.continuous.lag import DestinationLag, LagSummary
 from tests.harness.memory_node import ServedNode
 
 Cli = Callable[..., Any]
@@ -36,9 +36,9 @@ def test_what_would_be_lost_now_is_said_everywhere(cli: Cli, served: ServedNode)
     assert "you would lose everything: no destination has a backup" in cli("status").out
     assert lost not in cli("status").out + cli("backup", "status").out
     assert "heroctl_backup_exposure" not in served.client().get_text("/metrics")
-    near = Exposure("near", None, 42, NOW_MS, "the disk is full")
-    exposures = near, Exposure("far", NOW_MS - 7_250, 40, NOW_MS)
-    served.node.outlook = Outlook(exposures, {"far"}, NOW_MS, leads=True, has_leader=True)
+    near = DestinationLag("near", None, 42, NOW_MS, "the disk is full")
+    exposures = near, DestinationLag("far", NOW_MS - 7_250, 40, NOW_MS)
+    served.node.outlook = LagSummary(exposures, {"far"}, NOW_MS, leads=True, has_leader=True)
     assert f"\n{lost}\n" in cli("status").out
     done = cli("backup", "status")
     assert "warning: continuous backup to near: the disk is full\n" in done.err

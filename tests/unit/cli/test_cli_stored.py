@@ -21,9 +21,9 @@ from heroctl_cli.backups import running, stored_commands
 from heroctl_cli.main import heroctl
 from heroctl_cli.terminal import output
 from heroctl_cli.terminal.output import Settings
-from heroctl_core.backup.continuous.lag import Outlook
-from heroctl_core.backup.names import archive_name, parse_name, piece_name
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
+from heroctl_core.backup.continuous.lag import LagSummary
+from heroctl_core.backup.names import build_archive_name, build_segment_name, parse_archive_name
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.planned import Planned
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.catalogue.backup_records import (
@@ -42,7 +42,7 @@ from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, build_path
 from heroctl_core.config.model import Backup
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable
 from heroctl_core.snapshot.archive import outline
-from heroctl_core.snapshot.change_segment import PieceHead
+from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.snapshot.manifest import Manifest
 from tests.harness.memory_node import ServedNode
 
@@ -60,9 +60,9 @@ def names(served: ServedNode, tmp_path: Path) -> list[str]:
     for days in range(0, 63, 9):
         header = replace(real.manifest.header, created_ms=now_ms - days * DAY_MS)
         found = replace(real, manifest=Manifest(header, (), None))
-        archive = archive_of(found)
+        archive = build_archive_record(found)
         copies = {"far": Copy(CopyState.OK, now_ms), "local@memory": Copy(CopyState.OK, now_ms)}
-        node.far.put(archive.name, path, metadata_of(found))
+        node.far.put(archive.name, path, build_metadata(found))
         record = replace(archive, copies=copies)
         node.backups.change_archive(archive.name, lambda _, record=record: record)
         made.append(archive.name)
@@ -95,9 +95,9 @@ def test_list_shows_each_backup_once_with_its_copies(
 ) -> None:
     """The newest first, and only this cluster's; one that somebody deleted there is missing."""
     served.node.far.delete(names[1])
-    other = parse_name(names[0])
+    other = parse_archive_name(names[0])
     assert other is not None
-    theirs = archive_name("shop", "b2" * 16, 1, 1, other.created_ms, other.sha256)
+    theirs = build_archive_name("shop", "b2" * 16, 1, 1, other.created_ms, other.sha256)
     served.node.far.put(theirs, tmp_path / "snap", {})
     done = cli("snapshot", "list")
     assert done.code == 0
@@ -148,8 +148,8 @@ def test_prune_has_one_line_for_all_changes(cli: Cli, served: ServedNode, names:
     """There may be tens of thousands of pieces. Those that are in the newest backup go."""
     changes = served.node.changes
     for number, revision in enumerate([1, 1, 1, 1, 1, 2, 3]):
-        head = PieceHead("00" * 16, ((1, "ab" * 8),), 1, revision - 1, revision)
-        changes.put_bytes(piece_name(head, f"{number:016x}"), b"")
+        head = SegmentHeader("00" * 16, ((1, "ab" * 8),), 1, revision - 1, revision)
+        changes.put_bytes(build_segment_name(head, f"{number:016x}"), b"")
     done = cli("snapshot", "prune")
     assert "far: delete 5 change segments: the backup from " in done.out
     assert done.err == "8 objects would be deleted; pass --yes to delete\n"
@@ -394,8 +394,8 @@ def test_the_node_fetches_what_it_restores(served: ServedNode, tmp_path: Path) -
     node, path = served.node, tmp_path / "snap"
     node.snapshot.save(path)
     found = outline(path)
-    name = archive_of(found).name
-    node.far.put(name, path, metadata_of(found))
+    name = build_archive_record(found).name
+    node.far.put(name, path, build_metadata(found))
     where = f"/v1/backup/restore/{name}?dry_run=1"
     told = served.client().write("POST", where, {}).body
     assert told == {"sha256": sha256(path.read_bytes()).hexdigest(), "dry_run": True}
@@ -419,7 +419,7 @@ def test_old_node_restores_a_snapshot_only_without_continuous_backup(
         raise ObjectMissing("enough")
 
     monkeypatch.setattr(served.node.repository, "fetch", fetch)
-    created = {name: parse_name(name).created_ms for name in names}  # type: ignore[union-attr]
+    created = {name: parse_archive_name(name).created_ms for name in names}  # type: ignore[union-attr]
     for words, found in (
         (("--latest",), names[0]),
         (("--at", rfc3339(created[names[1]])), names[1]),
@@ -429,7 +429,7 @@ def test_old_node_restores_a_snapshot_only_without_continuous_backup(
         assert asked.pop() == found
     refused = cli("snapshot", "restore", "--online", "--dry-run", "--before", 1)
     assert refused.code == 6 and "no verified snapshot matches" in refused.err
-    served.node.outlook = Outlook((), (), 0, leads=True, has_leader=True)
+    served.node.outlook = LagSummary((), (), 0, leads=True, has_leader=True)
     refused = cli("snapshot", "restore", "--online", "--dry-run", "--latest")
     assert refused.code == 9 and "too old for point-in-time recovery" in refused.err
     assert not asked

@@ -18,7 +18,7 @@ from heroctl_cli.console.pages import access, locks
 from heroctl_cli.console.pages import backups as backups_page
 from heroctl_cli.console.restoring import RestorePreviewCache
 from heroctl_cli.main import run
-from heroctl_core.alerts.rules import RULES, Fault
+from heroctl_core.alerts.rules import RULES, AlertProblem
 from heroctl_core.catalogue.backup_records import CopyState
 from heroctl_core.client.http_client import Client
 from heroctl_core.server.status import Status
@@ -98,7 +98,7 @@ def test_offered_commands_work_for_any_name(
     assert run([*address, *split_with_shell(unescape(re.sub("<[^>]*>", "", code[1])))]) == 0
     assert "image: found" in capfd.readouterr().out
     rule = next(rule for rule in RULES if rule.name == "task_failed")
-    for command in rule.alert(name, Fault("failed"), has_unit=True).commands:
+    for command in rule.build_alert(name, AlertProblem("failed"), has_unit=True).commands:
         assert run([*address, *split_with_shell(command)]) == 6
         assert f"task {name} " in capfd.readouterr().err
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from heroctl_cli.console import web
 from heroctl_core.alerts.acknowledgements import Acknowledgements
 from heroctl_core.alerts.alerts import Alerts
-from heroctl_core.alerts.facts import DAY_MS, Backups, Facts
+from heroctl_core.alerts.facts import DAY_MS, AlertFacts, BackupFacts
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.backup_records import CopyState, Verdict
@@ -30,8 +30,8 @@ def reads(shown: Shown, *words: str) -> None:
 def ill(node: MemoryNode) -> Alerts:
     """Lets the node see that its backups do not arrive, and a voter that is away."""
     now_ms = node.replicator.clock_ms()
-    facts = Facts(now_ms=now_ms, since_ms=now_ms - 400 * DAY_MS, node=CLUSTER)
-    backups = Backups(
+    facts = AlertFacts(now_ms=now_ms, since_ms=now_ms - 400 * DAY_MS, node=CLUSTER)
+    backups = BackupFacts(
         max_age_ms=DAY_MS,
         destinations=("near", "far"),
         archives=tuple(node.backups.archives()),

@@ -6,23 +6,23 @@ from collections.abc import Mapping
 
 import pytest
 
-from heroctl_core.backup.names import PieceName, parse_piece_name
+from heroctl_core.backup.names import SegmentName, parse_segment_name
 from heroctl_core.errors import ArchiveError, RecoveryError
 from heroctl_core.recovery.chain import Followed, State, Target, follow
-from heroctl_core.snapshot.change_segment import Piece, read_piece
+from heroctl_core.snapshot.change_segment import ChangeSegment, decode_segment
 from tests.harness.changing import KEY, ChangingCluster
 
 
-def names_of(files: Mapping[str, bytes]) -> dict[str, PieceName]:
-    return {name: says for name in files if (says := parse_piece_name(name))}
+def names_of(files: Mapping[str, bytes]) -> dict[str, SegmentName]:
+    return {name: says for name in files if (says := parse_segment_name(name))}
 
 
 def followed(state: State, files: Mapping[str, bytes], target: Target | None = None) -> Followed:
     """As a restore does it; what cannot be read is missing."""
 
-    def load(name: str) -> Piece | None:
+    def load(name: str) -> ChangeSegment | None:
         try:
-            return read_piece(files[name], [KEY])
+            return decode_segment(files[name], [KEY])
         except ArchiveError:
             return None
 

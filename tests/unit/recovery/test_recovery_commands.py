@@ -17,7 +17,7 @@ from restores import files_of
 from stopped_nodes import KEY, T0, StoppedNode, has_token, life_after_the_snapshot
 
 from heroctl_cli.main import run
-from heroctl_core.backup.save import keyring_of, write_view
+from heroctl_core.backup.save import unwrap_keyring, write_view
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.commands import AppendMetrics
 from heroctl_core.state.machine import StateMachine
@@ -137,7 +137,7 @@ def grown(node: StoppedNode, tmp_path: Path) -> Path:
     machine.load([*rows, ("ext-notes", "a", b"note")], revision=9, epoch=1, time_ms=T0)
     path = tmp_path / "grown.tar.gz"
     head = ManifestHeader(*("prod", node.cluster_id, ((1, "0" * 16),), 1, 9, 1, 1, T0, T0, "node"))
-    write_view(path, machine.view(), head, [KEY], keyring_of(view, [KEY]), tmp_path, b"")
+    write_view(path, machine.view(), head, [KEY], unwrap_keyring(view, [KEY]), tmp_path, b"")
     return path
 
 

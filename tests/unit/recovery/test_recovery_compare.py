@@ -8,7 +8,7 @@ import pytest
 from restores import planned
 from stopped_nodes import KEY, OTHER_KEY, StoppedNode, job, life_after_the_snapshot
 
-from heroctl_core.backup.save import keyring_of
+from heroctl_core.backup.save import unwrap_keyring
 from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.recovery.plan_json import shown_plan
 from heroctl_core.state.commands import PutJobStatus, PutKeyring, PutSecret, ResealSecret
@@ -25,7 +25,7 @@ def test_a_secret_that_was_only_sealed_anew_did_not_change(
 ) -> None:
     """Nor did a job whose status was observed. Another value is a change."""
     view = node.view()
-    keyring = keyring_of(view, [KEY])
+    keyring = unwrap_keyring(view, [KEY])
     assert keyring is not None
     node.write(ResealSecret("db-password", [keyring.seal("db-password", b"hunter2")]))
     node.write(PutJobStatus("web", pack_canonical({"running": 1})))
@@ -39,7 +39,7 @@ def test_a_secret_that_was_only_sealed_anew_did_not_change(
 
 def test_a_state_whose_secrets_nobody_here_can_open(node: StoppedNode, archive: Path) -> None:
     """It is no reason to refuse the plan: other cipher text counts as another value then."""
-    keyring = keyring_of(node.view(), [KEY])
+    keyring = unwrap_keyring(node.view(), [KEY])
     assert keyring is not None
     node.write(PutKeyring(keyring.wrap(OTHER_KEY)))
     assert lost(node, archive) == {}

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.backup.destination_contents import reconcile
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.catalogue.backup_records import Copy, CopyState, RestoreTest, Verdict
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
@@ -51,7 +51,7 @@ def test_the_changes_since_the_snapshot_are_tested(tmp_path: Path, *, has_hole: 
     cluster, near, changes = ChangingCluster(), MemoryStorage("near"), MemoryStorage("near")
     cluster.change(60)
     cluster.save(file := tmp_path / "snapshot")
-    near.put(archive_of(found := outline(file)).name, file, metadata_of(found))
+    near.put(build_archive_record(found := outline(file)).name, file, build_metadata(found))
     cluster.time_ms += WEEK_MS
     pieces = []
     for _ in range(5):
@@ -100,7 +100,9 @@ def drilled(
     clock, keyring = ManualClock(1_790_000_000_000), Keyring.create()
     replicator = InMemoryReplicator(clock)
     backups = Catalogue(replicator, lambda: keyring).backups
-    kept = replace(archive_of(outline(folder / "snapshot")), copies={"near": Copy(CopyState.OK, 1)})
+    kept = replace(
+        build_archive_record(outline(folder / "snapshot")), copies={"near": Copy(CopyState.OK, 1)}
+    )
     backups.change_archive(kept.name, lambda _: kept)
     (spool := folder / "spool").mkdir()
     (folder / "node").mkdir()

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.names import archive_name
-from heroctl_core.backup.object_metadata import archive_of
+from heroctl_core.backup.names import build_archive_name
+from heroctl_core.backup.object_metadata import build_archive_record
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.schedule import Schedule
 from heroctl_core.catalogue.backup_records import (
@@ -253,8 +253,8 @@ def test_an_old_archive_under_a_newer_name_does_not_pass(tmp_path: Path) -> None
     """Whoever may write to the store could hide by it that no backup is new any more."""
     clock, keyring = ManualClock(FOURTH), Keyring.create()
     source = Path(__file__).parents[2] / "vectors" / "good-encrypted.tar.gz"
-    old = archive_of(outline(source))
-    newer = archive_name("prod", old.cluster_id, 1, 10**6, FOURTH, old.sha256)
+    old = build_archive_record(outline(source))
+    newer = build_archive_name("prod", old.cluster_id, 1, 10**6, FOURTH, old.sha256)
     kept = replace(old, name=newer, copies={"near": Copy(CopyState.UNVERIFIED, 1)})
     replicator, near = InMemoryReplicator(clock), MemoryStorage("near")
     backups = Catalogue(replicator, lambda: keyring).backups

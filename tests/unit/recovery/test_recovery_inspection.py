@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import BackupRepository, RecoveryRequest
-from heroctl_core.backup.names import parse_piece_name
+from heroctl_core.backup.names import parse_segment_name
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import HeroctlError, RecoveryError, StorageUnavailable
 from heroctl_core.recovery.replay import load_state
@@ -87,7 +87,7 @@ def test_ranges_are_exactly_what_a_restore_reaches(site: Site, index: int) -> No
     assert {n for a, b in site.list_ranges("far") for n in range(a, b + 1)} == reachable
     assert site.list_ranges() == [(0, 5)], "the other destination fills the gap"
     (gap,) = site.open().describe_timelines("far").timelines[0].gaps
-    missing = parse_piece_name(site.segments[index])
+    missing = parse_segment_name(site.segments[index])
     assert missing and (gap.after, gap.until) == (missing.after, missing.revision)
     assert site.list_problems() == [("far", "gap", timeline_id(site.cluster))]
 

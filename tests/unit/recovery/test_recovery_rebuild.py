@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.names import piece_name
+from heroctl_core.backup.names import build_segment_name
 from heroctl_core.backup.segments import SegmentStore
 from heroctl_core.backup.storage.base import Storage
 from heroctl_core.backup.storage.directory import DirectoryStorage
-from heroctl_core.backup.storage.factory import open_changes
+from heroctl_core.backup.storage.factory import open_segment_storage
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import BackupKey
@@ -21,7 +21,7 @@ from heroctl_core.recovery.chain import Target
 from heroctl_core.recovery.content import read_content
 from heroctl_core.recovery.replay import rebuild
 from heroctl_core.snapshot.archive import open_archive
-from heroctl_core.snapshot.change_segment import head_of
+from heroctl_core.snapshot.change_segment import parse_segment_header
 from heroctl_core.snapshot.manifest import MadeOf, ManifestHeader
 from heroctl_core.state.commands import CallExtension
 from tests.harness.changing import KEY, LINEAGE, ChangingCluster
@@ -46,7 +46,7 @@ class Place:
 
     def _open(self, name: str) -> Storage:
         (self.folder / name).mkdir()
-        return open_changes(model.Storage("local", name, path=self.folder / name))
+        return open_segment_storage(model.Storage("local", name, path=self.folder / name))
 
     def rebuild(self, target: Target | None = None) -> ManifestHeader | None:
         pieces = SegmentStore([self.near, self.far], self.told.append)
@@ -107,8 +107,8 @@ def test_what_is_not_its_own_leads_nowhere(place: Place) -> None:
     head = place.rebuild()
     assert head is not None and head.revision == last
     data = cluster.files[cluster.store(after=last)]
-    more = replace(head_of(data), revision=cluster.machine.revision + 9)
-    place.near.put_bytes(piece_name(more, sha256(data).hexdigest()), data)
+    more = replace(parse_segment_header(data), revision=cluster.machine.revision + 9)
+    place.near.put_bytes(build_segment_name(more, sha256(data).hexdigest()), data)
     head = place.rebuild()
     assert head is not None and head.revision == last
     assert "other changes than its name says" in place.told[-1]

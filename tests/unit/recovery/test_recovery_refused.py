@@ -150,7 +150,7 @@ def test_a_secret_that_the_archives_keyring_does_not_open(
     """Found before anything is changed, also in the archive of a program that did not look."""
     foreign = Keyring.create().seal("foreign", b"x")
     node.write(PutSecret("foreign", foreign, {}, None))
-    monkeypatch.setattr(save, "opens", lambda _keyring: lambda _name, _row: None)
+    monkeypatch.setattr(save, "make_secret_check", lambda _keyring: lambda _name, _row: None)
     archive = node.save(tmp_path / "snap.tar.gz")
     before = files_of(node.path)
     with pytest.raises(WrongKey, match="secret foreign"):

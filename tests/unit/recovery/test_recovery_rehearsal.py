@@ -43,11 +43,11 @@ def test_rehearsal_survives_resume_restart_and_online_restore(
         status = plane.status().to_json()
         assert status["is_rehearsal"] and status["warnings"][0].startswith("REHEARSAL")
         for write in (
-            plane.planned.ask,
+            plane.planned.request_run,
             plane.alerts.test,
             lambda: plane.doctor.examine(actor=OPERATOR),
             lambda: plane.stored.prune("far", []),
-            lambda: plane.stored.prune_pieces("far", "base"),
+            lambda: plane.stored.prune_segments("far", "base"),
             lambda: plane.stored.delete("name"),
         ):
             with pytest.raises(RecoveryError, match="this cluster is a rehearsal"):

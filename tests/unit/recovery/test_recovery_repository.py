@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from heroctl_core.backup.catalog import Catalog, read_header
-from heroctl_core.backup.names import piece_name
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
+from heroctl_core.backup.names import build_segment_name
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.position import ClusterPosition
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.crypto.keys import BackupKey
@@ -26,7 +26,7 @@ from heroctl_core.errors import (
 from heroctl_core.recovery.replay import load_state
 from heroctl_core.recovery.repository import BackupRepository, RecoveryRequest
 from heroctl_core.snapshot.archive import outline
-from heroctl_core.snapshot.change_segment import PieceHead
+from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.state.commands import PutNode
 from tests.harness.bucket import Bucket, restore, timeline_id
 from tests.harness.changing import KEY, ChangingCluster
@@ -359,8 +359,8 @@ def test_former_version_does_not_compete_with_a_current_segment(site: Site) -> N
 
 def add_segment_names(site: Site, cluster: ChangingCluster, revisions: range) -> None:
     for revision in revisions:
-        head = PieceHead(cluster.cluster_id, cluster.lineage, 2, revision - 1, revision)
-        site.far.segments.put_bytes(piece_name(head, "0" * 16), b"x")
+        head = SegmentHeader(cluster.cluster_id, cluster.lineage, 2, revision - 1, revision)
+        site.far.segments.put_bytes(build_segment_name(head, "0" * 16), b"x")
 
 
 def test_listing_skips_the_segments_that_snapshots_cover(site: Site) -> None:
@@ -394,7 +394,7 @@ def test_manifest_longer_than_a_gzip_block_is_read(site: Site) -> None:
     site.cluster.replaces = {f"{number:012x}-g1-{'a' * 16}": number for number in range(3000)}
     site.cluster.save(file := site.directory / "long")
     found = outline(file)
-    site.near.snapshots.put(name := archive_of(found).name, file, metadata_of(found))
+    site.near.snapshots.put(name := build_archive_record(found).name, file, build_metadata(found))
     assert dict(read_header(site.near.snapshots, name).replaces) == site.cluster.replaces
 
 

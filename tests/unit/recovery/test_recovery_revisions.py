@@ -11,16 +11,16 @@ from restores import LATER, planned
 from stopped_nodes import CLUSTER, KEY
 
 from heroctl_core import ControlPlane, generate_key_file
-from heroctl_core.backup.names import piece_name
-from heroctl_core.backup.object_metadata import archive_of, metadata_of
-from heroctl_core.backup.storage.factory import open_changes, open_storage
+from heroctl_core.backup.names import build_segment_name
+from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
+from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Storage
 from heroctl_core.node.offline import Local
 from heroctl_core.recovery.plan import RestorePlan
 from heroctl_core.recovery.revisions import ORIGIN_MS
 from heroctl_core.recovery.stored_ends import find_stored_ends
 from heroctl_core.snapshot.archive import Section, outline, write_archive
-from heroctl_core.snapshot.change_segment import Piece, PieceHead, write_piece
+from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
 from heroctl_core.snapshot.manifest import DIGESTS, SECTIONS, ManifestHeader
 
 HIGH = 5 * 10**11
@@ -37,7 +37,9 @@ def store_later_generation(archive: Path, far: Storage, revision: int) -> Manife
     head = replace(head, lineage=(*head.lineage, (7, "ab")), revision=revision)
     sections = [Section(name, 1, []) for name in SECTIONS if name != DIGESTS]
     write_archive(path := archive.with_name("later"), sections, head, [KEY], archive.parent)
-    open_storage(far).put(archive_of(outline(path)).name, path, metadata_of(outline(path)))
+    open_storage(far).put(
+        build_archive_record(outline(path)).name, path, build_metadata(outline(path))
+    )
     return head
 
 
@@ -53,9 +55,11 @@ def test_restore_continues_above_the_last_segment_of_another_timeline(
     archive: Path, far: Storage
 ) -> None:
     later, time_ms = store_later_generation(archive, far, HIGH), LATER.time_ms() - 500
-    head = PieceHead(later.cluster_id, later.lineage, 1, HIGH, HIGH + 10**9)
-    data = write_piece(Piece(head, time_ms, time_ms, {}, b"", {}, ()), None, [KEY], lambda _: None)
-    open_changes(far).put_bytes(piece_name(head, sha256(data).hexdigest()), data)
+    head = SegmentHeader(later.cluster_id, later.lineage, 1, HIGH, HIGH + 10**9)
+    data = encode_segment(
+        ChangeSegment(head, time_ms, time_ms, {}, b"", {}, ()), None, [KEY], lambda _: None
+    )
+    open_segment_storage(far).put_bytes(build_segment_name(head, sha256(data).hexdigest()), data)
     gone = Storage("local", "gone", path=archive.with_name("gone"))
     plan = plan_new_directory(archive, gone, far)
     assert (plan.generation, plan.revision) == (8, head.revision + 500 + 1)

@@ -13,7 +13,7 @@ from test_server_api import raw
 
 from heroctl_core.alerts.alert import Alert, Severity
 from heroctl_core.alerts.notifier import Delivery
-from heroctl_core.backup.continuous.lag import Exposure, Outlook
+from heroctl_core.backup.continuous.lag import DestinationLag, LagSummary
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, RestoreTest, Verdict
 from heroctl_core.catalogue.backups import TEST_PREFIX
 from heroctl_core.server.metrics import FAMILIES
@@ -58,7 +58,7 @@ def eventful(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
             backup_failures={("far", "storage_denied"): 2},
             backup_seconds={"save": 0.25},
             destinations=("near", "far", "new"),
-            outlook=Outlook((Exposure("near", None, 1, 1),), ("near",), 2, True, True),
+            outlook=LagSummary((DestinationLag("near", None, 1, 1),), ("near",), 2, True, True),
         ),
     )
     return served

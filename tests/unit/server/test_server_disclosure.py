@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from test_server_api import raw
 
-from heroctl_core.alerts.alert import Fault
+from heroctl_core.alerts.alert import AlertProblem
 from heroctl_core.alerts.notifier import Delivery, Evaluation
 from heroctl_core.alerts.rules import RULES
-from heroctl_core.backup.continuous.lag import Exposure, Outlook
+from heroctl_core.backup.continuous.lag import DestinationLag, LagSummary
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.errors import CommandRejected, RightsChanged
 from heroctl_core.raft.interface import Waiter
@@ -51,7 +51,9 @@ def grant(served: ServedNode, *rules: str, name: str = "bot", **options: Any) ->
 def troubled(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
     """A node with every alert and every kind of warning. Each private word contains "payroll"."""
     alerts = tuple(
-        rule.alert(subject, Fault(f"{subject} failed", f"{subject} error"), has_unit=True)
+        rule.build_alert(
+            subject, AlertProblem(f"{subject} failed", f"{subject} error"), has_unit=True
+        )
         for rule in RULES
         for subject in (
             ["node-1"] if rule.name in ABOUT_MEMBERS else ["payroll", "payroll-2", "shop"]
@@ -59,14 +61,14 @@ def troubled(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode:
     )
     served.node.alerts._last_evaluation = Evaluation(1, alerts, "", None)
     status = served.node.status()
-    exposures = (Exposure("payroll", None, 1, 1), Exposure("shop", None, 0, 0))
+    exposures = (DestinationLag("payroll", None, 1, 1), DestinationLag("shop", None, 0, 0))
     status = replace(
         status,
         raft=replace(status.raft, warnings=("payroll.example.org:7000 is not reached",)),
         channels={"payroll-chat": Delivery(3, "payroll answered 500")},
         exposed=("callers without a token may write job payroll",),
         backup=("destination payroll differs",),
-        outlook=Outlook(exposures, ("payroll",), 2, leads=False, has_leader=False),
+        outlook=LagSummary(exposures, ("payroll",), 2, leads=False, has_leader=False),
     )
     monkeypatch.setattr(served.node, "status", lambda: status)
     return served

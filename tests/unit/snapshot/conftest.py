@@ -11,7 +11,7 @@ import pytest
 
 from heroctl_core.base.codec import pack
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
-from heroctl_core.snapshot.archive import Saved, Section, write_archive
+from heroctl_core.snapshot.archive import SavedArchive, Section, write_archive
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.tables import Table
 
@@ -47,7 +47,7 @@ class Workshop:
         found = [path for path in self.folder.rglob("*") if path.is_file()]
         return sorted(path.name for path in found if path.name != "backup.key")
 
-    def save(self, target: Any = None, **options: Any) -> Saved:
+    def save(self, target: Any = None, **options: Any) -> SavedArchive:
         """A save with the workshop's key, unless the options say otherwise."""
         settings = {"sections": self.sections(), "header": header(), **options}
         settings.setdefault("wrappers", [self.key])

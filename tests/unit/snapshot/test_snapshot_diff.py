@@ -12,7 +12,7 @@ from heroctl_core.base.codec import pack, pack_canonical
 from heroctl_core.base.json_text import HIDDEN
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import Damaged
-from heroctl_core.snapshot.diff import Change, Side, diff
+from heroctl_core.snapshot.diff import DiffSide, ObjectChange, diff
 from heroctl_core.state.acl_commands import PutPolicy, PutToken
 from heroctl_core.state.commands import (
     AppendMetrics,
@@ -47,7 +47,7 @@ def policy(*rules: tuple[str, str]) -> PutPolicy:
     )
 
 
-def state(*commands: Command, keyring: Keyring | None = KEYRING) -> Side:
+def state(*commands: Command, keyring: Keyring | None = KEYRING) -> DiffSide:
     """The state after these commands, each a second behind the one before."""
     machine = StateMachine()
     for command in commands:
@@ -55,10 +55,10 @@ def state(*commands: Command, keyring: Keyring | None = KEYRING) -> Side:
         envelope = Envelope(number.to_bytes(16), T0 + number * 1000, "root", "test", command)
         assert isinstance(machine.apply(encode(envelope), Stamp(1, T0 + number * 1000)), Applied)
     view = machine.view()
-    return Side(view.kinds, view.items, keyring)
+    return DiffSide(view.kinds, view.items, keyring)
 
 
-def found(before: Side, after: Side) -> dict[str, tuple[str, dict[str, Any]]]:
+def found(before: DiffSide, after: DiffSide) -> dict[str, tuple[str, dict[str, Any]]]:
     return {f"{c.kind} {c.name}": (c.action, dict(c.fields)) for c in diff(before, after)}
 
 
@@ -121,7 +121,7 @@ def test_secrets_are_compared_by_value_and_never_shown() -> None:
     before = state(secret("a", b"hunter2"), secret("b", b"hunter2"))
     after = state(secret("a", b"hunter2", other), secret("b", b"hunter3", other), keyring=other)
     changes = list(diff(before, after))
-    assert changes == [Change("changed", "secret", "b", {"value": (HIDDEN, HIDDEN)})]
+    assert changes == [ObjectChange("changed", "secret", "b", {"value": (HIDDEN, HIDDEN)})]
     assert "hunter" not in repr(changes) and b"hunter3".hex() not in repr(changes)
     with pytest.raises(Damaged, match="secret a: there is no keyring"):
         list(diff(before, replace(after, keyring=None)))
@@ -134,8 +134,8 @@ def test_metrics_and_extensions_have_no_fields() -> None:
     (change,) = diff(one, two)
     assert (change.action, change.kind, change.fields) == ("changed", "metrics", {})
     rows = {"ext-x": [("k", b"\xc1")]}
-    extended = Side([*one.kinds, "ext-x"], lambda kind: rows.get(kind) or one.rows(kind), None)
-    assert list(diff(one, extended)) == [Change("added", "ext-x", "k")]
+    extended = DiffSide([*one.kinds, "ext-x"], lambda kind: rows.get(kind) or one.rows(kind), None)
+    assert list(diff(one, extended)) == [ObjectChange("added", "ext-x", "k")]
 
 
 @pytest.mark.parametrize(
@@ -144,7 +144,7 @@ def test_metrics_and_extensions_have_no_fields() -> None:
 def test_a_row_that_makes_no_sense_is_named(row: bytes) -> None:
     """An archive that somebody sent is looked at, not trusted."""
     good = state(job("web"))
-    strange = Side(["jobs"], lambda _: [("web", row)], None)
+    strange = DiffSide(["jobs"], lambda _: [("web", row)], None)
     with pytest.raises(Damaged, match="job web: its row cannot be read"):
         list(diff(good, strange))
 

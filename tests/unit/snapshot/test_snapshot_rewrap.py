@@ -164,7 +164,7 @@ def test_a_key_that_is_named_twice_is_wrapped_for_once(workshop: Workshop) -> No
 def test_a_file_key_opens_its_own_archive_only(workshop: Workshop) -> None:
     """It can be handed to somebody who must not have the backup key."""
     workshop.save(file_key=bytes(32))
-    with open_archive(workshop.target, [], file_keys=FileKeys.of(bytes(32))) as archive:
+    with open_archive(workshop.target, [], file_keys=FileKeys.from_file_key(bytes(32))) as archive:
         archive.verify()
     with pytest.raises(WrongKey, match="another archive"):
-        open_archive(workshop.target, [], file_keys=FileKeys.of(bytes(range(32))))
+        open_archive(workshop.target, [], file_keys=FileKeys.from_file_key(bytes(range(32))))
