@@ -18,7 +18,7 @@ from typing import Final
 
 from benchmarks.report import Line, percentile, show
 from heroctl_core.limits import KIB
-from heroctl_core.raft.log.entry_log import SEGMENT_BYTES, Log
+from heroctl_core.raft.log.entry_log import SEGMENT_BYTES, RaftLog
 from heroctl_core.raft.log.records import DumpRef
 
 ENTRY: Final = os.urandom(64 * KIB)
@@ -55,7 +55,7 @@ def _figures(name: str, times_s: list[float]) -> dict[str, float]:
 
 
 def _log_turns(folder: Path) -> list[float]:
-    log = Log.create(folder)
+    log = RaftLog.create(folder)
 
     def turn(number: int) -> None:
         log.append(ENTRY, log.last_index + 1, 1)

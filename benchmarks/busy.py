@@ -68,7 +68,7 @@ def turns(plane: ControlPlane) -> Iterator[array[float]]:
     node = plane._runtime.node
     assert node is not None
     disk, waited_s, taken, is_over = node.log._disk, 0.0, array("d"), False
-    whole_turn = node.turn
+    whole_turn = node.run_iteration
 
     def turn() -> float:
         nonlocal waited_s
@@ -91,11 +91,11 @@ def turns(plane: ControlPlane) -> Iterator[array[float]]:
     waits = ("write", "sync_data", "create", "sync", "rename", "sync_folder")
     for name in waits:
         setattr(disk, name, timed(getattr(disk, name)))
-    node.turn = turn  # type: ignore[method-assign]
+    node.run_iteration = turn  # type: ignore[method-assign]
     try:
         yield taken
     finally:
         is_over = True
-        del node.turn
+        del node.run_iteration
         for name in waits:
             delattr(disk, name)

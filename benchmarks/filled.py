@@ -18,9 +18,9 @@ from heroctl_core.base.codec import pack_canonical
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.limits import ROWS
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.dumps.writer import write_dump
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.state.command_kinds import Command
 from heroctl_core.state.commands import AppendMetrics, PutJob, PutKeyring, PutSecret
 from heroctl_core.state.envelope import Envelope, encode
@@ -128,14 +128,14 @@ def fill_folders(
     """Makes a cluster of the named nodes whose logs begin with a dump of so many rows."""
     machine = filled_machine(key_file, jobs, secrets, series, small=small)
     opened = {
-        name: DataFolder.open(path, node_name=name, cluster_name=CLUSTER)
+        name: DataDirectory.open(path, node_name=name, cluster_name=CLUSTER)
         for name, path in folders.items()
     }
     members = {f.member_id: (name, addresses[name]) for name, f in opened.items()}
     first = next(iter(opened.values()))
-    header = first.found(CLUSTER, members)
+    header = first.bootstrap_cluster(CLUSTER, members)
     ref = write_dump(
-        first.generation_folder / "dumps",
+        first.generation_directory / "dumps",
         lineage=header.lineage,
         index=_INDEX,
         term=_TERM,
@@ -145,12 +145,12 @@ def fill_folders(
     )
     for folder in opened.values():
         if folder is not first:
-            folder.adopt(header.to_value())
-            written = first.generation_folder / "dumps" / ref.name
-            shutil.copy(written, folder.generation_folder / "dumps" / ref.name)
-        shutil.rmtree(folder.generation_folder / "log")
-        log = folder.generation_folder / "log"
-        Log.create(log, anchor_index=_INDEX, anchor_term=_TERM, dump=ref).close()
+            folder.adopt_generation(header.to_value())
+            written = first.generation_directory / "dumps" / ref.name
+            shutil.copy(written, folder.generation_directory / "dumps" / ref.name)
+        shutil.rmtree(folder.generation_directory / "log")
+        log = folder.generation_directory / "log"
+        RaftLog.create(log, anchor_index=_INDEX, anchor_term=_TERM, dump=ref).close()
         folder.close()
 
 

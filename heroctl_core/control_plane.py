@@ -77,8 +77,8 @@ class ControlPlane(Coordination):
         from .node.lifecycle import Lifecycle
         from .node.opening import checked, raft_settings
         from .node.serving import Serving
-        from .raft.datadir.directory import DataFolder
-        from .raft.network.credentials import Trust
+        from .raft.datadir.directory import DataDirectory
+        from .raft.network.credentials import PeerCredentials
         from .raft.runtime import Runtime
 
         extensions = checked(extensions)
@@ -88,7 +88,7 @@ class ControlPlane(Coordination):
         self._close_lock = threading.RLock()
         self._closing_thread: threading.Thread | None = None
         clock = SystemClock()
-        self._data_dir = DataFolder.open(
+        self._data_dir = DataDirectory.open(
             config.node.data_dir, node_name=config.node.name, cluster_name=config.cluster.name
         )
         try:
@@ -97,7 +97,7 @@ class ControlPlane(Coordination):
             self._credentials = None if alone else read_credentials(config, clock)
             key_id = self._keys.wrapping.key_id
             settings = raft_settings(config, key_id, extensions, alone=alone, old_backups=backups)
-            trust = Trust(proof_key(self._keys.wrapping), self._credentials)
+            trust = PeerCredentials(proof_key(self._keys.wrapping), self._credentials)
             self._runtime = Runtime(self._data_dir, settings, clock, trust)
         except BaseException:
             self._data_dir.close()
@@ -425,7 +425,7 @@ class ControlPlane(Coordination):
 
         files = tls_files(config)
         if self._credentials is not None and files is not None:
-            self._credentials.use(files)
+            self._credentials.switch_files(files)
         self._serving.use(config.limits)
         have_channels_changed = config.alerts != self.config.alerts
         self.config = config
@@ -452,7 +452,7 @@ class ControlPlane(Coordination):
         """
         if os.getpid() != self._pid:
             return
-        self._runtime.refuse_engine()
+        self._runtime.check_not_engine_thread()
         current_thread = threading.current_thread()
         # One of our own threads may be running a hook that another thread's close() is waiting for.
         is_own_thread = current_thread.name.startswith("heroctl-")

@@ -96,7 +96,7 @@ class Locks(ReadOnlyResource[HeldLock]):
         if consistency == "stale" or not locks:
             return locks
         try:
-            renewal = self._replicator.renew().result(READ_TIMEOUT_S + _GRACE_S)
+            renewal = self._replicator.renew_leases().result(READ_TIMEOUT_S + _GRACE_S)
         except TimeoutError as error:
             raise NoLeader("no leader responded with the list of lock waiters") from error
         waiting: dict[str, builtins.list[str]] = {}
@@ -185,12 +185,12 @@ class Leases:
         """
         check_actor(actor)
         if actor.operator:
-            return self._replicator.renew(leases.keys(), waiting)
+            return self._replicator.renew_leases(leases.keys(), waiting)
         for name in sorted({*leases.values(), *(waiter.lock for waiter in waiting)}):
             actor.check("write", "lock", name)
         permitted = self._authorize(leases.keys(), actor)
         if permitted or waiting:
-            return self._replicator.renew(permitted, waiting)
+            return self._replicator.renew_leases(permitted, waiting)
         # The leader would answer an empty renewal with the waiters of every lock.
         empty_renewal: Future[Renewal] = Future()
         empty_renewal.set_result(Renewal(frozenset()))

@@ -80,9 +80,9 @@ class CatalogueMaintenance:
             return
         heartbeats = exchange_heartbeats(self._replicator)
         # The leader may have just been elected. Every machine then gets a full timeout again.
-        if heartbeats.listens_s >= self._silence_s:
+        if heartbeats.listening_s >= self._silence_s:
             for name, row in monitored.items():
-                self._update_node(name, row, heartbeats.ages.get(name, heartbeats.listens_s))
+                self._update_node(name, row, heartbeats.ages.get(name, heartbeats.listening_s))
 
     def _read_monitored_nodes(self) -> dict[str, dict[str, Any]]:
         """Return the rows of the machines that have ever sent a heartbeat."""

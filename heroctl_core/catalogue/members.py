@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from .. import limits
 from ..errors import CommandRejected, NotApplied, OutcomeUnknown
-from ..raft.interface import SYNC_TIME, Member, Order, Replicator
-from ..raft.members.membership import CERTIFICATE
+from ..raft.interface import SYNC_TIME, AdminOperation, Member, Replicator
+from ..raft.members.membership import CERTIFICATE_PREFIX
 from ..state.cluster_commands import RemoveMember, TransferLeader
 from ..state.lock_commands import DropLocks
 from .access_control.authorization import OPERATOR, Actor, check_permission
@@ -44,7 +44,7 @@ class Members:
         """
         if consistency == "stale":
             return self._replicator.status().members
-        return self._send_to_leader(Order.MEMBERS, "")
+        return self._send_to_leader(AdminOperation.MEMBERS, "")
 
     def remove(self, member: str, *, revoke: bool = False, actor: Actor = OPERATOR) -> None:
         """Remove a member from the cluster. Its node then stops.
@@ -68,7 +68,9 @@ class Members:
         description = f"{member} and revoke its certificates" if revoke else member
         # Write the audit record first, because this node may be the one that is removed.
         self._writer.record_in_audit_log(RemoveMember(description), replace(actor, operator=True))
-        self._send_to_leader(Order.REMOVE, CERTIFICATE + member if revoke else member)
+        self._send_to_leader(
+            AdminOperation.REMOVE, CERTIFICATE_PREFIX + member if revoke else member
+        )
 
     def transfer_leader(self, to: str = "", *, actor: Actor = OPERATOR) -> Member:
         """Transfer leadership to another voter. This blocks for at most 18 s.
@@ -88,7 +90,7 @@ class Members:
         """
         check_type("to", to, str)
         self._writer.record_in_audit_log(TransferLeader(to or "*"), actor)
-        [leader] = self._send_to_leader(Order.TRANSFER, to)
+        [leader] = self._send_to_leader(AdminOperation.TRANSFER, to)
         return leader
 
     def sync_time(self, *, actor: Actor = OPERATOR) -> float:
@@ -110,7 +112,7 @@ class Members:
         """
         check_permission(actor, "write", "operator", "*")
         lag_ms = self._measure_time_lag_ms()
-        self._send_to_leader(Order.MEMBERS, SYNC_TIME)
+        self._send_to_leader(AdminOperation.MEMBERS, SYNC_TIME)
         # Only a log entry carries time. This command changes nothing else, and is always refused.
         with suppress(CommandRejected):
             self._writer.write(DropLocks([]), OPERATOR)
@@ -125,9 +127,9 @@ class Members:
     def _measure_time_lag_ms(self) -> int:
         return max(0, self._replicator.clock_ms() - self._replicator.time_ms())
 
-    def _send_to_leader(self, request: Order, member: str) -> tuple[Member, ...]:
+    def _send_to_leader(self, request: AdminOperation, member: str) -> tuple[Member, ...]:
         try:
-            return self._replicator.ask_leader(request, member).result(_TIMEOUT_S)
+            return self._replicator.send_admin_request(request, member).result(_TIMEOUT_S)
         except TimeoutError as error:
             raise OutcomeUnknown(
                 f"the leader did not respond within {_TIMEOUT_S:g} s",

@@ -52,7 +52,7 @@ class LockService(Protocol):
         """
 
     def renew(self, leases: Mapping[bytes, str], waiting: Collection[Waiter]) -> Future[Renewal]:
-        """Renew `leases`, which maps lease ids to lock names; see `Replicator.renew`."""
+        """Renew `leases`, which maps lease ids to lock names; see `Replicator.renew_leases`."""
 
     def release(self, name: str, lease: bytes) -> Future[Any]:
         """Release a lock, and return a future that completes when it is free."""

@@ -18,9 +18,9 @@ from ..catalogue.backups import Backups
 from ..catalogue.tasks import Tasks
 from ..config.model import AlertChannel, Config, Secret
 from ..errors import ChannelError, FileFault
-from ..raft.datadir.directory import DataFolder
+from ..raft.datadir.directory import DataDirectory
 from ..raft.interface import Replicator
-from ..raft.network.credentials import Credentials
+from ..raft.network.credentials import TlsCredentials
 from .backups import NodeBackups
 
 _KEY_PREFIX: Final = "whsec_"  # Other senders of signed webhooks issue their keys with this prefix.
@@ -32,8 +32,8 @@ def open_alerts(
     records: Backups,
     tasks: Tasks,
     node_backups: NodeBackups,
-    folder: DataFolder,
-    credentials: Credentials | None,
+    folder: DataDirectory,
+    credentials: TlsCredentials | None,
     clock: Clock,
 ) -> Alerts:
     """Build the alert service without starting it.
@@ -51,7 +51,7 @@ def open_alerts(
         tls, contexts = config().tls, credentials.contexts
         expiries = {
             tls.cert_file: contexts.node_expires_s,
-            tls.ca_file: contexts.authority_expires_s,
+            tls.ca_file: contexts.ca_expires_s,
         }
         return {str(path): int(expires_s * 1000) for path, expires_s in expiries.items()}
 

@@ -30,7 +30,7 @@ from ..catalogue.backups import Backups
 from ..catalogue.rotation import KeyringSource
 from ..config.model import Config
 from ..crypto.keys import BackupKey, load_key_file
-from ..raft.datadir.directory import DataFolder
+from ..raft.datadir.directory import DataDirectory
 from ..raft.interface import Replicator
 from ..recovery.audit_report import of_test, store_report
 from ..recovery.online_target import StagingCluster
@@ -48,7 +48,7 @@ def open_scheduler(
     backups: Backups,
     snapshots: SnapshotSaver,
     keys: Sequence[BackupKey],
-    folder: DataFolder,
+    folder: DataDirectory,
     clock: Clock,
     advance: Advance,
 ) -> Scheduler:
@@ -122,7 +122,7 @@ def open_continuous(
     backups: Backups,
     keyring: KeyringSource,
     keys: NodeKeys,
-    folder: DataFolder,
+    folder: DataDirectory,
     clock: Clock,
 ) -> ContinuousBackupService:
     """Build the continuous backup service that `config` describes, without starting it."""
@@ -148,7 +148,7 @@ def open_continuous(
 
 
 def open_restore_tests(
-    config: Config, replicator: Replicator, backups: Backups, folder: DataFolder, clock: Clock
+    config: Config, replicator: Replicator, backups: Backups, folder: DataDirectory, clock: Clock
 ) -> RestoreTests:
     """Build the restore test service that `config` describes."""
     block = config.backup
@@ -179,7 +179,7 @@ def open_restore_tests(
     return RestoreTests(replicator, backups, block, open_test_runner)
 
 
-def _build_test_target(config: Config, folder: DataFolder) -> DrillTarget:
+def _build_test_target(config: Config, folder: DataDirectory) -> DrillTarget:
     """Return the restore test target: the configured cluster, or a local scratch node."""
     block = config.backup
     name = block.test_restore.target

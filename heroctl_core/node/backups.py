@@ -17,7 +17,7 @@ from ..config.model import Backup, Config
 from ..config.retention_policy import Policy
 from ..config.values import digest
 from ..errors import NotApplied
-from ..raft.datadir.directory import DataFolder
+from ..raft.datadir.directory import DataDirectory
 from ..raft.interface import Replicator
 from ..state.backups import REHEARSAL
 from ..state.rows import BACKUPS
@@ -49,7 +49,7 @@ class NodeBackups:
         snapshots: Callable[[], SnapshotSaver],
         keyring: KeyringSource,
         keys: NodeKeys,
-        folder: DataFolder,
+        folder: DataDirectory,
         clock: Clock,
         advance: Advance,
     ) -> None:

@@ -25,7 +25,7 @@ from ..catalogue.backups import Backups
 from ..config.model import Config
 from ..config.retention_policy import Policy
 from ..crypto.keys import BackupKey
-from ..raft.datadir.directory import DataFolder
+from ..raft.datadir.directory import DataDirectory
 from ..raft.interface import Replicator
 
 
@@ -53,7 +53,7 @@ def open_retention(
     )
 
 
-def own_folder(config: Config, folder: DataFolder) -> Storage:
+def own_folder(config: Config, folder: DataDirectory) -> Storage:
     """Return the storage for the archives that this node keeps in its data directory."""
     return DirectoryStorage(LOCAL_PREFIX + config.node.name, folder.backups)
 
@@ -62,7 +62,7 @@ def open_stored(
     config: Config,
     replicator: Replicator,
     backups: Backups,
-    folder: DataFolder,
+    folder: DataDirectory,
     keys: Sequence[BackupKey] = (),
 ) -> StoredBackups:
     """Build the service for the backups at this node's destinations and on its own disk."""

@@ -12,8 +12,8 @@ from ..base.clock import rfc3339
 from ..base.formatting import in_command
 from ..config.model import Config
 from ..errors import UsageError
-from ..raft.datadir.directory import DataFolder
-from ..raft.generations.markers import promise
+from ..raft.datadir.directory import DataDirectory
+from ..raft.generations.markers import read_departure_record
 
 if TYPE_CHECKING:
     from ..backup.destination_contents import ListedSnapshot
@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 log = logging.getLogger("heroctl.config")
 
 
-def check_first_start(config: Config, folder: DataFolder, *, alone: bool, bootstrap: bool) -> str:
+def check_first_start(
+    config: Config, folder: DataDirectory, *, alone: bool, bootstrap: bool
+) -> str:
     """Check that an empty node may create a cluster, and return any warning to show.
 
     The warning says that backups of an earlier cluster exist; it is empty if there are none.
@@ -30,7 +32,7 @@ def check_first_start(config: Config, folder: DataFolder, *, alone: bool, bootst
     Raises:
         UsageError: The node is a server without peers and `bootstrap` is not set.
     """
-    joins = folder.mark("join") is not None or promise(folder) is not None
+    joins = folder.read_marker("join") is not None or read_departure_record(folder) is not None
     if folder.header is not None or alone or joins:
         return ""
     if config.expected_voters == 1 and not bootstrap:

@@ -46,12 +46,12 @@ class Contests:
         runtime, clock = self._runtime, self._clock
         self._probe_conflicting_nodes()
         self._on_engine(
-            lambda: operator_decisions.resume(
+            lambda: operator_decisions.resume_generation(
                 runtime.generations, clock.monotonic_s(), others_destroyed=others_destroyed
             )
         )
         deadline_s = time.monotonic() + _DECISION_TIMEOUT_S
-        while not self._on_engine(lambda: runtime.generations.has_decided):
+        while not self._on_engine(lambda: runtime.generations.is_startup_check_complete):
             if time.monotonic() > deadline_s:
                 raise RecoveryError(
                     "; ".join(runtime.status().warnings)
@@ -65,7 +65,7 @@ class Contests:
                 f"contested: {contested}",
                 hint="resolve the conflict, then run heroctl cluster resume again",
             )
-        self._on_engine(runtime.publish)  # The response contains the status, so refresh it.
+        self._on_engine(runtime.publish_status)  # The response contains the status, so refresh it.
 
     def _probe_conflicting_nodes(self) -> None:
         """Probe the nodes of conflicting generations and wait briefly for their responses.
@@ -76,13 +76,15 @@ class Contests:
 
         generations, clock = self._runtime.generations, self._clock
         if not self._on_engine(
-            lambda: operator_decisions.ask_rivals(generations, clock.monotonic_s())
+            lambda: operator_decisions.requery_conflicting_nodes(generations, clock.monotonic_s())
         ):
             return
         deadline_s = time.monotonic() + _PROBE_TIMEOUT_S
         while time.monotonic() < deadline_s:
             if self._on_engine(
-                lambda: operator_decisions.rivals_answered(generations, clock.monotonic_s())
+                lambda: operator_decisions.is_conflict_check_complete(
+                    generations, clock.monotonic_s()
+                )
             ):
                 return
             time.sleep(0.02)
@@ -98,5 +100,5 @@ class Contests:
             )
         runtime, now_s = self._runtime, self._clock.monotonic_s()
         return self._on_engine(
-            lambda: operator_decisions.yield_to(runtime.generations, now_s, name)
+            lambda: operator_decisions.yield_to_generation(runtime.generations, now_s, name)
         )

@@ -13,10 +13,10 @@ from ..crypto.keys import BackupKey, generate_key_file, load_key_file
 from ..crypto.recipients import Recipient
 from ..crypto.sealed import wrapped_key_id
 from ..errors import ConfigError, NoKey
-from ..raft.datadir.directory import DataFolder
-from ..raft.datadir.stored_state import read_stored
+from ..raft.datadir.directory import DataDirectory
+from ..raft.datadir.stored_state import read_stored_state
 from ..raft.network.authentication import PROOF_LABEL, Certificate
-from ..raft.network.credentials import Credentials, TlsFiles
+from ..raft.network.credentials import TlsCredentials, TlsFiles
 from ..server.status import TlsStatus
 from ..state.secrets import KEYRING_KEY
 
@@ -37,23 +37,23 @@ def tls_files(config: Config) -> TlsFiles | None:
     return TlsFiles(tls.ca_file, tls.cert_file, tls.key_file, owner)
 
 
-def read_credentials(config: Config, clock: Clock) -> Credentials | None:
+def read_credentials(config: Config, clock: Clock) -> TlsCredentials | None:
     """Load the configured certificates, or return None without TLS.
 
     Raises:
         ConfigError: A TLS file cannot be used.
     """
     files = tls_files(config)
-    return None if files is None else Credentials(files, clock)
+    return None if files is None else TlsCredentials(files, clock)
 
 
-def tls_status(credentials: Credentials | None) -> TlsStatus | None:
+def tls_status(credentials: TlsCredentials | None) -> TlsStatus | None:
     """Return the certificates' expiry times and warnings, or None without TLS."""
     if credentials is None:
         return None
     return TlsStatus(
         node_expires_ms=int(credentials.contexts.node_expires_s * 1000),
-        authority_expires_ms=int(credentials.contexts.authority_expires_s * 1000),
+        authority_expires_ms=int(credentials.contexts.ca_expires_s * 1000),
         warnings=tuple(credentials.warnings),
     )
 
@@ -84,7 +84,7 @@ class NodeKeys:
         return [self.wrapping, *(k for k in self.backup if k.key_id != self.wrapping.key_id)]
 
 
-def read_node_keys(config: Config, folder: DataFolder) -> NodeKeys:
+def read_node_keys(config: Config, folder: DataDirectory) -> NodeKeys:
     """Load the configured keys, generating one for a single node that has none.
 
     Raises:
@@ -101,7 +101,7 @@ def read_node_keys(config: Config, folder: DataFolder) -> NodeKeys:
 
 
 def _load_wrapping_key(
-    config: Config, folder: DataFolder, backup: Sequence[BackupKey]
+    config: Config, folder: DataDirectory, backup: Sequence[BackupKey]
 ) -> BackupKey:
     if config.secrets.key_file is not None:
         return load_key_file(config.secrets.key_file)
@@ -120,14 +120,14 @@ def _load_wrapping_key(
     return load_key_file(path)
 
 
-def _check_no_existing_keyring(folder: DataFolder) -> None:
+def _check_no_existing_keyring(folder: DataDirectory) -> None:
     """Raise NoKey if the data directory holds a keyring that needs an existing key.
 
     A newly generated key would decrypt none of the secrets, but would look like the right key.
     """
     if folder.header is None:
         return
-    stored = read_stored(folder.generation_folder, folder.header, include_uncommitted=True)
+    stored = read_stored_state(folder.generation_directory, folder.header, include_uncommitted=True)
     row = stored.machine.get("keyring", KEYRING_KEY)
     if row is not None:
         raise NoKey(

@@ -23,14 +23,14 @@ from ..catalogue.catalogue import Catalogue
 from ..config.model import Config
 from ..crypto.keys import BackupKey
 from ..errors import Busy, CommandRejected, NodeFault, OutcomeUnknown, RecoveryError
-from ..raft.generations.messages import HAS_QUORUM
+from ..raft.generations.messages import HAS_QUORUM_HINT
 from ..raft.interface import Mode
 from ..state.backups import PAUSED
 from .generation_conflicts import Contests
 from .keys import NodeKeys
 
 if TYPE_CHECKING:
-    from ..raft.datadir.directory import DataFolder
+    from ..raft.datadir.directory import DataDirectory
     from ..raft.runtime import Runtime
     from ..recovery.execution import PreparedRestore
     from ..recovery.facts import Peer, RestoreOptions, StoredEnds
@@ -70,7 +70,7 @@ class Lifecycle:
         self,
         runtime: Runtime,
         catalogue: Catalogue,
-        folder: DataFolder,
+        folder: DataDirectory,
         keys: NodeKeys,
         config: Config,
         clock: Clock,
@@ -108,7 +108,7 @@ class Lifecycle:
             RecoveryError: This node already belongs to a cluster.
             UsageError: The request is not valid for this node or address.
         """
-        self._call_on_engine(lambda: self._folder.join(address))
+        self._call_on_engine(lambda: self._folder.set_join_address(address))
 
     def force_bootstrap(
         self, archive: Path, options: RestoreOptions
@@ -375,7 +375,7 @@ class Lifecycle:
         if mode in (Mode.NORMAL, Mode.DEGRADED):
             raise RecoveryError(
                 "this node has a quorum, so a forced bootstrap is not needed",
-                hint=HAS_QUORUM,
+                hint=HAS_QUORUM_HINT,
             )
 
     def _prepare_forced_bootstrap(

@@ -21,10 +21,10 @@ from ..client.local_socket import get_login_name
 from ..crypto.keys import BackupKey, generate_key_file, load_key_file
 from ..crypto.recipients import Recipient
 from ..errors import NoKey, RecoveryError, UsageError
-from ..raft.datadir.checks import refuse_foreign
-from ..raft.datadir.directory import DataFolder
-from ..raft.datadir.identity import FILE
-from ..raft.datadir.stored_state import StoredState, Unapplied, read_applicable
+from ..raft.datadir.checks import check_no_foreign_files
+from ..raft.datadir.directory import DataDirectory
+from ..raft.datadir.identity import IDENTITY_FILE
+from ..raft.datadir.stored_state import StoredState, UnappliedEntries, read_state_until_failure
 from ..recovery.execution import PreparedRestore
 from ..recovery.facts import RestoreOptions, StoredEnds
 from ..recovery.offline_target import FolderTarget
@@ -98,7 +98,7 @@ class OfflineSnapshot:
 
     snapshot: Snapshot
     uncommitted: int
-    unapplied: Unapplied | None = None
+    unapplied: UnappliedEntries | None = None
 
 
 def save(
@@ -122,7 +122,7 @@ def save(
             "an archive needs a backup key", hint="pass the cluster's key file: --key-file FILE"
         )
     _check_outside_data_dir(target, local.data_dir)
-    with closing(DataFolder.open_existing(local.data_dir)) as folder:
+    with closing(DataDirectory.open_existing(local.data_dir)) as folder:
         stored = _read_stored_state(folder, include_uncommitted=include_uncommitted)
         view = stored.machine.view()
         saved, left_out = write_view(
@@ -170,15 +170,17 @@ def _check_outside_data_dir(target: Path | str | BinaryIO, data_dir: Path) -> No
         )
 
 
-def _read_stored_state(folder: DataFolder, *, include_uncommitted: bool) -> StoredState:
+def _read_stored_state(folder: DataDirectory, *, include_uncommitted: bool) -> StoredState:
     if folder.header is None:
         raise UsageError(f"{folder.path} holds no state yet", hint="check --data-dir")
-    return read_applicable(
-        folder.generation_folder, folder.header, include_uncommitted=include_uncommitted
+    return read_state_until_failure(
+        folder.generation_directory, folder.header, include_uncommitted=include_uncommitted
     )
 
 
-def _build_manifest_header(folder: DataFolder, stored: StoredState, now_ms: int) -> ManifestHeader:
+def _build_manifest_header(
+    folder: DataDirectory, stored: StoredState, now_ms: int
+) -> ManifestHeader:
     header, view = folder.header, stored.machine.view()
     assert header is not None
     return ManifestHeader(
@@ -220,10 +222,10 @@ def open_restore(
     keys = local.all_keys()
     with ExitStack() as stack:
         folder = None
-        if (local.data_dir / FILE).exists():
-            folder = stack.enter_context(closing(DataFolder.open_existing(local.data_dir)))
+        if (local.data_dir / IDENTITY_FILE).exists():
+            folder = stack.enter_context(closing(DataDirectory.open_existing(local.data_dir)))
         else:
-            refuse_foreign(local.data_dir)
+            check_no_foreign_files(local.data_dir)
         archive = stack.enter_context(
             open_archive(archive_path, local.keys, allow_unencrypted=not options.encrypted)
         )
@@ -256,7 +258,7 @@ def open_undo(
     from ..recovery.restore import from_former
 
     with ExitStack() as stack:
-        folder = stack.enter_context(closing(DataFolder.open_existing(local.data_dir)))
+        folder = stack.enter_context(closing(DataDirectory.open_existing(local.data_dir)))
         keys, identity = local.all_keys(), folder.identity
         names = identity.node_name, identity.cluster_name
         target = _build_restore_target(local, folder, names, keys, stack)
@@ -274,7 +276,7 @@ def open_undo(
 
 def _build_restore_target(
     local: Local,
-    folder: DataFolder | None,
+    folder: DataDirectory | None,
     names: tuple[str, str],
     keys: Sequence[BackupKey],
     stack: ExitStack,
@@ -285,8 +287,8 @@ def _build_restore_target(
     """
     node_name, cluster_name = names
 
-    def create_data_dir() -> DataFolder:
-        created = DataFolder.open(local.data_dir, node_name=node_name, cluster_name=cluster_name)
+    def create_data_dir() -> DataDirectory:
+        created = DataDirectory.open(local.data_dir, node_name=node_name, cluster_name=cluster_name)
         return stack.enter_context(closing(created))
 
     return FolderTarget(
@@ -300,7 +302,7 @@ def _build_restore_target(
 
 
 def _resolve_names(
-    local: Local, folder: DataFolder | None, head: ManifestHeader
+    local: Local, folder: DataDirectory | None, head: ManifestHeader
 ) -> tuple[str, str]:
     """Return the node and cluster names from the directory, configuration or archive."""
     if folder is not None:
@@ -327,7 +329,7 @@ def join(local: Local, address: str) -> None:
     Raises Busy, RecoveryError or UsageError.
     """
     with _open_configured_data_dir(local) as (folder, _, _):
-        folder.join(address)
+        folder.set_join_address(address)
 
 
 def bootstrap(local: Local) -> None:
@@ -346,11 +348,11 @@ def bootstrap(local: Local) -> None:
                 f"{folder.path} already belongs to cluster {folder.header.cluster_name}",
                 hint="start its node: heroctl server",
             )
-        folder.found(cluster_name, {folder.member_id: (node_name, local.address or "")})
+        folder.bootstrap_cluster(cluster_name, {folder.member_id: (node_name, local.address or "")})
 
 
 @contextmanager
-def _open_configured_data_dir(local: Local) -> Iterator[tuple[DataFolder, str, str]]:
+def _open_configured_data_dir(local: Local) -> Iterator[tuple[DataDirectory, str, str]]:
     """Open or create the data directory, and yield it with the node and cluster names.
 
     Files that root creates are handed to the directory's owner, who will run the node.
@@ -361,7 +363,7 @@ def _open_configured_data_dir(local: Local) -> Iterator[tuple[DataFolder, str, s
             "there is no server.yaml to identify this node",
             hint="create one with cluster.name, node.name and raft.listen",
         )
-    folder = DataFolder.open(local.data_dir, node_name=node_name, cluster_name=cluster_name)
+    folder = DataDirectory.open(local.data_dir, node_name=node_name, cluster_name=cluster_name)
     try:
         yield folder, node_name, cluster_name
     finally:

@@ -111,7 +111,9 @@ def wait_until_it_serves(runtime: Runtime, keyring: KeyringSource) -> None:
     """Wait until a single embedded node has elected itself, then open its keyring."""
     try:
         runtime.read_barrier().result()
-        runtime.call(runtime.publish).result()  # Otherwise the status would still say STARTING.
+        runtime.call(
+            runtime.publish_status
+        ).result()  # Otherwise the status would still say STARTING.
     except NotApplied:
         # This is a restored node whose previous generation may still be running. Its status and its
         # write errors say so.

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from ..base.clock import Clock
 from ..config.model import Config
 from ..crypto.keys import BackupKey
-from ..raft.network.probe import Asker, probe
+from ..raft.network.probe import ProbeIdentity, probe_addresses
 from ..recovery.facts import Peer
 from .keys import proof_key, read_credentials
 
@@ -26,7 +26,7 @@ def probe_peers(
     """
     if not addresses:
         return []
-    identity = Asker(
+    identity = ProbeIdentity(
         cluster_name,
         config.node.name if config is not None else "probe",
         {key.key_id: proof_key(key) for key in keys},
@@ -34,6 +34,6 @@ def probe_peers(
     )
     return [
         Peer(address, hello.name, hello.cluster_id, hello.has_quorum, hello.lineage)
-        for address, hello in probe(addresses, identity)
+        for address, hello in probe_addresses(addresses, identity)
         if hello.cluster_id
     ]

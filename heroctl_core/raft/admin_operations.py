@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Final
 
 from .. import limits
 from ..errors import CommandRejected, HeroctlError, NotApplied, Overloaded, RecoveryError
-from .admin_requests import ORDER_TIMEOUT_S, Members, encode
-from .interface import SYNC_TIME, Heard, Member, Order
-from .members.membership import CERTIFICATE
-from .members.roster import alive
+from .admin_requests import ADMIN_TIMEOUT_S, Members, encode_response
+from .interface import SYNC_TIME, AdminOperation, Member, NodeHeartbeats
+from .members.membership import CERTIFICATE_PREFIX
+from .members.roster import get_live_members
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -29,57 +29,59 @@ _HEARTBEAT_RETENTION_S: Final = 3600.0
 
 
 @dataclass(slots=True)
-class Transfer:
+class LeaderTransfer:
     """A leadership transfer in progress."""
 
     target: str
     until_s: float
-    told: bool = False
+    timeout_now_sent: bool = False
 
 
 @dataclass(slots=True)
-class Task:
+class AdminTask:
     """An admin request that this leader is executing.
 
     `respond` receives the result, encoded by `admin_requests.encode_response`.
     """
 
-    order: Order
+    operation: AdminOperation
     member: str
-    answer: Callable[[bytes], object]
+    respond: Callable[[bytes], object]
     until_s: float
     index: int = 0  # Index of the log entry that performs the operation.
-    transfer: Transfer | None = None
+    transfer: LeaderTransfer | None = None
 
 
-class Changes:
+class AdminExecutor:
     """Executes admin requests on the leader. Use only from the engine thread."""
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
-        self._tasks: list[Task] = []
-        self.transfer: Transfer | None = None
+        self._tasks: list[AdminTask] = []
+        self.transfer: LeaderTransfer | None = None
         self._heartbeat_at_s: dict[str, float] = {}  # Last heartbeat time by node name.
 
-    def begin(self, operation: Order, member: str, respond: Callable[[bytes], object]) -> None:
+    def start_request(
+        self, operation: AdminOperation, member: str, respond: Callable[[bytes], object]
+    ) -> None:
         """Queue a request. `respond` is called later, or never if this node steps down."""
         if len(self._tasks) >= _REQUESTS_MAX:
             respond(
-                encode(
+                encode_response(
                     Overloaded(f"too many pending admin requests (the limit is {_REQUESTS_MAX})")
                 )
             )
             return
-        until_s = self._node.clock.monotonic_s() + ORDER_TIMEOUT_S
-        self._tasks.append(Task(operation, member, respond, until_s))
+        until_s = self._node.clock.monotonic_s() + ADMIN_TIMEOUT_S
+        self._tasks.append(AdminTask(operation, member, respond, until_s))
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Drop all state after stepping down; requesters retry with the next leader."""
         self._tasks.clear()
         self._heartbeat_at_s.clear()
         self.transfer = None
 
-    def work(self, now: float) -> None:
+    def process_requests(self, now: float) -> None:
         """Advance the leadership transfer and all pending requests."""
         self._advance_transfer(now)
         # Requesters stop waiting at the deadline.
@@ -93,32 +95,34 @@ class Changes:
                 if outcome is not None:
                     self._finish_task(task, outcome)
 
-    def _finish_task(self, task: Task, outcome: Members | Heard | HeroctlError) -> None:
+    def _finish_task(
+        self, task: AdminTask, outcome: Members | NodeHeartbeats | HeroctlError
+    ) -> None:
         self._tasks.remove(task)
-        task.answer(encode(outcome))
+        task.respond(encode_response(outcome))
 
-    def _advance_task(self, task: Task) -> Members | Heard | None:
+    def _advance_task(self, task: AdminTask) -> Members | NodeHeartbeats | None:
         """Return the result of `task`, or None while it is still in progress.
 
         Raises:
             HeroctlError: The request cannot be executed.
         """
-        if task.order is Order.MEMBERS:
+        if task.operation is AdminOperation.MEMBERS:
             if task.member == SYNC_TIME:
                 self._node.leadership.sync_time()
             return self._node.members()
-        if task.order is Order.HEARTBEAT:
+        if task.operation is AdminOperation.HEARTBEAT:
             return self._handle_heartbeat(task.member)
-        if task.order is Order.REMOVE:
+        if task.operation is AdminOperation.REMOVE:
             return self._remove_member(task)
         return self._transfer_leadership(task)
 
-    def _handle_heartbeat(self, name: str) -> Heard:
+    def _handle_heartbeat(self, name: str) -> NodeHeartbeats:
         """Record a heartbeat from node `name`, or list all heartbeats if it is empty."""
         now = self._node.clock.monotonic_s()
-        listening_s = now - self._node.leadership.listens_since_s
+        listening_s = now - self._node.leadership.listening_since_s
         if not name:
-            return Heard(
+            return NodeHeartbeats(
                 {name: now - at_s for name, at_s in self._heartbeat_at_s.items()}, listening_s
             )
         if name not in self._heartbeat_at_s and len(self._heartbeat_at_s) >= limits.NODES_HEARD:
@@ -133,11 +137,11 @@ class Changes:
                     f"too many nodes send heartbeats (the limit is {limits.NODES_HEARD})"
                 )
         self._heartbeat_at_s[name] = now
-        return Heard({}, listening_s)
+        return NodeHeartbeats({}, listening_s)
 
     # -- Leadership transfer
 
-    def _transfer_leadership(self, task: Task) -> Members | None:
+    def _transfer_leadership(self, task: AdminTask) -> Members | None:
         """Start a leadership transfer. If it succeeds, the new leader is the result."""
         node = self._node
         if task.transfer is None:
@@ -145,7 +149,7 @@ class Changes:
             if target == node.member_id:
                 return self._get_member_status(target)
             if self.transfer is None:
-                self.transfer = Transfer(target, self._compute_transfer_deadline_s())
+                self.transfer = LeaderTransfer(target, self._compute_transfer_deadline_s())
             task.transfer = self.transfer
         elif self.transfer is not task.transfer:
             spec = node.configuration.members.get(task.transfer.target)
@@ -190,38 +194,40 @@ class Changes:
         last = node.log.entries[-1][1]
         # Commit all in-flight entries first, so that this node can acknowledge them.
         ready = node.core.commit_index == last == node.core.match_index(transfer.target)
-        if ready and not transfer.told:
-            transfer.told = True
+        if ready and not transfer.timeout_now_sent:
+            transfer.timeout_now_sent = True
             node.send(transfer.target, ["timeout", node.core.term])
 
     # -- Member removal
 
-    def _remove_member(self, task: Task) -> Members | None:
+    def _remove_member(self, task: AdminTask) -> Members | None:
         """Remove a member. Return an empty tuple once the removal is committed."""
         node = self._node
         if node.configurations.newest_index > node.core.commit_index or self.transfer is not None:
             return None  # Allow only one membership change at a time (row 1).
         if not node.leadership.may_append():
             return None
-        configuration, name = node.configuration, task.member.removeprefix(CERTIFICATE)
-        is_gone = configuration.find(name) is None and task.member in configuration.removed
+        configuration, name = node.configuration, task.member.removeprefix(CERTIFICATE_PREFIX)
+        is_gone = (
+            configuration.find_member_id(name) is None and task.member in configuration.removed
+        )
         if task.index or (is_gone and name == task.member):
             return ()
         if is_gone:  # The node may have received a new certificate since it was removed.
             task.index = node.log.entries[-1][1] + 1
-            removed = {**configuration.removed, task.member: node.clocks.real_ms() // 1000}
+            removed = {**configuration.removed, task.member: node.clocks.get_real_time_ms() // 1000}
             node.leadership.append_configuration(replace(configuration, removed=removed))
             return None
         member_id = self._resolve_member_id(name)
         self._check_removal_keeps_quorum(member_id)
         if member_id == node.member_id:
-            self.transfer = Transfer(
+            self.transfer = LeaderTransfer(
                 self._choose_transfer_target(""), self._compute_transfer_deadline_s()
             )
             return None  # The next leader will remove this node.
         task.index = node.log.entries[-1][1] + 1
-        revoked_s = None if name == task.member else node.clocks.real_ms() // 1000
-        after = configuration.without(member_id, task.index, revoked_s=revoked_s)
+        revoked_s = None if name == task.member else node.clocks.get_real_time_ms() // 1000
+        after = configuration.without_member(member_id, task.index, revoked_s=revoked_s)
         node.leadership.append_configuration(after)
         return None
 
@@ -231,7 +237,7 @@ class Changes:
         if not configuration.members[member_id].voter:
             return
         name = configuration.members[member_id].name
-        remaining = configuration.without(member_id, 0)
+        remaining = configuration.without_member(member_id, 0)
         if not remaining.voters:
             raise RecoveryError(
                 f"{name} is the last voter, so it cannot be removed",
@@ -251,10 +257,10 @@ class Changes:
 
     def _get_responsive_voters(self) -> frozenset[str]:
         """Return the voters that responded recently, including this node."""
-        return self._node.configuration.voters & alive(self._node)
+        return self._node.configuration.voters & get_live_members(self._node)
 
     def _resolve_member_id(self, name_or_id: str) -> str:
-        member_id = self._node.configuration.find(name_or_id)
+        member_id = self._node.configuration.find_member_id(name_or_id)
         if member_id is None:
             raise CommandRejected(
                 "not_found",

@@ -28,13 +28,13 @@ from ..errors import (
 )
 from ..state.envelope import LOCKS_SCHEMA, OLDEST_SCHEMA
 from ..state.validation import validate_renewal
-from .interface import READ_TIMEOUT_S, Heard, Member, Order, Renewal, Waiter
-from .reply import fail
+from .interface import READ_TIMEOUT_S, AdminOperation, Member, NodeHeartbeats, Renewal, Waiter
+from .reply import fail_if_pending
 
 if TYPE_CHECKING:
     from .node import RaftNode
 
-ORDER_TIMEOUT_S: Final = 10.0
+ADMIN_TIMEOUT_S: Final = 10.0
 _REQUESTS_MAX: Final = 64
 _RENEWALS_MAX: Final = 1_000
 _ERRORS: Final = {kind.reason: kind for kind in (NoLeader, NotApplied, Overloaded, RecoveryError)}
@@ -47,37 +47,37 @@ _CONTINUED: Final = b""
 
 
 @dataclass(slots=True, eq=False)
-class Waiting:
+class PendingAdminRequest:
     """A local caller's pending admin request.
 
     `sent_to` is the leader that has the request, and that leader's term.
     """
 
-    order: Order | None
+    operation: AdminOperation | None
     member: str
     until_s: float
     # Resolves to Members, or to NodeHeartbeats for a HEARTBEAT request.
     future: Future[Any] = field(default_factory=Future)
     number: int = 0
-    asked: tuple[str, int] | None = None
+    sent_to: tuple[str, int] | None = None
 
 
 @dataclass(slots=True, eq=False)
-class Renewing(Waiting):
+class PendingRenewal(PendingAdminRequest):
     """A pending lease renewal, which has leases and waiters instead of an operation."""
 
     leases: tuple[bytes, ...] = ()
     waiters: tuple[Waiter, ...] = ()
     received: tuple[Waiter, ...] = ()  # The waiters from earlier parts of the response.
 
-    def answer(self, renewal: Renewal) -> None:
+    def handle_response(self, renewal: Renewal) -> None:
         """Process the leader's response, or one part of it."""
         self.received += renewal.waiting
         if _CONTINUED not in renewal.alive and not self.future.done():
             self.future.set_result(replace(renewal, waiting=self.received))
 
 
-class Orders:
+class AdminRequests:
     """The pending admin requests and lease renewals of one node.
 
     `submit` and `renew_leases` are thread-safe. Use everything else only from the engine thread.
@@ -88,48 +88,52 @@ class Orders:
         self._node = node
         self._wake = wake
         self._number = number
-        self._inbox: deque[Waiting] = deque()
-        self._pending: list[Waiting] = []
+        self._inbox: deque[PendingAdminRequest] = deque()
+        self._pending: list[PendingAdminRequest] = []
         self._closed_error: Callable[[], HeroctlError] | None = None
 
-    def submit(self, operation: Order, member: str) -> Future[Any]:
+    def submit(self, operation: AdminOperation, member: str) -> Future[Any]:
         """Queue an admin request and return a future for the leader's response."""
-        until_s = self._node.clock.monotonic_s() + ORDER_TIMEOUT_S
-        return self._enqueue_request(Waiting(operation, member, until_s))
+        until_s = self._node.clock.monotonic_s() + ADMIN_TIMEOUT_S
+        return self._enqueue_request(PendingAdminRequest(operation, member, until_s))
 
-    def renew(self, leases: Collection[bytes], waiters: Collection[Waiter]) -> Future[Renewal]:
+    def renew_leases(
+        self, leases: Collection[bytes], waiters: Collection[Waiter]
+    ) -> Future[Renewal]:
         """Queue a lease renewal and return a future for the leader's response."""
         validate_renewal(list(leases), [_encode_waiter(waiter) for waiter in waiters])
         until_s = self._node.clock.monotonic_s() + READ_TIMEOUT_S
         return self._enqueue_request(
-            Renewing(None, "", until_s, leases=tuple(leases), waiters=tuple(waiters))
+            PendingRenewal(None, "", until_s, leases=tuple(leases), waiters=tuple(waiters))
         )
 
-    def _enqueue_request(self, request: Waiting) -> Future[Any]:
+    def _enqueue_request(self, request: PendingAdminRequest) -> Future[Any]:
         request.future.set_running_or_notify_cancel()
         self._inbox.append(request)
         # Check after appending, so that a concurrent `close` cannot miss the request.
         if self._closed_error is not None:
-            fail(request.future, self._closed_error())
+            fail_if_pending(request.future, self._closed_error())
         self._wake()
         return request.future
 
     @property
-    def anything_waiting(self) -> bool:
+    def has_pending(self) -> bool:
         return bool(self._inbox or self._pending)
 
-    def work(self) -> None:
+    def send_pending(self) -> None:
         """Send the leader, which may be this node, every request it has not received."""
-        if not self.anything_waiting:
+        if not self.has_pending:
             return
         while self._inbox:
             request = self._inbox.popleft()
-            same_kind = [w for w in self._pending if (w.order is None) == (request.order is None)]
-            limit = _REQUESTS_MAX if request.order else _RENEWALS_MAX
+            same_kind = [
+                w for w in self._pending if (w.operation is None) == (request.operation is None)
+            ]
+            limit = _REQUESTS_MAX if request.operation else _RENEWALS_MAX
             if len(same_kind) < limit:
                 self._pending.append(request)
             else:
-                fail(
+                fail_if_pending(
                     request.future,
                     Overloaded(f"too many pending requests to the leader (the limit is {limit})"),
                 )
@@ -141,112 +145,116 @@ class Orders:
         if not node.leading and leader not in node.connected:
             return
         for request in self._pending:
-            if request.asked != (leader, node.core.term) and not self._complete_if_leader_changed(
+            if request.sent_to != (leader, node.core.term) and not self._complete_if_leader_changed(
                 request, leader
             ):
                 self._send_request(request, leader)
 
-    def _send_request(self, request: Waiting, leader: str) -> None:
+    def _send_request(self, request: PendingAdminRequest, leader: str) -> None:
         node = self._node
         self._number += 1
-        request.number, request.asked = self._number, (leader, node.core.term)
+        request.number, request.sent_to = self._number, (leader, node.core.term)
         # Resolve the name to an id now, because it may belong to another member on a retry.
-        if request.order is Order.REMOVE:
-            request.member = node.configuration.find(request.member) or request.member
+        if request.operation is AdminOperation.REMOVE:
+            request.member = node.configuration.find_member_id(request.member) or request.member
         number = self._number
-        if isinstance(request, Renewing):
+        if isinstance(request, PendingRenewal):
             self._send_renewal(request, leader)
-        elif request.order is not None and node.leading:
-            node.changes.begin(
-                request.order, request.member, lambda response: self.told(leader, number, response)
+        elif request.operation is not None and node.leading:
+            node.admin_executor.start_request(
+                request.operation,
+                request.member,
+                lambda response: self.handle_response(leader, number, response),
             )
-        elif request.order is not None:
-            node.send(leader, ["ask", number, request.order.value, request.member])
+        elif request.operation is not None:
+            node.send(leader, ["ask", number, request.operation.value, request.member])
 
-    def _send_renewal(self, request: Renewing, leader: str) -> None:
+    def _send_renewal(self, request: PendingRenewal, leader: str) -> None:
         node = self._node
         request.received = ()
         if node.leading:
-            node.locks.renew(request.leases, request.waiters, request.answer)
+            node.locks.renew_leases(request.leases, request.waiters, request.handle_response)
         # An older leader would close the connection on an unknown frame.
         elif node.schemas.get(leader, OLDEST_SCHEMA) < LOCKS_SCHEMA:
             name = node.configuration.members[leader].name
             message = f"the leader, node {name}, runs a release that does not support locks"
-            fail(request.future, NotApplied(message, hint=f"upgrade node {name}"))
+            fail_if_pending(request.future, NotApplied(message, hint=f"upgrade node {name}"))
         else:
             waiters = [_encode_waiter(waiter) for waiter in request.waiters]
             node.send(leader, ["renew", request.number, request.leases, waiters])
 
-    def _complete_if_leader_changed(self, request: Waiting, leader: str) -> bool:
+    def _complete_if_leader_changed(self, request: PendingAdminRequest, leader: str) -> bool:
         """Complete a transfer request if the leader has already changed as requested."""
-        if request.order is Order.STEP_DOWN:
+        if request.operation is AdminOperation.STEP_DOWN:
             done = leader != self._node.member_id
-        elif request.order is Order.TRANSFER and request.member:
-            done = self._node.configuration.find(request.member) == leader
+        elif request.operation is AdminOperation.TRANSFER and request.member:
+            done = self._node.configuration.find_member_id(request.member) == leader
         else:
-            previous_leader = request.asked[0] if request.asked else leader
-            done = request.order is Order.TRANSFER and previous_leader != leader
+            previous_leader = request.sent_to[0] if request.sent_to else leader
+            done = request.operation is AdminOperation.TRANSFER and previous_leader != leader
         if done:
             members = self._node.members()
             request.future.set_result(tuple(m for m in members if m.member_id == leader))
         return done
 
-    def told(self, leader: str, number: int, response: bytes) -> str | None:
+    def handle_response(self, leader: str, number: int, response: bytes) -> str | None:
         """Process the leader's response. Return a reason to disconnect it, or None."""
         for request in self._pending:
-            if request.number == number and request.asked and request.asked[0] == leader:
+            if request.number == number and request.sent_to and request.sent_to[0] == leader:
                 try:
-                    outcome = decode(response)
+                    outcome = decode_response(response)
                 except ValueError as error:
                     return str(error)
                 if isinstance(outcome, HeroctlError):
-                    fail(request.future, outcome)
-                elif isinstance(request, Renewing) and isinstance(outcome, Renewal):
-                    request.answer(outcome)
+                    fail_if_pending(request.future, outcome)
+                elif isinstance(request, PendingRenewal) and isinstance(outcome, Renewal):
+                    request.handle_response(outcome)
                 elif not request.future.done():
                     request.future.set_result(outcome)
         return None
 
-    def expire(self) -> None:
+    def fail_expired(self) -> None:
         """Fail the requests whose deadline has passed."""
         now = self._node.clock.monotonic_s()
         for request in self._pending:
             if request.until_s <= now:
-                within = f"within {ORDER_TIMEOUT_S if request.order else READ_TIMEOUT_S:g} s"
-                fail(
+                within = f"within {ADMIN_TIMEOUT_S if request.operation else READ_TIMEOUT_S:g} s"
+                fail_if_pending(
                     request.future,
                     OutcomeUnknown(
                         f"no response from the leader {within}", hint=_CHECK_MEMBERS_HINT
                     )
-                    if request.asked and request.order
+                    if request.sent_to and request.operation
                     else NoLeader(f"no leader {within}"),
                 )
 
-    def fail(self, error: Callable[[], HeroctlError]) -> None:
+    def fail_pending(self, error: Callable[[], HeroctlError]) -> None:
         """Fail all pending requests because no leader can execute them right now."""
         self._pending += self._inbox
         self._inbox.clear()
         for request in self._pending:
             unknown = OutcomeUnknown(error().message, hint=_CHECK_MEMBERS_HINT)
-            fail(request.future, unknown if request.asked and request.order else error())
+            fail_if_pending(
+                request.future, unknown if request.sent_to and request.operation else error()
+            )
         self._pending.clear()
 
-    def end(self, error: Callable[[], HeroctlError]) -> None:
+    def close(self, error: Callable[[], HeroctlError]) -> None:
         """Fail all pending and future requests because the node has stopped."""
         self._closed_error = error
-        self.fail(error)
+        self.fail_pending(error)
 
 
 _CHECK_MEMBERS_HINT: Final = "run heroctl cluster members to see whether the change took effect"
 
 
-def encode(outcome: Members | Heard | Renewal | HeroctlError) -> bytes:
+def encode_response(outcome: Members | NodeHeartbeats | Renewal | HeroctlError) -> bytes:
     """Encode the leader's response to an admin request or lease renewal."""
     if isinstance(outcome, Renewal):
         waiting = [_encode_waiter(waiter) for waiter in outcome.waiting]
         return codec.pack_frame([None, list(outcome.alive), list(outcome.may_try), waiting])
-    if isinstance(outcome, Heard):
-        return codec.pack({_LISTENING_KEY: outcome.listens_s, **outcome.ages})
+    if isinstance(outcome, NodeHeartbeats):
+        return codec.pack({_LISTENING_KEY: outcome.listening_s, **outcome.ages})
     if isinstance(outcome, HeroctlError):
         return codec.pack([outcome.reason, outcome.message, outcome.hint or ""])
     return codec.pack([[getattr(m, name) for name in _MEMBER_FIELDS] for m in outcome])
@@ -268,7 +276,7 @@ def _encode_waiter(waiter: Waiter) -> list[object]:
     return [waiter.waiter, waiter.lock, waiter.holder, waiter.waited_ms]
 
 
-def decode(response: bytes) -> Members | Heard | Renewal | HeroctlError:
+def decode_response(response: bytes) -> Members | NodeHeartbeats | Renewal | HeroctlError:
     """Decode the leader's response to an admin request or lease renewal.
 
     Raises:
@@ -278,7 +286,7 @@ def decode(response: bytes) -> Members | Heard | Renewal | HeroctlError:
     try:
         if isinstance(value, dict):
             ages = {name: float(age_s) for name, age_s in value.items()}
-            return Heard(ages, ages.pop(_LISTENING_KEY, 0.0))
+            return NodeHeartbeats(ages, ages.pop(_LISTENING_KEY, 0.0))
         if value and isinstance(value[0], str):
             reason, message, hint = value
             if reason in REJECT_REASONS:
@@ -294,15 +302,15 @@ def decode(response: bytes) -> Members | Heard | Renewal | HeroctlError:
 
 # Used as the request number when a response rejects a forwarded write. Older releases have no
 # request with this number and ignore the response.
-WRITE: Final = 0
+FORWARDED_WRITE: Final = 0
 
 
-def encode_refusal(request_id: bytes, error: HeroctlError) -> bytes:
+def encode_rejection(request_id: bytes, error: HeroctlError) -> bytes:
     """Encode the leader's rejection of a forwarded write."""
-    return codec.pack([request_id, encode(error)])
+    return codec.pack([request_id, encode_response(error)])
 
 
-def decode_refusal(response: bytes) -> tuple[bytes, HeroctlError]:
+def decode_rejection(response: bytes) -> tuple[bytes, HeroctlError]:
     """Return the request id and the error from the rejection of a forwarded write.
 
     Raises:
@@ -311,7 +319,7 @@ def decode_refusal(response: bytes) -> tuple[bytes, HeroctlError]:
     value = codec.unpack(response)
     if not (isinstance(value, list) and len(value) == 2 and all(type(v) is bytes for v in value)):
         raise ValueError("malformed rejection of a forwarded write")
-    if not isinstance(error := decode(value[1]), HeroctlError):
+    if not isinstance(error := decode_response(value[1]), HeroctlError):
         raise ValueError("the rejection of a forwarded write has no reason")
     return value[0], error
 

@@ -28,7 +28,7 @@ _current_pid: Final = [os.getpid()]  # Cached, because a system call would slow 
 os.register_at_fork(after_in_child=lambda: _current_pid.__setitem__(0, os.getpid()))
 
 
-class Calls:
+class EngineCallQueue:
     """A thread-safe queue of functions to run on the engine thread.
 
     Only the engine thread may call `run_pending`.
@@ -39,21 +39,21 @@ class Calls:
         self._pending: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
         self._closed_error: Callable[[], HeroctlError] | None = None
         self._pid = _current_pid[0]
-        self.engine: int | None = None  # Set while the engine thread runs.
+        self.engine_thread_id: int | None = None  # Set while the engine thread runs.
 
     def submit(self, function: Callable[[], T]) -> Future[T]:
         """Schedule `function` on the engine thread and return a future for its result."""
-        self.refuse_fork()
-        self.refuse_engine()
+        self.check_not_forked()
+        self.check_not_engine_thread()
         future: Future[T] = EngineFuture()
         self._pending.append((function, future))
         # Check after appending, so that a concurrent `close` cannot miss the call.
         if self._closed_error is not None:
-            self.end(self._closed_error)
+            self.close(self._closed_error)
         self._wake()
         return future
 
-    def run(self) -> None:
+    def run_pending(self) -> None:
         """Run all queued functions."""
         while self._pending:
             function, future = self._pending.popleft()
@@ -63,7 +63,7 @@ class Calls:
                 except Exception as error:  # noqa: BLE001 - passed on to the future's owner
                     future.set_exception(error)
 
-    def end(self, error: Callable[[], HeroctlError]) -> None:
+    def close(self, error: Callable[[], HeroctlError]) -> None:
         """Fail all queued and future calls because the engine has stopped."""
         self._closed_error = error
         while self._pending:
@@ -74,7 +74,7 @@ class Calls:
             if future.set_running_or_notify_cancel():
                 future.set_exception(error())
 
-    def refuse_fork(self) -> None:
+    def check_not_forked(self) -> None:
         """Raise UsageError if this process is a fork of the one that runs the engine."""
         if _current_pid[0] != self._pid:
             raise UsageError(
@@ -83,12 +83,12 @@ class Calls:
                 hint="open it after forking, or connect to the owning process through its socket",
             )
 
-    def refuse_engine(self) -> None:
+    def check_not_engine_thread(self) -> None:
         """Raise UsageError if called on the engine thread.
 
         Future callbacks run on that thread. Waiting for the node there would deadlock it.
         """
-        if get_ident() == self.engine:
+        if get_ident() == self.engine_thread_id:
             raise UsageError(
                 "a future's callback cannot wait for the node, because it runs on the engine "
                 "thread",
@@ -97,7 +97,7 @@ class Calls:
             )
 
 
-def failed(error: HeroctlError) -> Future[Any]:
+def make_failed_future(error: HeroctlError) -> Future[Any]:
     """Return a future that has already failed with `error`."""
     future: Future[Any] = Future()
     future.set_exception(error)

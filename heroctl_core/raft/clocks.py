@@ -20,11 +20,11 @@ from .. import limits
 if TYPE_CHECKING:
     from .node import RaftNode
 
-TELL_S: Final = 10.0
+REPORT_INTERVAL_S: Final = 10.0
 _CLOCK_FRAME_PROTOCOL: Final = 4
 
 
-class Moment(NamedTuple):
+class TimeSample(NamedTuple):
     """The state time at one reading of the monotonic clock."""
 
     time_ms: int
@@ -32,7 +32,7 @@ class Moment(NamedTuple):
 
 
 @dataclass(slots=True)
-class EntryTime:
+class EntryClock:
     """Assigns timestamps to the log entries of one leadership.
 
     When the cluster starts, the first entry uses the wall clock as is, because no better source
@@ -48,14 +48,14 @@ class EntryTime:
     slack_ms: int = limits.LEADER_TIME_SLACK_MS
 
     @classmethod
-    def after(cls, known: Moment | None) -> Self:
+    def from_last_known(cls, known: TimeSample | None) -> Self:
         """Create the clock of a new leader from the last known state time.
 
         It starts without slack; otherwise repeated elections could bypass the bound.
         """
         return cls() if known is None else cls(known.at_s, known.time_ms, 0)
 
-    def next_ms(self, clock_ms: int, monotonic_s: float, state_ms: int) -> int:
+    def next_timestamp_ms(self, clock_ms: int, monotonic_s: float, state_ms: int) -> int:
         """Return the timestamp for the next entry, which is never before `state_ms`."""
         if self.at_s is None:
             self.at_s, self.time_ms = monotonic_s, max(clock_ms, state_ms)
@@ -76,24 +76,24 @@ class StateTime:
     This class is thread-safe.
     """
 
-    __slots__ = ("_last_applied", "followed")
+    __slots__ = ("_last_applied", "last_current_sample")
 
     def __init__(self) -> None:
-        self._last_applied = (0, Moment(0, 0.0))  # Term and time of the last applied entry.
+        self._last_applied = (0, TimeSample(0, 0.0))  # Term and time of the last applied entry.
         # The latest sample taken while this node was an up-to-date follower or the leader.
-        self.followed: Moment | None = None
+        self.last_current_sample: TimeSample | None = None
 
-    def applied(self, term: int, time_ms: int, monotonic_s: float) -> None:
+    def record_applied_entry(self, term: int, time_ms: int, monotonic_s: float) -> None:
         """Record that an entry with this term and timestamp was applied."""
-        self._last_applied = (term, Moment(time_ms, monotonic_s))
+        self._last_applied = (term, TimeSample(time_ms, monotonic_s))
 
-    def follow(self, term: int) -> None:
+    def record_up_to_date(self, term: int) -> None:
         """Record that this node is up to date with the leader of `term`.
 
         The last entry of that term is then known to be recent, not replayed from an old log.
         """
         if self._last_applied[0] == term:
-            self.followed = self._last_applied[1]
+            self.last_current_sample = self._last_applied[1]
 
     def now_ms(self, term: int, monotonic_s: float) -> int | None:
         """Return the estimated state time, which lags as much as this node's log does.
@@ -102,11 +102,11 @@ class StateTime:
         up to date with a leader.
         """
         seen_term, seen = self._last_applied
-        known = seen if seen_term == term else self.followed
+        known = seen if seen_term == term else self.last_current_sample
         return None if known is None else known.time_ms + int((monotonic_s - known.at_s) * 1000)
 
 
-def agreed_ms(own_ms: int, others: Collection[int], members: int) -> int:
+def estimate_real_time_ms(own_ms: int, others: Collection[int], members: int) -> int:
     """Return the best estimate of real time from the known clocks of `members` nodes.
 
     This is the local clock, unless it is far from the median of a majority. With an even number of
@@ -132,7 +132,7 @@ class Clocks:
         self._protocols: dict[str, int] = {}  # Protocol version by member id.
         self._next_report_s = 0.0
 
-    def state_ms(self) -> int:
+    def get_state_time_ms(self) -> int:
         """Return the current state time, as described in `Replicator.time_ms`."""
         node, now = self._node, self._node.clock.monotonic_s()
         if (
@@ -140,9 +140,9 @@ class Clocks:
             and (known_ms := self.state.now_ms(node.core.term, now)) is not None
         ):
             return known_ms
-        return max(self.real_ms(), node.machine.time_ms)
+        return max(self.get_real_time_ms(), node.machine.time_ms)
 
-    def real_ms(self) -> int:
+    def get_real_time_ms(self) -> int:
         """Return the estimated real time, as described in `Replicator.clock_ms`."""
         node, others = self._node, self._offsets_ms
         own_ms, voters = node.clock.time_ms(), node.configuration.voters
@@ -150,44 +150,44 @@ class Clocks:
             return own_ms
         monotonic_ms = int(node.clock.monotonic_s() * 1000)
         reported_ms = [monotonic_ms + others[m] for m in voters if m in others]
-        return agreed_ms(own_ms, reported_ms, len(voters | {node.member_id}))
+        return estimate_real_time_ms(own_ms, reported_ms, len(voters | {node.member_id}))
 
-    def ahead_s(self, member_id: str) -> float | None:
+    def get_clock_skew_s(self, member_id: str) -> float | None:
         """Return how far a member's clock was ahead of real time, or None if unknown."""
         node, ahead_ms = self._node, self._offsets_ms.get(member_id)
         if member_id == node.member_id:
-            return (node.clock.time_ms() - self.real_ms()) / 1000
+            return (node.clock.time_ms() - self.get_real_time_ms()) / 1000
         if ahead_ms is None:
             return None
-        return (int(node.clock.monotonic_s() * 1000) + ahead_ms - self.real_ms()) / 1000
+        return (int(node.clock.monotonic_s() * 1000) + ahead_ms - self.get_real_time_ms()) / 1000
 
-    def entry_time(self) -> EntryTime:
+    def create_entry_clock(self) -> EntryClock:
         """Create the entry clock for a leadership that starts now."""
-        return EntryTime.after(self.state.followed)
+        return EntryClock.from_last_known(self.state.last_current_sample)
 
-    def met(self, member_id: str, protocol: int) -> None:
+    def record_protocol(self, member_id: str, protocol: int) -> None:
         """Record the protocol version that a member speaks."""
         self._protocols[member_id] = protocol
 
-    def told(self, member_id: str, time_ms: int) -> None:
+    def record_member_time(self, member_id: str, time_ms: int) -> None:
         """Record the wall-clock time that a member reported."""
         ahead_ms = time_ms - int(self._node.clock.monotonic_s() * 1000)
         self._offsets_ms = {**self._offsets_ms, member_id: ahead_ms}
 
-    def tell(self, member_id: str) -> None:
+    def send_local_time(self, member_id: str) -> None:
         """Send this node's wall-clock time to a member."""
         if self._protocols.get(member_id, _CLOCK_FRAME_PROTOCOL) >= _CLOCK_FRAME_PROTOCOL:
             self._node.send(member_id, ["clock", self._node.clock.time_ms()])
 
-    def work(self, now: float) -> None:
+    def run_periodic_work(self, now: float) -> None:
         """Refresh the state time sample and send the periodic clock reports."""
         if self._is_up_to_date(now):
-            self.state.follow(self._node.core.term)
+            self.state.record_up_to_date(self._node.core.term)
         if now >= self._next_report_s:
-            self._next_report_s = now + TELL_S
+            self._next_report_s = now + REPORT_INTERVAL_S
             for member_id in sorted(self._node.connected):
-                self.tell(member_id)
+                self.send_local_time(member_id)
 
     def _is_up_to_date(self, now: float) -> bool:
         """Check whether this node has applied everything a leader recently committed."""
-        return now - self._node.freshness.shown_s < self._node.timing.election_timeout_s
+        return now - self._node.freshness.current_at_s < self._node.timing.election_timeout_s

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 
 from .. import limits
 from . import guard
-from .dumps.install import Dumps, Loaded
+from .dumps.install import DumpStore, InstallableDump
 from .members.membership import ConfigurationLog
-from .members.roster import alive
+from .members.roster import get_live_members
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -29,7 +29,7 @@ _RETRY_S: Final = 60.0  # A failed snapshot has filled the disk, which the log n
 class Compaction:
     """Takes and installs the Raft snapshots of one node. Use only from the engine thread."""
 
-    def __init__(self, node: RaftNode, dumps: Dumps, kept_entries: int) -> None:
+    def __init__(self, node: RaftNode, dumps: DumpStore, kept_entries: int) -> None:
         self._node = node
         self.dumps = dumps
         self._kept_entries = kept_entries
@@ -59,22 +59,22 @@ class Compaction:
         # Ignore a local snapshot that a newer one from the leader has superseded (row 5).
         if written is not None and (not node.log.dump or written.index > node.log.dump.index):
             keep_from = max(node.log.entries[0][1], written.index - self._kept_entries)
-            node.configurations.forget_below(written.index)
+            node.configurations.compact_to(written.index)
             old = node.log.entries[: keep_from - node.log.entries[0][1]]
             node.log.compact(written, keep_from)
-            self.dumps.forget_but(written)
-            self.dumps.release(old)
+            self.dumps.delete_all_except(written)
+            self.dumps.free_entries(old)
         loaded = self.dumps.poll_loaded()
-        if isinstance(loaded, Loaded):
+        if isinstance(loaded, InstallableDump):
             self._install_dump(loaded)
         elif loaded is not None:  # Send no response, so that the leader sends the snapshot again.
             self.failed_installs += 1
             self._failed_install = (node.core.applied_index, loaded.reason)
-            node.receiver.finished()
+            node.receiver.reset()
         is_due = self._is_dump_due()
         if self.dumps.write_error is not None:
             is_due = node.clock.monotonic_s() >= self._retry_at_s
-        if is_due and not self.dumps.busy:
+        if is_due and not self.dumps.is_writing:
             self.begin_dump()
 
     def _is_dump_due(self) -> bool:
@@ -97,7 +97,7 @@ class Compaction:
         if not node.leading:
             return False
         kept = node.core.applied_index - self._kept_entries
-        followers = node.replication.followers.keys() & alive(node)
+        followers = node.replication.followers.keys() & get_live_members(node)
         return any(node.core.match_index(member_id) < kept for member_id in followers)
 
     def begin_dump(self) -> None:
@@ -105,21 +105,21 @@ class Compaction:
         node = self._node
         applied = node.core.applied_index
         last_dump_index = node.log.dump.index if node.log.dump else node.log.entries[0][1]
-        if applied == last_dump_index or self.dumps.busy:
+        if applied == last_dump_index or self.dumps.is_writing:
             return
         self.bytes_since_dump, self.applying_s = 0, 0.0
         self._dump_started_s = node.clock.monotonic_s()
         self._retry_at_s = self._dump_started_s + _RETRY_S
         term = node.log.entries[applied - node.log.entries[0][1]][2]
         # A snapshot holds the configuration at its own index, not the latest one (row 2).
-        configuration = node.configurations.at(applied)
-        self.dumps.begin(applied, term, configuration, node.machine)
+        configuration = node.configurations.get_at_index(applied)
+        self.dumps.start_write(applied, term, configuration, node.machine)
 
-    def _install_dump(self, loaded: Loaded) -> None:
+    def _install_dump(self, loaded: InstallableDump) -> None:
         """Install a verified Raft snapshot from the leader (guard case 9)."""
         node = self._node
         leader, ref = node.receiver.loading_for, loaded.ref
-        node.receiver.finished()
+        node.receiver.reset()
         entries = node.log.entries
         committed = max(node.core.commit_index, node.core.applied_index)
         first = entries[0][1]
@@ -134,17 +134,17 @@ class Compaction:
                 self._replace_log(loaded)
             committed = ref.index
         if leader is not None:
-            node.answer(leader, committed + 1, success=True)
+            node.queue_append_response(leader, committed + 1, success=True)
 
-    def _replace_log(self, loaded: Loaded) -> None:
+    def _replace_log(self, loaded: InstallableDump) -> None:
         node = self._node
         node.log.install(loaded.ref)
         loaded.machine.register(node.machine.extensions)
         node.machine = loaded.machine
         node.configurations = ConfigurationLog(loaded.ref.index, loaded.configuration)
-        node.core.installed(loaded.ref.index)
-        node.members_changed()
+        node.core.on_snapshot_installed(loaded.ref.index)
+        node.on_membership_changed()
         self.bytes_since_dump, self.applying_s = 0, 0.0
-        self.dumps.forget_but(loaded.ref)
+        self.dumps.delete_all_except(loaded.ref)
         node.proposals.fail_sent("a Raft snapshot from the leader replaced this node's log")
-        node.reads.applied(loaded.ref.index)
+        node.reads.complete_applied_reads(loaded.ref.index)

@@ -27,27 +27,29 @@ class CoreCallbacks:
     def __init__(self, node: RaftNode) -> None:
         self._node = node
 
-    def core_sends(self, member_id: str, message: dict[str, Any]) -> None:
+    def send_message(self, member_id: str, message: dict[str, Any]) -> None:
         """Translate a pysyncobj message into a frame for `member_id`."""
         node, kind = self._node, message["type"]
         if kind == "request_vote":
             frame = ["rv", message["term"], message["last_log_term"], message["last_log_index"]]
             node.send(member_id, frame)
         elif kind == "response_vote":
-            node.elections.postpone()
-            node.promises.append((member_id, ["vote", message["term"]]))
+            node.elections.reset_timeout()
+            node.deferred_responses.append((member_id, ["vote", message["term"]]))
         elif kind == "next_node_idx":
-            node.answer(member_id, message["next_node_idx"], success=message["success"])
+            node.queue_append_response(
+                member_id, message["next_node_idx"], success=message["success"]
+            )
         else:
             raise NodeFault(f"pysyncobj sent a message of unknown type {kind!r}")
 
-    def core_applies(self) -> bool:
+    def apply_committed_entries(self) -> bool:
         """Apply committed entries to the state machine for at most one time slice."""
         node = self._node
         core, log, machine = node.core, node.log, node.machine
         first = log.entries[0][1]
         started_s = now_s = node.clock.monotonic_s()
-        has_pending = node.proposals.anything_waiting
+        has_pending = node.proposals.has_pending
         index = core.applied_index
         while index < core.commit_index:
             index += 1
@@ -66,38 +68,42 @@ class CoreCallbacks:
                     for command, outcome in zip(commands, outcomes, strict=True):
                         node.proposals.resolve(request_id_of(command), outcome)
                 term = log.entries[index - first][2]
-                node.clocks.state.applied(term, machine.time_ms, node.clock.monotonic_s())
+                node.clocks.state.record_applied_entry(
+                    term, machine.time_ms, node.clock.monotonic_s()
+                )
             elif data[0] == guard.CHECK:
-                node.divergence.applied(index)
+                node.divergence.record_own_fingerprints(index)
             core.applied_index = index
             now_s = node.clock.monotonic_s()
             if now_s > started_s + APPLY_SLICE_S:
                 break
         node.compaction.applying_s += now_s - started_s
-        node.reads.applied(core.applied_index)
-        node.freshness.applied(core.applied_index, log.entries[core.applied_index - first][2])
+        node.reads.complete_applied_reads(core.applied_index)
+        node.freshness.record_applied_index(
+            core.applied_index, log.entries[core.applied_index - first][2]
+        )
         return False
 
-    def core_composes(self) -> None:
+    def batch_proposals(self) -> None:
         """Batch the pending proposals into one log entry (docs/engine.md, step 4)."""
         if self._node.leading:
-            self._node.leadership.compose()
+            self._node.leadership.batch_proposals()
 
-    def core_leads(self) -> None:
+    def on_become_leader(self) -> None:
         """Sync the new leader's no-op entry and initialize the leader state."""
         # A single voter commits in the same tick, so the no-op must be durable first (row 8).
         self._node.log.sync()
-        self._node.started_leading()
+        self._node.on_become_leader()
 
-    def log_changed(self, index: int, *, truncated: bool, data: bytes | None) -> None:
+    def on_log_changed(self, index: int, *, truncated: bool, data: bytes | None) -> None:
         """Update the membership and the log size after an append or truncation."""
         node = self._node
         if truncated:
-            if node.configurations.truncated(index):
-                node.members_changed()
+            if node.configurations.truncate_from(index):
+                node.on_membership_changed()
             return
         assert data is not None
         node.compaction.bytes_since_dump += len(data)
         if data[0] == guard.MEMBERSHIP:
-            node.configurations.appended(index, data[1:])
-            node.members_changed()
+            node.configurations.record_append(index, data[1:])
+            node.on_membership_changed()

@@ -18,32 +18,34 @@ from . import guard
 if TYPE_CHECKING:
     from .node import RaftNode
 
-EVERY_S: Final = 60.0
+CHECK_INTERVAL_S: Final = 60.0
 # These values are not covered by a table fingerprint but must also match on every node.
 _REVISION: Final = "revision"
 _AUDIT: Final = "audit log"
 
-Prints = tuple[tuple[str, bytes], ...]  # Sorted (kind, fingerprint) pairs.
+Fingerprints = tuple[tuple[str, bytes], ...]  # Sorted (kind, fingerprint) pairs.
 
 
-class Divergence:
+class DivergenceDetector:
     """Compares state fingerprints between members. Use only from the engine thread."""
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
-        self.every_s = EVERY_S
+        self.every_s = CHECK_INTERVAL_S
         self._due_s = 0.0
         self._index = 0  # Index of the last check entry applied on this node.
-        self._own_fingerprints: Prints = ()
-        self._reports: dict[str, tuple[int, Prints]] = {}  # The latest report from each member.
+        self._own_fingerprints: Fingerprints = ()
+        self._reports: dict[
+            str, tuple[int, Fingerprints]
+        ] = {}  # The latest report from each member.
         self._not_yet_sent: set[str] = set()
         self.warning: str | None = None
 
-    def begin(self) -> None:
+    def on_become_leader(self) -> None:
         """Schedule the first check after this node becomes leader."""
         self._due_s = self._node.clock.monotonic_s() + self.every_s
 
-    def lead(self, now: float) -> None:
+    def append_check_if_due(self, now: float) -> None:
         """Append a check entry if one is due and entries were applied since the last one."""
         node = self._node
         if now < self._due_s or len(node.configuration.voters) == 1:
@@ -52,7 +54,7 @@ class Divergence:
         if node.core.applied_index > self._index:
             node.core.append(bytes([guard.CHECK]))
 
-    def applied(self, index: int) -> None:
+    def record_own_fingerprints(self, index: int) -> None:
         """Record the state's fingerprints at the check entry with this index."""
         node = self._node
         machine = node.machine
@@ -63,7 +65,7 @@ class Divergence:
         self._own_fingerprints = tuple(sorted(fingerprints.items()))
         self._not_yet_sent = set(node.configuration.members) - {node.member_id}
 
-    def work(self) -> None:
+    def exchange_fingerprints(self) -> None:
         """Send the fingerprints to each connected member once, then compare all reports."""
         node = self._node
         for member_id in sorted(self._not_yet_sent & node.connected):
@@ -72,7 +74,9 @@ class Divergence:
         self._not_yet_sent -= node.connected
         self._compare_fingerprints()
 
-    def told(self, sender: str, index: int, fingerprints: Prints) -> None:
+    def record_member_fingerprints(
+        self, sender: str, index: int, fingerprints: Fingerprints
+    ) -> None:
         """Record the fingerprints that a member reported for a log index."""
         if sender in self._node.configuration.members:
             self._reports[sender] = (index, fingerprints)
@@ -117,7 +121,7 @@ def _join_names(names: Iterable[str]) -> str:
     return " and ".join(sorted(names))
 
 
-def _describe_difference(local: Prints, remote: Prints, other_nodes: str) -> str:
+def _describe_difference(local: Fingerprints, remote: Fingerprints, other_nodes: str) -> str:
     """Describe each fingerprint that differs, with both values."""
     local_values, remote_values = dict(local), dict(remote)
     differences = []

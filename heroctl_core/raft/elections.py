@@ -18,7 +18,7 @@ from .. import limits
 from ..base.clock import Clock
 from ..errors import ReadOnly
 from .members.membership import Configuration
-from .members.roster import alive
+from .members.roster import get_live_members
 
 if TYPE_CHECKING:
     from .node import RaftNode
@@ -68,8 +68,8 @@ class Elections:
     deadline_s: float = math.inf
     contact_s: float = -math.inf  # Time of the last valid message from a leader.
     leader_gone: bool = False  # The leader closed its connection.
-    search_s: float = -math.inf  # When this node started voting or stopped leading.
-    called_term: int | None = None  # Term in which the leader sent this node TimeoutNow.
+    search_started_s: float = -math.inf  # When this node started voting or stopped leading.
+    timeout_now_term: int | None = None  # Term in which the leader sent this node TimeoutNow.
     _nonce: int = 0
     _pre_vote_term: int = 0
     _granted: set[str] = field(default_factory=set)
@@ -77,52 +77,54 @@ class Elections:
     def start(self, *, alone: bool) -> None:
         """Start the election timer. A sole voter campaigns immediately."""
         factor = 0.0 if alone else self.rng.uniform(0.1, 1.0)
-        self.search_s = self.clock.monotonic_s()
-        self.deadline_s = self.search_s + factor * self.timeout_s
+        self.search_started_s = self.clock.monotonic_s()
+        self.deadline_s = self.search_started_s + factor * self.timeout_s
 
-    def heard_leader(self) -> None:
+    def record_leader_contact(self) -> None:
         """Reset the election timer after a valid message from the leader."""
         self.contact_s = self.clock.monotonic_s()
         self.leader_gone = False
-        self.postpone()
+        self.reset_timeout()
         self._granted.clear()
 
-    def lost_leader(self) -> None:
+    def on_leader_disconnected(self) -> None:
         """Shorten the election timeout because the leader's connection closed."""
         self.leader_gone = True
         soon = self.clock.monotonic_s() + self.rng.uniform(0.02, 0.3) * self.timeout_s
         self.deadline_s = min(self.deadline_s, soon)
 
-    def stopped_leading(self) -> None:
+    def on_step_down(self) -> None:
         """Reset the election timer after stepping down, so that others campaign first."""
-        self.search_s = self.clock.monotonic_s()
-        self.postpone()
+        self.search_started_s = self.clock.monotonic_s()
+        self.reset_timeout()
 
-    def hears_leader(self) -> bool:
+    def has_recent_leader_contact(self) -> bool:
         """Check whether a connected leader made contact within one election timeout."""
-        return not self.leader_gone and self.silent_s() < self.timeout_s
+        return not self.leader_gone and self.seconds_since_leader_contact() < self.timeout_s
 
-    def silent_s(self) -> float:
+    def seconds_since_leader_contact(self) -> float:
         """Return the seconds since the last message from a leader."""
         return self.clock.monotonic_s() - self.contact_s
 
     def may_find_leader(self) -> bool:
         """Return False once elections have failed for so long that they will not succeed."""
-        since_s = max(self.contact_s, self.search_s)
+        since_s = max(self.contact_s, self.search_started_s)
         return self.clock.monotonic_s() - since_s < ELECTION_TIMEOUTS_MAX * self.timeout_s
 
-    def due(self) -> bool:
+    def has_timed_out(self) -> bool:
         return self.clock.monotonic_s() >= self.deadline_s
 
-    def ask(self, member_id: str, term: int) -> tuple[int, int]:
+    def start_pre_vote(self, member_id: str, term: int) -> tuple[int, int]:
         """Start a pre-vote for the term after `term`. Return (proposed term, nonce)."""
-        self.postpone()
+        self.reset_timeout()
         self._nonce += 1
         self._pre_vote_term = term + 1
         self._granted = {member_id}
         return self._pre_vote_term, self._nonce
 
-    def won(self, configuration: Configuration, member_id: str, term: int, nonce: int) -> bool:
+    def count_pre_vote(
+        self, configuration: Configuration, member_id: str, term: int, nonce: int
+    ) -> bool:
         """Count a granted pre-vote and return whether a majority has now granted it."""
         if nonce != self._nonce or term + 1 != self._pre_vote_term or not self._granted:
             return False
@@ -132,13 +134,13 @@ class Elections:
         self._granted = set()
         return True
 
-    def postpone(self) -> None:
+    def reset_timeout(self) -> None:
         """Restart the randomized election timeout."""
         factor = self.rng.uniform(1.0, 2.0)
         self.deadline_s = self.clock.monotonic_s() + factor * self.timeout_s
 
 
-def up_to_date(candidate_last: tuple[int, int], local_last: tuple[int, int]) -> bool:
+def is_log_up_to_date(candidate_last: tuple[int, int], local_last: tuple[int, int]) -> bool:
     """Check whether a candidate's log is at least as up to date as the local log.
 
     Both arguments are the (term, index) of the last entry. See section 5.4.1 of the Raft paper.
@@ -151,14 +153,14 @@ def run_elections(node: RaftNode) -> None:
 
     A sole voter and the target of a leadership transfer campaign without a pre-vote.
     """
-    if not node.takes_part or node.member_id not in node.configuration.voters:
+    if not node.participates_in_elections or node.member_id not in node.configuration.voters:
         return
-    if node.elections.called_term == node.core.term:
+    if node.elections.timeout_now_term == node.core.term:
         node.core.campaign()
         return
-    if not node.elections.due():
+    if not node.elections.has_timed_out():
         return
-    proposed, nonce = node.elections.ask(node.member_id, node.core.term)
+    proposed, nonce = node.elections.start_pre_vote(node.member_id, node.core.term)
     if node.configuration.is_quorum({node.member_id}):
         node.core.campaign()
         return
@@ -167,7 +169,7 @@ def run_elections(node: RaftNode) -> None:
         node.send(member_id, ["pv", proposed, last[2], last[1], nonce])
 
 
-def follow(node: RaftNode, *, due: bool) -> None:
+def run_follower_iteration(node: RaftNode, *, due: bool) -> None:
     """Forward pending proposals and reads to the leader.
 
     `due` is true once per heartbeat interval, when silent members are also pinged.
@@ -175,9 +177,9 @@ def follow(node: RaftNode, *, due: bool) -> None:
     leader = node.leader_id
     if leader is not None and leader in node.connected:
         max_bytes = limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES
-        while commands := node.proposals.take_to_forward(max_bytes):
+        while commands := node.proposals.take_batch_to_forward(max_bytes):
             node.send(leader, ["prop", commands])
-        if (number := node.reads.ask()) is not None:
+        if (number := node.reads.start_read_index_request()) is not None:
             node.send(leader, ["read", number])
     if due:
         _ping_silent_members(node)
@@ -191,25 +193,29 @@ def _ping_silent_members(node: RaftNode) -> None:
     """
     before_s = node.clock.monotonic_s() - 3 * node.timing.heartbeat_s
     for member_id in sorted(node.configuration.members.keys() & node.connected):
-        if node.heard.get(member_id, -math.inf) < before_s:
+        if node.last_contact_s.get(member_id, -math.inf) < before_s:
             node.send(member_id, ["ping"])
 
 
-def elects_nobody(node: RaftNode) -> bool:
+def is_election_stalled(node: RaftNode) -> bool:
     """Check whether a reachable majority has failed to elect a leader for too long."""
     if node.leading or not node.may_vote or node.elections.may_find_leader():
         return False
-    return node.configuration.is_quorum(alive(node))
+    return node.configuration.is_quorum(get_live_members(node))
 
 
-def refuse_without_quorum(node: RaftNode) -> None:
+def fail_requests_without_quorum(node: RaftNode) -> None:
     """Fail pending requests that need a quorum (docs/generations.md, "Quorum loss")."""
     reason, hint = "no majority of voters is reachable", None
-    if elects_nobody(node):
+    if is_election_stalled(node):
         reason = "the reachable voters cannot elect a leader"
     elif node.configuration.is_quorum(node.connected | {node.member_id}):
         reason, hint = "no majority of voters responds to this node", _NODES_RUNNING_HINT
     node.proposals.fail_sent(reason)
     node.proposals.fail_unsent(lambda: ReadOnly(f"the cluster is read-only: {reason}", hint=hint))
-    node.reads.fail(lambda: ReadOnly(f"cannot serve a linearizable read: {reason}", hint=hint))
-    node.orders.fail(lambda: ReadOnly(f"cannot send the request to a leader: {reason}", hint=hint))
+    node.reads.fail_pending(
+        lambda: ReadOnly(f"cannot serve a linearizable read: {reason}", hint=hint)
+    )
+    node.admin_requests.fail_pending(
+        lambda: ReadOnly(f"cannot send the request to a leader: {reason}", hint=hint)
+    )

@@ -45,7 +45,7 @@ class AppendEntries(NamedTuple):
         return (self.prev_index or 0) + len(self.entries)
 
 
-class Facts(NamedTuple):
+class LocalRaftState(NamedTuple):
     """The local Raft state against which a message is checked.
 
     `term_at` accepts only indexes from `first_index` to `last_index`.
@@ -60,7 +60,7 @@ class Facts(NamedTuple):
     term_at: Callable[[int], int]
 
 
-class Answer(NamedTuple):
+class AppendResponse(NamedTuple):
     """A follower's AppendEntries response (pysyncobj's `next_node_idx`).
 
     `next_index` is the index that the leader should send next.
@@ -70,7 +70,7 @@ class Answer(NamedTuple):
     success: bool
 
 
-class Verdict(NamedTuple):
+class AppendVerdict(NamedTuple):
     """The guard's decision about one AppendEntries request.
 
     Exactly one of `fatal_reason`, `disconnect_reason`, `stale` and `forward` is set.
@@ -83,14 +83,14 @@ class Verdict(NamedTuple):
         fatal_reason: There are two leaders, or committed entries differ. The node must stop.
     """
 
-    hand_on: AppendEntries | None = None
-    answer: Answer | None = None
+    forward: AppendEntries | None = None
+    response: AppendResponse | None = None
     stale: bool = False
-    cut: str | None = None
-    stop: str | None = None
+    disconnect_reason: str | None = None
+    fatal_reason: str | None = None
 
 
-def malformed(message: AppendEntries) -> str | None:
+def find_format_error(message: AppendEntries) -> str | None:
     """Return why no correct leader could have sent `message`, or None (case 0)."""
     previous = message.prev_term
     if not message.entries:
@@ -117,17 +117,21 @@ def malformed(message: AppendEntries) -> str | None:
     return None
 
 
-def judge(sender: str, message: AppendEntries, local: Facts) -> Verdict:
+def evaluate_append_entries(
+    sender: str, message: AppendEntries, local: LocalRaftState
+) -> AppendVerdict:
     """Decide how to handle an AppendEntries request from `sender` (cases 0 to 8)."""
-    if problem := malformed(message):
-        return Verdict(cut=problem)
+    if problem := find_format_error(message):
+        return AppendVerdict(disconnect_reason=problem)
     if message.term < local.term:
-        return Verdict(stale=True)  # 1
+        return AppendVerdict(stale=True)  # 1
     if message.term == local.term and (
         local.leading or (local.leader is not None and local.leader != sender)
     ):
         other = "this node" if local.leading else local.leader
-        return Verdict(stop=f"two leaders in term {message.term}: {sender} and {other}")  # 2
+        return AppendVerdict(
+            fatal_reason=f"two leaders in term {message.term}: {sender} and {other}"
+        )  # 2
     committed = local.committed
     if message.prev_index is None:
         return _make_direct_response(message, committed, committed + 1, success=False)  # 8
@@ -146,7 +150,7 @@ def judge(sender: str, message: AppendEntries, local: Facts) -> Verdict:
     return _evaluate_uncommitted_entries(message, local)
 
 
-def _evaluate_uncommitted_entries(message: AppendEntries, local: Facts) -> Verdict:
+def _evaluate_uncommitted_entries(message: AppendEntries, local: LocalRaftState) -> AppendVerdict:
     """Handle a request whose `prev_index` is not below the commit index (cases 5 to 7)."""
     committed, last, previous = local.committed, local.last_index, message.prev_index
     assert previous is not None
@@ -154,7 +158,9 @@ def _evaluate_uncommitted_entries(message: AppendEntries, local: Facts) -> Verdi
         return _make_direct_response(message, committed, last + 1, success=False)  # 5
     if local.term_at(previous) != message.prev_term:  # 6
         if previous == committed:
-            return Verdict(stop=f"committed entry {previous} differs from the leader's")
+            return AppendVerdict(
+                fatal_reason=f"committed entry {previous} differs from the leader's"
+            )
         return _make_direct_response(
             message, committed, _find_first_index_of_term(previous, local), success=False
         )
@@ -162,7 +168,7 @@ def _evaluate_uncommitted_entries(message: AppendEntries, local: Facts) -> Verdi
     for offset, (_, index, term) in enumerate(message.entries):
         if index > last or local.term_at(index) != term:  # 7b, 7c
             prev_term = local.term_at(index - 1)
-            return Verdict(
+            return AppendVerdict(
                 AppendEntries(
                     message.term, index - 1, prev_term, message.entries[offset:], verified
                 )
@@ -172,28 +178,28 @@ def _evaluate_uncommitted_entries(message: AppendEntries, local: Facts) -> Verdi
 
 def _make_direct_response(
     message: AppendEntries, commit_index: int, next_index: int, *, success: bool
-) -> Verdict:
+) -> AppendVerdict:
     """Respond directly, and pass only the term and a verified commit index to pysyncobj.
 
     docs/engine.md writes this as H(commit_index).
     """
-    return Verdict(
-        AppendEntries(message.term, None, 0, (), commit_index), Answer(next_index, success)
+    return AppendVerdict(
+        AppendEntries(message.term, None, 0, (), commit_index), AppendResponse(next_index, success)
     )
 
 
-def _find_committed_conflict(message: AppendEntries, local: Facts) -> Verdict | None:
+def _find_committed_conflict(message: AppendEntries, local: LocalRaftState) -> AppendVerdict | None:
     """Return a fatal verdict if `message` contradicts a locally committed entry."""
     assert message.prev_index is not None
     claims = [(message.prev_index, message.prev_term)]
     claims += [(index, term) for _, index, term in message.entries]
     for index, term in claims:
         if local.first_index <= index <= local.committed and local.term_at(index) != term:
-            return Verdict(stop=f"committed entry {index} differs from the leader's")
+            return AppendVerdict(fatal_reason=f"committed entry {index} differs from the leader's")
     return None
 
 
-def _find_first_index_of_term(index: int, local: Facts) -> int:
+def _find_first_index_of_term(index: int, local: LocalRaftState) -> int:
     """Return the first uncommitted index with the same term as the entry at `index`.
 
     This lets the leader skip a whole conflicting term at once (Raft paper, section 5.3).

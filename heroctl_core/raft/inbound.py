@@ -16,16 +16,22 @@ from ..errors import CommandRejected, HeroctlError, NodeFault
 from ..state.envelope import open_envelope, request_id_of
 from ..state.validation import check_command_size, validate_command
 from . import guard
-from .admin_requests import WRITE, decode_refusal, encode, encode_refusal, split_renewal
-from .elections import up_to_date
-from .interface import Order, Renewal, Waiter
+from .admin_requests import (
+    FORWARDED_WRITE,
+    decode_rejection,
+    encode_rejection,
+    encode_response,
+    split_renewal,
+)
+from .elections import is_log_up_to_date
+from .interface import AdminOperation, Renewal, Waiter
 from .pysyncobj_adapter import CANDIDATE
 
 if TYPE_CHECKING:
     from .node import RaftNode
 
 
-def receive(node: RaftNode, sender: str, frame: list[Any]) -> str | None:
+def handle_frame(node: RaftNode, sender: str, frame: list[Any]) -> str | None:
     """Validate and handle one frame. Return a reason to disconnect the peer, or None."""
     frame_type = _FRAMES.get(frame[0]) if frame and isinstance(frame[0], str) else None
     if frame_type is None:
@@ -68,40 +74,42 @@ def _handle_append_entries(
 ) -> str | None:  # fmt: skip
     batch = tuple(map(tuple, entries))
     message = guard.AppendEntries(term, prev_index, prev_term, batch, commit_index)
-    verdict = guard.judge(sender, message, _get_local_raft_state(node))
-    if verdict.cut:
-        return verdict.cut
-    if verdict.stop:
-        raise NodeFault(verdict.stop)
+    verdict = guard.evaluate_append_entries(sender, message, _get_local_raft_state(node))
+    if verdict.disconnect_reason:
+        return verdict.disconnect_reason
+    if verdict.fatal_reason:
+        raise NodeFault(verdict.fatal_reason)
     if verdict.stale:
         node.send(sender, ["stale", node.core.term])
         return None
-    assert verdict.hand_on is not None
+    assert verdict.forward is not None
     was_leading = node.leading
     node.answering_seq = seq
-    node.core.receive_append(sender, verdict.hand_on)
-    node.elections.heard_leader()
-    node.freshness.told(term, commit_index, node.elections.contact_s)
-    if verdict.answer:
-        node.answer(sender, verdict.answer.next_index, success=verdict.answer.success)
+    node.core.receive_append(sender, verdict.forward)
+    node.elections.record_leader_contact()
+    node.freshness.record_leader_commit(term, commit_index, node.elections.contact_s)
+    if verdict.response:
+        node.queue_append_response(
+            sender, verdict.response.next_index, success=verdict.response.success
+        )
     node.answering_seq = 0  # Later responses to this leader must not confirm any of its messages.
     if was_leading:
-        node.stopped_leading()
+        node.on_step_down()
     if node.lost_below:
         _check_lost_entries_recovered(node, message, verdict)
     return None
 
 
 def _check_lost_entries_recovered(
-    node: RaftNode, message: guard.AppendEntries, verdict: guard.Verdict
+    node: RaftNode, message: guard.AppendEntries, verdict: guard.AppendVerdict
 ) -> None:
     """Let this node vote again once it has recovered entries that it may have lost.
 
     If the log has an entry that the leader committed in its own term, it also has everything that
     earlier leaders committed, whichever index a `held` frame named.
     """
-    assert verdict.hand_on is not None
-    if verdict.hand_on.prev_index is None and not (verdict.answer and verdict.answer.success):
+    assert verdict.forward is not None
+    if verdict.forward.prev_index is None and not (verdict.response and verdict.response.success):
         return
     commit, first, last = message.commit_index, node.log.entries[0][1], node.log.entries[-1][1]
     verified = first <= commit <= min(message.last_index, last)
@@ -109,10 +117,10 @@ def _check_lost_entries_recovered(
         node.lost_below = 0
 
 
-def _get_local_raft_state(node: RaftNode) -> guard.Facts:
+def _get_local_raft_state(node: RaftNode) -> guard.LocalRaftState:
     entries, core = node.log.entries, node.core
     first = entries[0][1]
-    return guard.Facts(
+    return guard.LocalRaftState(
         term=core.term,
         leading=node.leading,
         leader=core.leader_id,
@@ -129,7 +137,7 @@ def _handle_append_response(
     if _step_down_if_higher_term(node, sender, term) or term < node.core.term or not node.leading:
         return None
     now = node.clock.monotonic_s()
-    return node.replication.answered(sender, next_index, seq, now, success=success)
+    return node.replication.handle_append_response(sender, next_index, seq, now, success=success)
 
 
 def _handle_request_vote(
@@ -137,13 +145,13 @@ def _handle_request_vote(
 ) -> str | None:
     if term < node.core.term:
         node.send(sender, ["stale", node.core.term])
-    elif node.takes_part:
+    elif node.participates_in_elections:
         was_leading = node.leading
         message = {"type": "request_vote", "term": term}
         message |= {"last_log_term": last_term, "last_log_index": last_index}
         node.core.receive(sender, message)
         if was_leading and not node.leading:
-            node.stopped_leading()
+            node.on_step_down()
     return None
 
 
@@ -165,10 +173,10 @@ def _handle_pre_vote(
 ) -> None:
     last = node.log.entries[-1]
     granted = (
-        node.takes_part
+        node.participates_in_elections
         and proposed > node.core.term
-        and up_to_date((last_term, last_index), (last[2], last[1]))
-        and not node.elections.hears_leader()
+        and is_log_up_to_date((last_term, last_index), (last[2], last[1]))
+        and not node.elections.has_recent_leader_contact()
         and not (node.leading and node.has_quorum())
     )
     node.send(sender, ["pva", node.core.term, nonce, granted])
@@ -177,9 +185,13 @@ def _handle_pre_vote(
 def _handle_pre_vote_response(
     node: RaftNode, sender: str, term: int, nonce: int, granted: bool
 ) -> None:
-    if _step_down_if_higher_term(node, sender, term) or not granted or not node.takes_part:
+    if (
+        _step_down_if_higher_term(node, sender, term)
+        or not granted
+        or not node.participates_in_elections
+    ):
         return
-    if sender in node.configuration.voters and node.elections.won(
+    if sender in node.configuration.voters and node.elections.count_pre_vote(
         node.configuration, sender, node.core.term, nonce
     ):
         node.core.campaign()
@@ -195,7 +207,7 @@ def _step_down_if_higher_term(node: RaftNode, sender: str, term: int) -> bool:
     was_leading = node.leading
     node.core.step_down(term, sender)
     if was_leading:
-        node.stopped_leading()
+        node.on_step_down()
     return True
 
 
@@ -233,10 +245,10 @@ def _reject_if_invalid(node: RaftNode, sender: str, command: bytes, envelope: li
     except CommandRejected as error:
         refusal = error
     else:
-        refusal = node.refuses(command)
+        refusal = node.get_rejection(command)
     if refusal is not None:
-        response = encode_refusal(request_id_of(command), refusal)
-        node.send(sender, ["told", WRITE, response])
+        response = encode_rejection(request_id_of(command), refusal)
+        node.send(sender, ["told", FORWARDED_WRITE, response])
     return refusal is not None
 
 
@@ -247,13 +259,13 @@ def _handle_proposals_rejected(node: RaftNode, sender: str) -> None:
 
 def _handle_read_index_request(node: RaftNode, sender: str, number: int) -> None:
     if node.leading:
-        node.reads.asked_by(sender, number)
+        node.reads.add_follower_request(sender, number)
 
 
 def _handle_read_index_response(node: RaftNode, sender: str, number: int, index: int) -> None:
     if sender == node.core.leader_id:
-        node.reads.told(number, index)
-        node.reads.applied(node.core.applied_index)
+        node.reads.handle_read_index_response(number, index)
+        node.reads.complete_applied_reads(node.core.applied_index)
 
 
 def _handle_snapshot_chunk(
@@ -264,10 +276,10 @@ def _handle_snapshot_chunk(
         return None
     if sender != node.core.leader_id or term != node.core.term:
         return None  # The accompanying heartbeats establish who the leader is.
-    node.elections.heard_leader()
+    node.elections.record_leader_contact()
     committed = max(node.core.commit_index, node.core.applied_index)
     if identity[0] <= committed:
-        node.answer(sender, committed + 1, success=True)
+        node.queue_append_response(sender, committed + 1, success=True)
         return None
     try:
         received_bytes = node.receiver.receive(sender, identity, offset, data)
@@ -279,17 +291,17 @@ def _handle_snapshot_chunk(
 
 def _handle_snapshot_ack(node: RaftNode, sender: str, sha256: str, offset: int) -> None:
     if node.leading:
-        node.sender.acknowledged(sender, sha256, offset)
+        node.sender.handle_ack(sender, sha256, offset)
 
 
 def _handle_admin_request(
     node: RaftNode, sender: str, number: int, operation: str, member: str
 ) -> str | None:
-    if operation not in tuple(Order):
+    if operation not in tuple(AdminOperation):
         return f"unknown admin operation {operation[:20]!r}"
     if node.leading:
         respond = partial(_send_admin_response, node, sender, number)
-        node.changes.begin(Order(operation), member, respond)
+        node.admin_executor.start_request(AdminOperation(operation), member, respond)
     return None
 
 
@@ -300,9 +312,9 @@ def _handle_lease_renewal(
 
         def respond(renewal: Renewal) -> None:
             for part in split_renewal(renewal):
-                _send_admin_response(node, sender, number, encode(part))
+                _send_admin_response(node, sender, number, encode_response(part))
 
-        node.locks.renew(leases, [Waiter(*fields) for fields in waiting], respond)
+        node.locks.renew_leases(leases, [Waiter(*fields) for fields in waiting], respond)
 
 
 def _send_admin_response(node: RaftNode, sender: str, number: int, response: bytes) -> None:
@@ -310,14 +322,14 @@ def _send_admin_response(node: RaftNode, sender: str, number: int, response: byt
 
 
 def _handle_admin_response(node: RaftNode, sender: str, number: int, response: bytes) -> str | None:
-    if number != WRITE:
-        return node.orders.told(sender, number, response)
+    if number != FORWARDED_WRITE:
+        return node.admin_requests.handle_response(sender, number, response)
     try:
-        request_id, error = decode_refusal(response)
+        request_id, error = decode_rejection(response)
     except ValueError as decode_error:
         return str(decode_error)
     if sender == node.core.leader_id:
-        node.proposals.refused(request_id, error)
+        node.proposals.fail_rejected(request_id, error)
     return None
 
 
@@ -327,7 +339,7 @@ def _handle_timeout_now(node: RaftNode, sender: str, term: int) -> None:
     A message from the old leader that arrives right after this one must not cancel the election.
     """
     if sender == node.core.leader_id:
-        node.elections.called_term = term
+        node.elections.timeout_now_term = term
 
 
 def _handle_acknowledged_index(node: RaftNode, sender: str, term: int, index: int) -> None:
@@ -343,7 +355,9 @@ def _handle_acknowledged_index(node: RaftNode, sender: str, term: int, index: in
 def _handle_fingerprints(
     node: RaftNode, sender: str, index: int, fingerprints: list[list[Any]]
 ) -> None:
-    node.divergence.told(sender, index, tuple((kind, value) for kind, value in fingerprints))
+    node.divergence.record_member_fingerprints(
+        sender, index, tuple((kind, value) for kind, value in fingerprints)
+    )
 
 
 def _handle_ping(node: RaftNode, sender: str) -> None:
@@ -351,7 +365,7 @@ def _handle_ping(node: RaftNode, sender: str) -> None:
 
 
 def _handle_clock_report(node: RaftNode, sender: str, time_ms: int) -> None:
-    node.clocks.told(sender, time_ms)
+    node.clocks.record_member_time(sender, time_ms)
 
 
 def _handle_pong(node: RaftNode, sender: str) -> None:
@@ -400,4 +414,4 @@ _FRAMES: Final[dict[str, tuple[Callable[..., str | None], tuple[object, ...]]]] 
 }
 
 # The schema of each frame type's values.
-SHAPES: Final = {kind: shape for kind, (_, shape) in _FRAMES.items()}
+FRAME_SCHEMAS: Final = {kind: shape for kind, (_, shape) in _FRAMES.items()}

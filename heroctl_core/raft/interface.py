@@ -81,14 +81,14 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True)
-class Heard:
+class NodeHeartbeats:
     """The heartbeats that the leader has received from nodes in the catalog.
 
     The leader forgets them when it steps down.
     """
 
     ages: Mapping[str, float]  # Seconds since each node's last heartbeat.
-    listens_s: float  # Nodes that are not in `ages` have been silent at least this long.
+    listening_s: float  # Nodes that are not in `ages` have been silent at least this long.
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +110,7 @@ class Renewal:
     waiting: tuple[Waiter, ...] = ()  # All waiters, if the request was empty.
 
 
-class Order(StrEnum):
+class AdminOperation(StrEnum):
     """An admin operation that the leader executes; see `Replicator.send_admin_request`."""
 
     # List all members as the leader sees them.
@@ -317,7 +317,9 @@ class Replicator(Protocol):
         elsewhere.
         """
 
-    def ask_leader(self, operation: Order, member: str = "") -> Future[tuple[Member, ...]]:
+    def send_admin_request(
+        self, operation: AdminOperation, member: str = ""
+    ) -> Future[tuple[Member, ...]]:
         """Send an admin request to the leader and return a future for the affected members.
 
         This works on any node. The result is empty for REMOVE. The request is resent after a leader
@@ -325,7 +327,7 @@ class Replicator(Protocol):
         safety check failed), NotApplied, OutcomeUnknown or NodeFault.
         """
 
-    def heartbeat(self, node: str = "") -> Future[Heard]:
+    def heartbeat(self, node: str = "") -> Future[NodeHeartbeats]:
         """Report to the leader that the catalog node `node` is alive.
 
         The leader keeps heartbeats in memory while it leads. If `node` is empty, the future
@@ -333,7 +335,7 @@ class Replicator(Protocol):
         limits.NODES_HEARD.
         """
 
-    def renew(
+    def renew_leases(
         self, leases: Collection[bytes] = (), waiting: Collection[Waiter] = ()
     ) -> Future[Renewal]:
         """Renew lock leases and register lock waiters with the leader, without a log entry.

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from .. import limits
 from ..base import codec
 from . import guard
-from .clocks import EntryTime
-from .members.membership import Configuration, next_change
-from .members.roster import alive
+from .clocks import EntryClock
+from .members.membership import Configuration, plan_next_membership_change
+from .members.roster import get_live_members
 from .proposals import ENTRY_COMMANDS_MAX
 
 if TYPE_CHECKING:
@@ -45,29 +45,29 @@ class Leadership:
         self._forwarded_index = 0  # Index of the last entry with a forwarded command.
         self.awaits_callers = False  # The leader is waiting only for local callers.
         self.quorum_until_s = 0.0  # Responses received so far prove a quorum until this time.
-        self.listens_since_s = self._last_iteration_s = -math.inf
-        self._entry_clock = node.clocks.entry_time()
-        self._group_commit = Grouping(ENTRY_COMMANDS_MAX)
+        self.listening_since_s = self._last_iteration_s = -math.inf
+        self._entry_clock = node.clocks.create_entry_clock()
+        self._group_commit = GroupCommit(ENTRY_COMMANDS_MAX)
 
-    def begin(self) -> None:
+    def on_become_leader(self) -> None:
         """Reset the leader state after this node wins an election."""
         self.quorum_until_s = 0.0
         self._last_iteration_s = -math.inf
         self._led_term = self._node.core.term
-        self._entry_clock = self._node.clocks.entry_time()
-        self._group_commit = Grouping(ENTRY_COMMANDS_MAX)
-        self._node.divergence.begin()
-        self._node.locks.begin()
+        self._entry_clock = self._node.clocks.create_entry_clock()
+        self._group_commit = GroupCommit(ENTRY_COMMANDS_MAX)
+        self._node.divergence.on_become_leader()
+        self._node.locks.on_become_leader()
 
     def sync_time(self) -> None:
         """Let the next entry use the real time, however far it is ahead of state time."""
-        self._entry_clock = EntryTime()
+        self._entry_clock = EntryClock()
 
-    def forget_told(self) -> None:
+    def reset_sent_commit_index(self) -> None:
         """Record that this leader has not sent its commit index to any follower yet."""
         self._commit_sent = self._commit_seen = 0
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Check whether another entry of commands may be appended.
 
         The limit on unapplied entries keeps a slow startup from accepting writes whose outcome
@@ -76,7 +76,7 @@ class Leadership:
         in_flight = self._node.log.entries[-1][1] - self._node.core.applied_index
         return in_flight < UNAPPLIED_ENTRIES_MAX and self.may_append()
 
-    def notice_due_s(self) -> float:
+    def get_commit_notice_deadline_s(self) -> float:
         """Return the deadline for sending the commit index, or infinity if it was sent."""
         return self._commit_due_s if self._commit_sent < self._commit_seen else math.inf
 
@@ -96,23 +96,25 @@ class Leadership:
             )
         else:
             within_s = node.timing.election_timeout_s
-            contact_s = node.replication.quorum_heard_s(node.configuration, node.member_id)
+            contact_s = node.replication.get_last_quorum_contact_s(
+                node.configuration, node.member_id
+            )
             self.quorum_until_s = contact_s + within_s
 
-    def compose(self) -> None:
+    def batch_proposals(self) -> None:
         """Batch pending proposals into one entry, unless more are expected soon.
 
         See docs/engine.md, step 4.
         """
         node, now = self._node, self._node.clock.monotonic_s()
-        if callers := node.proposals.untold:
-            self._group_commit.answered(now, callers, node.proposals.unsent)
-        if not self.has_room() or self._get_batch_delay(now) is not None:
+        if callers := node.proposals.undelivered_count:
+            self._group_commit.record_answered_callers(now, callers, node.proposals.unsent_count)
+        if not self.has_capacity() or self._get_batch_delay(now) is not None:
             return
-        commands = node.proposals.take(limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES)
-        self._group_commit.left()
-        if now < node.locks.opens_s:
-            commands = node.locks.admitted(commands)
+        commands = node.proposals.take_batch(limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES)
+        self._group_commit.on_batch_sent()
+        if now < node.locks.grants_from_s:
+            commands = node.locks.filter_rejected_commands(commands)
         if commands:
             index = self.append(commands, now)
             if node.proposals.took_forwarded:
@@ -121,69 +123,76 @@ class Leadership:
     def append(self, commands: list[bytes], now: float) -> int:
         """Append an entry with `commands` and return its index. Check `has_capacity` first."""
         node = self._node
-        time_ms = self._entry_clock.next_ms(node.clocks.real_ms(), now, node.machine.time_ms)
+        time_ms = self._entry_clock.next_timestamp_ms(
+            node.clocks.get_real_time_ms(), now, node.machine.time_ms
+        )
         return node.core.append(_REGULAR + codec.pack([time_ms, commands]))
 
-    def _get_batch_delay(self, now: float) -> Hold | None:
+    def _get_batch_delay(self, now: float) -> BatchDelay | None:
         node = self._node
-        if node.is_only_voter() or node.proposals.fill_entry():
+        if node.is_only_voter() or node.proposals.has_full_batch():
             return None  # There is no replication to wait for, or the batch is already full.
         in_flight = node.log.entries[-1][1] > node.core.commit_index
-        return self._group_commit.hold(now, node.proposals.unsent, in_flight=in_flight)
+        return self._group_commit.get_delay(now, node.proposals.unsent_count, in_flight=in_flight)
 
-    def next_entry_s(self, now: float) -> float:
+    def schedule_next_batch(self, now: float) -> float:
         """Return the seconds until the next batch is due, or infinity if none is pending.
 
         This also arranges for the engine to wake earlier once enough writes have been submitted.
         """
         proposals = self._node.proposals
         self.awaits_callers = False
-        if not (proposals.unsent or self._group_commit.awaits_callers) or not self.has_room():
+        if (
+            not (proposals.unsent_count or self._group_commit.awaits_callers)
+            or not self.has_capacity()
+        ):
             return math.inf
         if (hold := self._get_batch_delay(now)) is not None:
             # The next response may commit an in-flight entry.
             is_done = self._node.log.entries[-1][1] == self._node.core.commit_index
             self.awaits_callers = is_done and self._group_commit.awaits_callers
-            return hold.until_s - now if proposals.let_gather(hold.enough) else 0.0
+            return hold.until_s - now if proposals.defer_wakeup_until(hold.enough) else 0.0
         return 0.0
 
-    def calm(self) -> int:
+    def get_heartbeat_interval_factor(self) -> int:
         """Return the factor by which to stretch the heartbeat interval while idle.
 
         An idle node should use almost no CPU. A leader without followers sends nothing, and
         followers with no pending writes need fewer heartbeats.
         """
         node = self._node
-        if not node.leading or node.proposals.anything_waiting:
+        if not node.leading or node.proposals.has_pending:
             return 1
         return 2 if node.replication.followers else 5
 
-    def lead(self, now: float, *, due: bool) -> None:
+    def run_leader_iteration(self, now: float, *, due: bool) -> None:
         """Run one event-loop iteration as leader. `due` is true when heartbeats are due."""
         node = self._node
         if now - self._last_iteration_s > node.timing.election_timeout_s:
-            self.listens_since_s = now  # A paused leader has missed its peers' messages.
+            self.listening_since_s = now  # A paused leader has missed its peers' messages.
         self._last_iteration_s = now
         has_new_reads = False
-        if self.knows_commits():
-            has_new_reads = node.reads.register(node.core.commit_index, node.replication.seq)
+        if self.has_committed_in_term():
+            has_new_reads = node.reads.start_read_round(
+                node.core.commit_index, node.replication.seq
+            )
         if due and node.machine.leases:
-            node.locks.work(now)
+            node.locks.expire_leases(now)
         send_heartbeat = due or has_new_reads or self._should_send_commit_index(now)
-        node.replication.send_all(node.connected, heartbeat=send_heartbeat)
+        node.replication.broadcast_append(node.connected, heartbeat=send_heartbeat)
         node.flush()  # Flush now, so that followers sync while this node continues.
         if node.reads.awaits_quorum:
             self._confirm_reads()
-        node.changes.work(now)
+        node.admin_executor.process_requests(now)
         snapshot_recipients = node.replication.needs_snapshot & node.connected
-        node.sender.work(snapshot_recipients, node.log.dump, node.core.term)
+        node.sender.send_chunks(snapshot_recipients, node.log.dump, node.core.term)
         if due:
-            node.replication.note_held()
-            if self.shows_commits():
-                node.freshness.led(now)
+            node.replication.record_acknowledged_indexes()
+            if self.has_applied_all_committed():
+                node.freshness.record_leader_up_to_date(now)
             self._change_membership(now)
             if self.may_append():
-                node.divergence.lead(now)
+                node.divergence.append_check_if_due(now)
 
     def _should_send_commit_index(self, now: float) -> bool:
         """Decide whether to send the commit index to followers now, and record it if so.
@@ -210,17 +219,19 @@ class Leadership:
         def respond(member_id: str, number: int, index: int) -> None:
             node.send(member_id, ["readok", number, index])
 
-        node.reads.confirm(node.replication.quorum_seq(node.configuration, node.member_id), respond)
-        node.reads.applied(node.core.applied_index)
+        node.reads.confirm_read_rounds(
+            node.replication.get_quorum_acked_seq(node.configuration, node.member_id), respond
+        )
+        node.reads.complete_applied_reads(node.core.applied_index)
 
     def _find_missing_members(self, now: float) -> frozenset[str]:
         """Return the members that stayed silent too long while this leader was listening."""
         node = self._node
-        since_s, longest_s = self.listens_since_s, node.timing.missing_s
+        since_s, longest_s = self.listening_since_s, node.timing.missing_s
         return frozenset(
             member_id
             for member_id in node.replication.followers
-            if now - max(since_s, node.heard.get(member_id, since_s)) >= longest_s
+            if now - max(since_s, node.last_contact_s.get(member_id, since_s)) >= longest_s
         )
 
     def _change_membership(self, now: float) -> None:
@@ -228,11 +239,11 @@ class Leadership:
         missing = self._find_missing_members(now)
         if not self.may_append() or node.configurations.newest_index > node.core.commit_index:
             return  # Allow only one membership change at a time (row 1).
-        change = next_change(
+        change = plan_next_membership_change(
             node.configuration,
             node.candidates,
-            node.replication.caught_up(),
-            alive(node),
+            node.replication.get_caught_up_followers(),
+            get_live_members(node),
             missing,
             node.log.entries[-1][1] + 1,
         )
@@ -245,15 +256,16 @@ class Leadership:
 
     def may_append(self) -> bool:
         """Check whether this leader has committed its no-op and no transfer is in progress."""
-        return self.knows_commits() and self._node.changes.transfer is None
+        return self.has_committed_in_term() and self._node.admin_executor.transfer is None
 
-    def shows_commits(self) -> bool:
+    def has_applied_all_committed(self) -> bool:
         """Check whether all committed entries are applied, which takes time after startup."""
         return (
-            self.knows_commits() and self._node.core.applied_index >= self._node.core.commit_index
+            self.has_committed_in_term()
+            and self._node.core.applied_index >= self._node.core.commit_index
         )
 
-    def knows_commits(self) -> bool:
+    def has_committed_in_term(self) -> bool:
         """Check whether this leader's no-op entry is committed.
 
         Until then, the leader does not know which entries of earlier terms are committed.
@@ -267,7 +279,7 @@ class Leadership:
         )
 
 
-class Hold(NamedTuple):
+class BatchDelay(NamedTuple):
     """An instruction to delay pending writes until `until_s` or until there are `enough`."""
 
     until_s: float
@@ -275,7 +287,7 @@ class Hold(NamedTuple):
 
 
 @dataclass(slots=True)
-class Grouping:
+class GroupCommit:
     """Decides when the leader closes a batch of writes (group commit).
 
     Times are monotonic seconds. An entry takes at most `max_writes` writes, and a full batch is
@@ -287,19 +299,19 @@ class Grouping:
     delays end two milliseconds after a write was first seen. An isolated write is never delayed.
     """
 
-    most: int
+    max_writes: int
     _expected: int = 0  # Number of writes expected once all answered callers submit again.
     _return_until_s: float = 0.0
     _paused_until_s: float = 0.0
     _since_s: float | None = None  # When the oldest pending write was first seen.
 
-    def answered(self, now_s: float, callers: int, unsent: int) -> None:
+    def record_answered_callers(self, now_s: float, callers: int, unsent: int) -> None:
         """Record that `callers` local callers are being answered while `unsent` writes wait."""
         if now_s >= self._paused_until_s:
             self._expected = min(unsent + callers, CALLERS_AWAITED_MAX)
             self._return_until_s = now_s + CALLERS_WAIT_S
 
-    def hold(self, now_s: float, unsent: int, *, in_flight: bool) -> Hold | None:
+    def get_delay(self, now_s: float, unsent: int, *, in_flight: bool) -> BatchDelay | None:
         """Return how long to delay `unsent` writes, or None to send them now.
 
         `in_flight` means that an entry has been sent but is not committed. An empty batch is also
@@ -311,12 +323,12 @@ class Grouping:
         if unsent < self._expected:
             until_s = min(self._return_until_s, since_s + COMMIT_WAIT_S + CALLERS_WAIT_S)
             if now_s < until_s:
-                return Hold(until_s, self._expected)
+                return BatchDelay(until_s, self._expected)
             self._expected = 0
             if now_s >= self._return_until_s:
                 self._paused_until_s = now_s + PAUSE_AFTER_MISS_S
-        if in_flight and 0 < unsent < self.most and now_s < since_s + COMMIT_WAIT_S:
-            return Hold(since_s + COMMIT_WAIT_S, self.most)
+        if in_flight and 0 < unsent < self.max_writes and now_s < since_s + COMMIT_WAIT_S:
+            return BatchDelay(since_s + COMMIT_WAIT_S, self.max_writes)
         return None
 
     @property
@@ -324,6 +336,6 @@ class Grouping:
         """Whether recently answered callers are expected to submit again."""
         return self._expected > 0
 
-    def left(self) -> None:
+    def on_batch_sent(self) -> None:
         """Reset the state after the pending writes were put into an entry."""
         self._expected, self._since_s = 0, None

@@ -24,14 +24,14 @@ from ..state.lock_commands import DropLocks, TakeLock
 from ..state.locks import held
 from ..state.rows import LOCKS
 from .interface import Renewal, Waiter
-from .leases import Leases, Turns
+from .leases import LeaseTracker, LockWaitQueues
 
 if TYPE_CHECKING:
     from ..state.machine import StateMachine
     from .node import RaftNode
 
 
-class Round(Future[int]):
+class ReadWithCallback(Future[int]):
     """A linearizable read that calls `callback` once it is confirmed.
 
     An exception in the callback stops the engine. A future's done callback would swallow it.
@@ -46,7 +46,7 @@ class Round(Future[int]):
         self._callback()
 
 
-class LockDuties:
+class LeaseManager:
     """Manages the lock leases and waiters of one node while it leads.
 
     `get_rejection` is thread-safe. Use everything else only from the engine thread.
@@ -54,15 +54,15 @@ class LockDuties:
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
-        self._leases, self._wait_queues = Leases(), Turns()
+        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues()
         # No locks are granted before this time; see `markers.compute_lock_grant_time_s`.
-        self.opens_s = -math.inf
+        self.grants_from_s = -math.inf
 
-    def begin(self) -> None:
+    def on_become_leader(self) -> None:
         """Forget all renewals and waiters after this node becomes leader."""
-        self._leases, self._wait_queues = Leases(), Turns()
+        self._leases, self._wait_queues = LeaseTracker(), LockWaitQueues()
 
-    def renew(
+    def renew_leases(
         self,
         leases: Collection[bytes],
         waiting: Collection[Waiter],
@@ -73,33 +73,37 @@ class LockDuties:
         `respond` is called once a quorum confirms that this node still leads, and never otherwise.
         """
         node, tracker = self._node, self._leases
-        tracker.hear(leases, node.machine.leases, node.clock.monotonic_s())
+        tracker.record_renewals(leases, node.machine.leases, node.clock.monotonic_s())
 
         def on_confirmed() -> None:
             if node.leading and tracker is self._leases:
                 respond(self._build_renewal_response(leases, waiting))
 
-        node.reads.submit(Round(on_confirmed))
+        node.reads.submit(ReadWithCallback(on_confirmed))
 
     def _build_renewal_response(
         self, leases: Collection[bytes], waiting: Collection[Waiter]
     ) -> Renewal:
         node, now = self._node, self._node.clock.monotonic_s()
-        alive = self._leases.alive(leases, node.machine.leases)
+        alive = self._leases.filter_valid_leases(leases, node.machine.leases)
         if not leases and not waiting:
-            return Renewal(alive, waiting=self._wait_queues.all(now))
+            return Renewal(alive, waiting=self._wait_queues.list_waiters(now))
         changes = node.machine.lock_changes
-        return Renewal(alive, self._wait_queues.ask(waiting, self._is_lock_held, changes, now))
+        return Renewal(
+            alive, self._wait_queues.poll_waiters(waiting, self._is_lock_held, changes, now)
+        )
 
     def _is_lock_held(self, name: str) -> bool:
         return self._node.machine.get(LOCKS, name) is not None
 
-    def work(self, now: float) -> None:
+    def expire_leases(self, now: float) -> None:
         """Release the locks whose leases were not renewed within their TTL."""
         node, leadership = self._node, self._node.leadership
-        if now < self._leases.due_s or not leadership.has_room():
+        if now < self._leases.next_check_s or not leadership.has_capacity():
             return
-        expired = self._leases.silent(node.machine.leases, now, leadership.listens_since_s)
+        expired = self._leases.collect_expired(
+            node.machine.leases, now, leadership.listening_since_s
+        )
         if expired:
             # An index is applied only once per generation, so this request id is unique.
             index = node.log.entries[-1][1] + 1
@@ -108,16 +112,16 @@ class LockDuties:
             drop = Envelope(request_id, time_ms, "leader", "raft", DropLocks(expired))
             leadership.append([encode(drop)], now)
 
-    def refuses(self, command: bytes) -> HeroctlError | None:
+    def get_rejection(self, command: bytes) -> HeroctlError | None:
         """Return the error for a lock attempt that cannot succeed, or None otherwise."""
         if command[1] != TakeLock.kind:
             return None
-        remaining_s = self.opens_s - self._node.clock.monotonic_s()
+        remaining_s = self.grants_from_s - self._node.clock.monotonic_s()
         if remaining_s > 0:
             return _make_locks_unavailable_error(remaining_s)
-        return refusal_of_take(self._node.machine, command)
+        return find_lock_conflict(self._node.machine, command)
 
-    def admitted(self, commands: list[bytes]) -> list[bytes]:
+    def filter_rejected_commands(self, commands: list[bytes]) -> list[bytes]:
         """Fail the lock attempts in `commands` that must be rejected and return the rest.
 
         This is needed while the generation grants no locks yet, because some commands were queued
@@ -125,14 +129,14 @@ class LockDuties:
         """
         kept = []
         for command in commands:
-            if (error := self.refuses(command)) is None:
+            if (error := self.get_rejection(command)) is None:
                 kept.append(command)
             else:
-                self._node.proposals.refused(request_id_of(command), error)
+                self._node.proposals.fail_rejected(request_id_of(command), error)
         return kept
 
 
-def refusal_of_take(machine: StateMachine, command: bytes) -> CommandRejected | None:
+def find_lock_conflict(machine: StateMachine, command: bytes) -> CommandRejected | None:
     """Return a conflict error if the lock in a TakeLock command is held by another lease.
 
     A retry by the current holder passes, because the state machine knows its outcome. This function

@@ -13,16 +13,16 @@ from typing import Final
 from .. import limits
 from .interface import Waiter
 
-CHECK_S: Final = 1.0  # Interval between scans of all leases, unless one expires sooner.
-ASKS_S: Final = 2.0  # A waiter that has not polled for this long is dropped.
+SCAN_INTERVAL_S: Final = 1.0  # Interval between scans of all leases, unless one expires sooner.
+WAITER_TIMEOUT_S: Final = 2.0  # A waiter that has not polled for this long is dropped.
 # Head start for a notified waiter: no other is notified for this long, unless locks change.
-TRIES_S: Final = 0.5
+HEAD_START_S: Final = 0.5
 
 # The leases in the state machine; see `Lease` in state/rows.py.
-Held = Mapping[bytes, tuple[str, int, bool]]
+HeldLeases = Mapping[bytes, tuple[str, int, bool]]
 
 
-class Leases:
+class LeaseTracker:
     """The last renewal time of each lease, as seen by one leader in one term."""
 
     def __init__(self) -> None:
@@ -30,9 +30,9 @@ class Leases:
         # Leases whose expiry is already in this leader's log. Renewing one would let its holder
         # rely on a lock that is about to be released.
         self._dropped: set[bytes] = set()
-        self.due_s = 0.0  # When `collect_expired` must run next.
+        self.next_check_s = 0.0  # When `collect_expired` must run next.
 
-    def hear(self, leases: Iterable[bytes], held: Held, now_s: float) -> None:
+    def record_renewals(self, leases: Iterable[bytes], held: HeldLeases, now_s: float) -> None:
         """Record that the holders of `leases` are alive.
 
         Unknown leases are ignored, so false claims use no memory. A lease that is not applied yet
@@ -42,7 +42,7 @@ class Leases:
             lease: now_s for lease in leases if lease in held and not held[lease][2]
         }
 
-    def alive(self, leases: Iterable[bytes], held: Held) -> frozenset[bytes]:
+    def filter_valid_leases(self, leases: Iterable[bytes], held: HeldLeases) -> frozenset[bytes]:
         """Return those of `leases` that hold a lock and may keep it."""
         return frozenset(
             lease
@@ -50,7 +50,9 @@ class Leases:
             if lease in held and not held[lease][2] and lease not in self._dropped
         )
 
-    def silent(self, held: Held, now_s: float, listening_since_s: float) -> list[list[str | bytes]]:
+    def collect_expired(
+        self, held: HeldLeases, now_s: float, listening_since_s: float
+    ) -> list[list[str | bytes]]:
         """Return [lock, lease] for each expired lease, in the format of DropLocks.
 
         The caller must append the DropLocks command in the same iteration. No TTL starts before
@@ -59,7 +61,7 @@ class Leases:
         self._dropped &= held.keys()
         previous = self._renewed_at_s
         self._renewed_at_s = renewed_at_s = {lease: previous.get(lease, now_s) for lease in held}
-        due_s = now_s + CHECK_S
+        due_s = now_s + SCAN_INTERVAL_S
         expired: list[bytes] = []
         for lease, (_, ttl_ms, _) in held.items():
             end_s = max(renewed_at_s[lease], listening_since_s) + ttl_ms / 1000
@@ -69,7 +71,7 @@ class Leases:
                 else:
                     due_s = end_s
         self._dropped.update(expired)
-        self.due_s = due_s
+        self.next_check_s = due_s
         return [[held[lease][0], lease] for lease in expired]
 
 
@@ -79,11 +81,11 @@ class _WaitQueue:
 
     waiters: dict[bytes, tuple[float, float, Waiter]] = field(default_factory=dict)
     first: bytes | None = None  # The longest waiter.
-    told_s: float = -TRIES_S  # When a waiter was last told to try.
+    notified_s: float = -HEAD_START_S  # When a waiter was last told to try.
     changes: int = 0  # The state's lock change counter at that time.
 
 
-class Turns:
+class LockWaitQueues:
     """The leader's queues of waiters, by lock name.
 
     Ordering is best effort: only the state machine grants locks, and a client that does not queue
@@ -95,7 +97,7 @@ class Turns:
         self._next_cleanup_s = 0.0
         self._count = 0
 
-    def ask(
+    def poll_waiters(
         self,
         waiting: Collection[Waiter],
         is_held: Callable[[str], bool],
@@ -116,7 +118,7 @@ class Turns:
             if not is_held(request.lock) and self._dequeue_if_next(request, changes, now_s)
         )
 
-    def all(self, now_s: float) -> tuple[Waiter, ...]:
+    def list_waiters(self, now_s: float) -> tuple[Waiter, ...]:
         """Return the last request of every waiter, longest waiter first."""
         self._drop_stale_waiters(now_s)
         entries = [entry for queue in self._queues.values() for entry in queue.waiters.values()]
@@ -136,9 +138,9 @@ class Turns:
     def _dequeue_if_next(self, request: Waiter, changes: int, now_s: float) -> bool:
         # `_drop_stale_waiters` may have removed the queue during this poll.
         queue = self._queues.setdefault(request.lock, _WaitQueue())
-        if now_s - queue.told_s < TRIES_S and changes == queue.changes:
+        if now_s - queue.notified_s < HEAD_START_S and changes == queue.changes:
             return False
-        if queue.first is not None and now_s - queue.waiters[queue.first][1] > ASKS_S:
+        if queue.first is not None and now_s - queue.waiters[queue.first][1] > WAITER_TIMEOUT_S:
             self._drop_stale_waiters(now_s)
             queue = self._queues.setdefault(request.lock, _WaitQueue())
         if queue.first not in (request.waiter, None):
@@ -146,16 +148,18 @@ class Turns:
         if queue.waiters.pop(request.waiter, None):  # A waiter that fails to acquire polls again.
             self._count -= 1
         queue.first = _find_longest_waiter(queue)
-        queue.told_s, queue.changes = now_s, changes
+        queue.notified_s, queue.changes = now_s, changes
         return True
 
     def _drop_stale_waiters(self, now_s: float) -> None:
         """Remove the waiters that have stopped polling."""
-        self._next_cleanup_s = now_s + ASKS_S
+        self._next_cleanup_s = now_s + WAITER_TIMEOUT_S
         for name, queue in list(self._queues.items()):
-            queue.waiters = {w: e for w, e in queue.waiters.items() if now_s - e[1] <= ASKS_S}
+            queue.waiters = {
+                w: e for w, e in queue.waiters.items() if now_s - e[1] <= WAITER_TIMEOUT_S
+            }
             queue.first = _find_longest_waiter(queue)
-            if not queue.waiters and now_s - queue.told_s > ASKS_S:
+            if not queue.waiters and now_s - queue.notified_s > WAITER_TIMEOUT_S:
                 del self._queues[name]
         self._count = sum(len(queue.waiters) for queue in self._queues.values())
 

@@ -33,21 +33,21 @@ from ..state.envelope import OLDEST_SCHEMA, SCHEMA, schema_of
 from ..state.machine import StateMachine
 from ..state.outcome import Outcome
 from . import elections, guard, inbound
-from .admin_operations import Changes
-from .admin_requests import Orders
+from .admin_operations import AdminExecutor
+from .admin_requests import AdminRequests
 from .clocks import Clocks
 from .compaction import Compaction
 from .core_callbacks import CoreCallbacks
-from .divergence import Divergence
-from .dumps.install import Dumps, Receiver, Sender
+from .divergence import DivergenceDetector
+from .dumps.install import DumpReceiver, DumpSender, DumpStore
 from .elections import Elections, Timing
-from .generations.messages import SUSPENDED
+from .generations.messages import SUSPENDED_HINT
 from .interface import Member
 from .leadership import Leadership
-from .lease_manager import LockDuties
-from .log.entry_log import Log
+from .lease_manager import LeaseManager
+from .log.entry_log import RaftLog
 from .members import roster
-from .members.compatibility import refusal_of
+from .members.compatibility import find_compatibility_error
 from .members.membership import Candidate, Configuration, ConfigurationLog
 from .proposals import Proposals
 from .pysyncobj_adapter import RaftCore
@@ -56,7 +56,7 @@ from .replication import Replication
 from .reply import AnyReply, OutcomeFuture
 
 # Entries kept after compaction, so that slightly lagging followers need no snapshot.
-ENTRIES_KEPT_BEHIND_DUMP: Final = 2_000
+ENTRIES_KEPT_AFTER_COMPACTION: Final = 2_000
 
 
 class RaftNode:
@@ -69,8 +69,8 @@ class RaftNode:
         self,
         member_id: str,
         *,
-        log: Log,
-        dumps: Dumps,
+        log: RaftLog,
+        dumps: DumpStore,
         machine: StateMachine,
         configuration: Configuration,
         clock: Clock,
@@ -79,7 +79,7 @@ class RaftNode:
         send: Callable[[str, list[object]], None],
         flush: Callable[[], None],
         wake: Callable[[], None],
-        kept_entries: int = ENTRIES_KEPT_BEHIND_DUMP,
+        kept_entries: int = ENTRIES_KEPT_AFTER_COMPACTION,
     ) -> None:
         """Start from the `machine` and `configuration` of the log's Raft snapshot.
 
@@ -92,14 +92,14 @@ class RaftNode:
         self.timing = timing
         self.flush = flush
         self.send = send
-        self.promises: list[tuple[str, list[object]]] = []
+        self.deferred_responses: list[tuple[str, list[object]]] = []
         self.connected: set[str] = set()
         self.candidates: dict[str, Candidate] = {}  # Reachable nodes, including members.
         self.schemas = {member_id: SCHEMA}  # Command schema of each known member and this node.
         self.extensions = {
             member_id: {extension.name: extension.version for extension in machine.extensions}
         }
-        self.heard: dict[str, float] = {}  # Time of the last frame from each member.
+        self.last_contact_s: dict[str, float] = {}  # Time of the last frame from each member.
         self.may_vote = False  # False until the startup check of the peers is complete.
         # The log may have lost committed entries, up to this index, that this node acknowledged.
         self.lost_below = 0
@@ -108,23 +108,23 @@ class RaftNode:
         self.reads = Reads(clock, wake, number=rng.getrandbits(62))
         self.freshness = Freshness()
         self.clocks = Clocks(self)
-        self.orders = Orders(self, wake, number=rng.getrandbits(62))
+        self.admin_requests = AdminRequests(self, wake, number=rng.getrandbits(62))
         self.elections = Elections(clock, rng, timing.election_timeout_s)
         applied = log.dump.index if log.dump else log.entries[0][1]
         self.core = RaftCore(member_id, log, CoreCallbacks(self), applied_index=applied)
         self.replication = Replication(self.core, log, send)
-        self.sender = Sender(dumps, clock, send)
-        self.receiver = Receiver(dumps)
+        self.sender = DumpSender(dumps, clock, send)
+        self.receiver = DumpReceiver(dumps)
         self.leadership = Leadership(self)
-        self.locks = LockDuties(self)
-        self.changes = Changes(self)
-        self.divergence = Divergence(self)
+        self.locks = LeaseManager(self)
+        self.admin_executor = AdminExecutor(self)
+        self.divergence = DivergenceDetector(self)
         self.compaction = Compaction(self, dumps, kept_entries)
         self.configurations = ConfigurationLog(applied, configuration)
         for data, index, _ in log.entries:
             if index > applied and data[0] == guard.MEMBERSHIP:
-                self.configurations.appended(index, data[1:])
-        self.members_changed()
+                self.configurations.record_append(index, data[1:])
+        self.on_membership_changed()
         self.votes: tuple[int, set[str]] = (0, set())
         self.answering_seq = 0
         self._heartbeat_due_s = 0.0
@@ -141,7 +141,7 @@ class RaftNode:
     @property
     def removed(self) -> Mapping[str, int]:
         """Former members, with the index of the committed entry that removed each."""
-        return self.configurations.at(self.core.commit_index).removed
+        return self.configurations.get_at_index(self.core.commit_index).removed
 
     leading = cast(bool, property(attrgetter("core.leads")))
 
@@ -151,7 +151,7 @@ class RaftNode:
         if self.leading:
             return self.member_id
         leader = self.core.leader_id
-        return leader if leader and self.elections.hears_leader() else None
+        return leader if leader and self.elections.has_recent_leader_contact() else None
 
     def has_quorum(self) -> bool:
         """Check whether a majority of voters was reachable within one election timeout.
@@ -166,7 +166,7 @@ class RaftNode:
         """Problems that need an operator's attention."""
         compaction, divergence = self.compaction.warnings, self.divergence.warning
         warnings = [*compaction, divergence] if divergence else [*compaction]
-        if elections.elects_nobody(self):
+        if elections.is_election_stalled(self):
             warnings.append(elections.NO_LEADER_FOUND)
         if (last := self.log.entries[-1][1]) < self.lost_below:
             warnings.append(
@@ -179,7 +179,7 @@ class RaftNode:
 
     def members(self) -> tuple[Member, ...]:
         """Return the members of the latest configuration, as seen by this node."""
-        return roster.members(self)
+        return roster.list_members(self)
 
     def propose(self, command: bytes, request_id: bytes) -> Future[Outcome]:
         """Propose a command from any thread; see `Replicator.propose`."""
@@ -187,15 +187,15 @@ class RaftNode:
 
     def submit(self, command: bytes, request_id: bytes, reply: AnyReply) -> AnyReply:
         """Propose a command from any thread and deliver its outcome to `reply`."""
-        if (refusal := self.refuses(command)) is not None:
+        if (refusal := self.get_rejection(command)) is not None:
             raise refusal
         return self.proposals.submit(command, request_id, reply)
 
     def time_ms(self) -> int:
         """Return the state time. Thread-safe; see `Replicator.time_ms`."""
-        return self.clocks.state_ms()
+        return self.clocks.get_state_time_ms()
 
-    def refuses(self, command: bytes) -> HeroctlError | None:
+    def get_rejection(self, command: bytes) -> HeroctlError | None:
         """Return the error that keeps `command` out of the log, or None.
 
         A command is rejected if a voter does not support it. The leader also rejects lock attempts
@@ -203,8 +203,10 @@ class RaftNode:
         """
         if schema_of(command) <= OLDEST_SCHEMA:
             return None  # Nearly all commands take this path.
-        refusal = refusal_of(command, self.configuration, self.schemas, self.extensions)
-        return self.locks.refuses(command) if refusal is None and self.leading else refusal
+        refusal = find_compatibility_error(
+            command, self.configuration, self.schemas, self.extensions
+        )
+        return self.locks.get_rejection(command) if refusal is None and self.leading else refusal
 
     def begin_dump(self) -> None:
         """Start a Raft snapshot of the current state; compact the log once it is durable."""
@@ -216,7 +218,7 @@ class RaftNode:
         self.elections.start(alone=self.is_only_voter())
 
     @property
-    def takes_part(self) -> bool:
+    def participates_in_elections(self) -> bool:
         """Whether this node votes and campaigns.
 
         A node whose disk lost acknowledged entries does neither until it has them again (row 9).
@@ -230,37 +232,37 @@ class RaftNode:
         if self.leading:
             self.lose_leadership(reason)
         self.proposals.fail_sent(reason)
-        self.promises.clear()
+        self.deferred_responses.clear()
 
     def set_connected(self, member_id: str, *, connected: bool) -> None:
         """Record that the outgoing connection to a member opened or closed."""
         if connected:
             self.connected.add(member_id)
             if self.leading:
-                self.replication.reconnected(member_id)
+                self.replication.on_follower_reconnected(member_id)
             elif member_id == self.core.leader_id:
                 self._resend_pending_requests()  # The old connection may have lost them.
-            self.clocks.tell(member_id)
-            if acknowledged_index := self.replication.held.get(member_id):
+            self.clocks.send_local_time(member_id)
+            if acknowledged_index := self.replication.acknowledged_indexes.get(member_id):
                 self.send(member_id, ["held", self.core.term, acknowledged_index])
         else:
             self.connected.discard(member_id)
             if follower := self.replication.followers.get(member_id):
-                follower.disconnected()
+                follower.reset_to_probing()
         self.core.set_connected(member_id, connected=connected)
 
-    def peer_closed(self, member_id: str) -> None:
+    def on_peer_disconnected(self, member_id: str) -> None:
         """Handle a closed incoming connection, which suggests a crash if it was the leader's."""
         if member_id == self.core.leader_id and not self.leading:
-            self.elections.lost_leader()
+            self.elections.on_leader_disconnected()
 
     def stop(self, error: Callable[[], HeroctlError]) -> None:
         """Fail all pending calls and discard the deferred responses."""
-        self.promises.clear()
+        self.deferred_responses.clear()
         self.sender.stop()
-        self.proposals.end(error)
-        self.reads.end(error)
-        self.orders.end(error)
+        self.proposals.close(error)
+        self.reads.close(error)
+        self.admin_requests.close(error)
 
     def close(self) -> None:
         """Close the log and the snapshot store. Call `stop` first."""
@@ -271,13 +273,13 @@ class RaftNode:
         """Handle a frame from a peer. Return a reason to disconnect it, or None."""
         if self.suspended is not None:
             return None
-        self.heard[sender] = self.clock.monotonic_s()
-        return inbound.receive(self, sender, frame)
+        self.last_contact_s[sender] = self.clock.monotonic_s()
+        return inbound.handle_frame(self, sender, frame)
 
-    def answer(self, member_id: str, next_index: int, *, success: bool) -> None:
+    def queue_append_response(self, member_id: str, next_index: int, *, success: bool) -> None:
         """Queue an AppendEntries response with the current term, to send after the next sync."""
         frame: list[object] = ["next", self.core.term, self.answering_seq, next_index, success]
-        self.promises.append((member_id, frame))
+        self.deferred_responses.append((member_id, frame))
 
     @property
     def awaits_callers(self) -> bool:
@@ -286,7 +288,7 @@ class RaftNode:
 
     # -- Event-loop iteration
 
-    def turn(self) -> float:
+    def run_iteration(self) -> float:
         """Run one event-loop iteration and return the seconds until the next one is due.
 
         Call `notify_callers` afterward.
@@ -298,8 +300,8 @@ class RaftNode:
             assert self.log.synced_index == self.log.entries[-1][1], (
                 "the leader has unsynced entries"
             )
-        self.proposals.drain()
-        self.reads.drain()
+        self.proposals.drain_inbox()
+        self.reads.drain_inbox()
         if self.leading:
             self.leadership.check_quorum()
         else:
@@ -308,28 +310,28 @@ class RaftNode:
         self._run_post_tick_work()
         self.flush()
         if self.log.dirty:
-            self.tell()  # Callers can use the GIL while the disk syncs.
+            self.notify_callers()  # Callers can use the GIL while the disk syncs.
         self._sync_log_and_send_responses()
         return self._compute_next_wakeup_s()
 
-    def tell(self) -> None:
+    def notify_callers(self) -> None:
         """Deliver write outcomes. Call just before blocking: woken callers need the GIL."""
-        self.proposals.tell()
+        self.proposals.notify_callers()
 
     def _run_suspended_iteration(self) -> float:
         reason = f"this node is suspended: {self.suspended}"
-        self.proposals.fail_unsent(lambda: ReadOnly(reason, hint=SUSPENDED))
-        self.reads.end(lambda: ReadOnly(reason, hint=SUSPENDED))
-        self.orders.end(lambda: ReadOnly(reason, hint=SUSPENDED))
+        self.proposals.fail_unsent(lambda: ReadOnly(reason, hint=SUSPENDED_HINT))
+        self.reads.close(lambda: ReadOnly(reason, hint=SUSPENDED_HINT))
+        self.admin_requests.close(lambda: ReadOnly(reason, hint=SUSPENDED_HINT))
         return self.timing.heartbeat_s
 
     def _sync_log_and_send_responses(self) -> None:
         if self.log.dirty:
             self.log.sync()
-        if self.promises:
-            for member_id, frame in self.promises:
+        if self.deferred_responses:
+            for member_id, frame in self.deferred_responses:
                 self.send(member_id, frame)
-            self.promises.clear()
+            self.deferred_responses.clear()
             self.flush()  # Flush now, because the leader is waiting for these.
 
     def _compute_next_wakeup_s(self) -> float:
@@ -339,8 +341,8 @@ class RaftNode:
         if self.leading:
             if self.log.entries[-1][1] > self.core.commit_index and self.is_only_voter():
                 return 0.0
-            due_s = min(self.leadership.notice_due_s(), self._heartbeat_due_s) - now
-            return max(0.0, min(due_s, self.leadership.next_entry_s(now)))
+            due_s = min(self.leadership.get_commit_notice_deadline_s(), self._heartbeat_due_s) - now
+            return max(0.0, min(due_s, self.leadership.schedule_next_batch(now)))
         return max(0.0, min(self.elections.deadline_s, self._heartbeat_due_s) - now)
 
     def _run_post_tick_work(self) -> None:
@@ -348,44 +350,46 @@ class RaftNode:
         now = self.clock.monotonic_s()
         due = now >= self._heartbeat_due_s
         self._detect_leader_change()
-        self.orders.work()
+        self.admin_requests.send_pending()
         if self.leading:
-            self.leadership.lead(now, due=due)
+            self.leadership.run_leader_iteration(now, due=due)
         else:
-            elections.follow(self, due=due)
+            elections.run_follower_iteration(self, due=due)
         self.compaction.poll()
         if due:
-            self._heartbeat_due_s = now + self.timing.heartbeat_s * self.leadership.calm()
-            self.proposals.expire(leading=self.leading)
-            self.reads.expire()
-            self.orders.expire()
-            self.divergence.work()
-            self.clocks.work(now)
+            self._heartbeat_due_s = (
+                now + self.timing.heartbeat_s * self.leadership.get_heartbeat_interval_factor()
+            )
+            self.proposals.fail_expired(leading=self.leading)
+            self.reads.fail_expired()
+            self.admin_requests.fail_expired()
+            self.divergence.exchange_fingerprints()
+            self.clocks.run_periodic_work(now)
             if self.has_quorum():
                 self._quorum_grace_until_s = now
             elif now > self._quorum_grace_until_s:
-                elections.refuse_without_quorum(self)
+                elections.fail_requests_without_quorum(self)
 
     # -- Leadership changes
 
-    def started_leading(self) -> None:
+    def on_become_leader(self) -> None:
         """Initialize the leader state once the no-op is durable, before anything is sent."""
         now = self.clock.monotonic_s()
         members = [m for m in self.configuration.members if m != self.member_id]
-        self.replication.begin(members, now)
+        self.replication.on_become_leader(members, now)
         self._heartbeat_due_s = now
-        self.leadership.begin()
+        self.leadership.on_become_leader()
 
     def lose_leadership(self, reason: str) -> None:
         """Step down and fail the in-flight writes, whose outcome is now unknown."""
         self.core.stop_leading()
-        self.stopped_leading()
+        self.on_step_down()
         self.proposals.fail_sent(reason)
 
-    def stopped_leading(self) -> None:
+    def on_step_down(self) -> None:
         """Clear the leader state and requeue pending requests for the next leader."""
-        self.elections.stopped_leading()
-        self.changes.forget()
+        self.elections.on_step_down()
+        self.admin_executor.reset()
         self._resend_pending_requests()
         self.sender.stop()
 
@@ -395,9 +399,9 @@ class RaftNode:
         This is safe because each request id is applied only once and reads have no effect.
         """
         self.proposals.resend()
-        self.reads.lost_leader()
+        self.reads.requeue_unconfirmed()
 
-    def members_changed(self) -> None:
+    def on_membership_changed(self) -> None:
         """Update the core and the replication state to the latest configuration."""
         voters = self.configuration.voters
         members = set(self.configuration.members)
@@ -419,4 +423,4 @@ class RaftNode:
                 self._resend_pending_requests()
             self._known_leader = leader_and_term
             if leader == self.member_id:
-                self.leadership.forget_told()
+                self.leadership.reset_sent_commit_index()

@@ -20,13 +20,13 @@ from ..base.clock import Clock
 from ..errors import HeroctlError, NoLeader, OutcomeUnknown, Overloaded
 from ..state.outcome import Outcome
 from .interface import COMMIT_BOUNDS_S, WRITE_TIMEOUT_S, CommitTimes
-from .reply import Answerable, AnyReply, CallerQueue, Reply, fail
+from .reply import AnyReply, BlockingReply, CallerQueue, OutcomeReceiver, fail_if_pending
 
 # An entry is applied without interruption, so its duration must be bounded as well as its size.
 ENTRY_COMMANDS_MAX: Final = 512
 
 
-class Waiting:
+class PendingWrite:
     """A pending write.
 
     Attributes:
@@ -38,7 +38,7 @@ class Waiting:
     __slots__ = ("command", "deadline_s", "ended", "queued", "reply", "request_id", "sent")
 
     def __init__(
-        self, command: bytes, request_id: bytes, deadline_s: float, reply: Answerable
+        self, command: bytes, request_id: bytes, deadline_s: float, reply: OutcomeReceiver
     ) -> None:
         self.command = command
         self.request_id = request_id
@@ -59,23 +59,23 @@ class Proposals:
         self._clock = clock
         self._wake = wake
         self._callers = CallerQueue()
-        self._inbox: deque[Waiting] = deque()
-        self._queue: deque[Waiting] = deque()
+        self._inbox: deque[PendingWrite] = deque()
+        self._queue: deque[PendingWrite] = deque()
         self._forward_after_s = -math.inf
         self._queued_bytes = 0
         self._forwarded: deque[bytes] = deque()  # Commands forwarded by followers.
         self.took_forwarded = False  # Whether the last batch included a forwarded command.
         self._wake_at = 1  # Wake the engine once the inbox has this many writes.
         # Applied writes whose callers are not notified yet. The deadline gives the submission time.
-        self._undelivered: list[tuple[Answerable, Outcome, float]] = []
+        self._undelivered: list[tuple[OutcomeReceiver, Outcome, float]] = []
         self._latency_counts = [0] * (len(COMMIT_BOUNDS_S) + 1)
         self._latency_sum_s = 0.0
-        self._by_id: dict[bytes, list[Waiting]] = {}
+        self._by_id: dict[bytes, list[PendingWrite]] = {}
         self._closed_error: Callable[[], HeroctlError] | None = None
 
-    def new_reply(self) -> Reply:
+    def new_reply(self) -> BlockingReply:
         """Create a reply for a thread that blocks until its write completes."""
-        return Reply(self._callers)
+        return BlockingReply(self._callers)
 
     def submit(self, command: bytes, request_id: bytes, reply: AnyReply) -> AnyReply:
         """Queue a write whose outcome goes to `reply`.
@@ -85,7 +85,9 @@ class Proposals:
         """
         if len(self._inbox) + len(self._queue) >= limits.PROPOSAL_QUEUE:
             raise Overloaded(f"too many pending writes (the limit is {limits.PROPOSAL_QUEUE})")
-        write = Waiting(command, request_id, self._clock.monotonic_s() + WRITE_TIMEOUT_S, reply)
+        write = PendingWrite(
+            command, request_id, self._clock.monotonic_s() + WRITE_TIMEOUT_S, reply
+        )
         self._inbox.append(write)
         # Check after appending, so that a concurrent `close` cannot miss the write.
         if self._closed_error is not None:
@@ -102,7 +104,7 @@ class Proposals:
         self._queued_bytes += sum(map(len, taken))
         return len(taken)
 
-    def drain(self) -> None:
+    def drain_inbox(self) -> None:
         """Move the writes submitted by other threads into the send queue."""
         self._wake_at = 1
         inbox = self._inbox
@@ -113,15 +115,15 @@ class Proposals:
             self._by_id.setdefault(write.request_id, []).append(write)
 
     @property
-    def unsent(self) -> int:
+    def unsent_count(self) -> int:
         """The number of writes that are not yet appended or forwarded."""
         return len(self._queue) + len(self._forwarded) + len(self._inbox)
 
-    def fill_entry(self) -> bool:
+    def has_full_batch(self) -> bool:
         """Check whether the unsent writes would fill a whole log entry."""
         return self._queued_bytes >= limits.ENTRY_BYTES - limits.ENTRY_OVERHEAD_BYTES
 
-    def let_gather(self, enough: int) -> bool:
+    def defer_wakeup_until(self, enough: int) -> bool:
         """Suppress wakeups until `enough` writes are unsent or `drain_inbox` runs.
 
         Returns False if there are enough writes already.
@@ -130,22 +132,22 @@ class Proposals:
         return len(self._inbox) < self._wake_at  # Check last, so that no `submit` is missed.
 
     @property
-    def anything_waiting(self) -> bool:
+    def has_pending(self) -> bool:
         return bool(self._by_id or self._inbox)
 
-    def take(self, max_bytes: int) -> list[bytes]:
+    def take_batch(self, max_bytes: int) -> list[bytes]:
         """Dequeue the commands for one log entry or forwarding frame and mark them sent."""
         taken: list[bytes] = []
         self.took_forwarded = bool(self._forwarded)
         for queue in (self._queue, self._forwarded):
             while queue and len(taken) < ENTRY_COMMANDS_MAX:
                 head = queue[0]
-                command = head.command if isinstance(head, Waiting) else head
+                command = head.command if isinstance(head, PendingWrite) else head
                 max_bytes -= len(command) + 8
                 if max_bytes < 0 and taken:
                     return taken
                 self._queued_bytes -= len(command)
-                if isinstance(head, Waiting):
+                if isinstance(head, PendingWrite):
                     head.queued = False
                     if head.ended:  # It timed out, or an earlier copy was applied.
                         queue.popleft()
@@ -155,9 +157,11 @@ class Proposals:
                 taken.append(command)
         return taken
 
-    def take_to_forward(self, max_bytes: int) -> list[bytes]:
+    def take_batch_to_forward(self, max_bytes: int) -> list[bytes]:
         """Dequeue commands to forward, or none while backing off after a rejection."""
-        return self.take(max_bytes) if self._clock.monotonic_s() >= self._forward_after_s else []
+        return (
+            self.take_batch(max_bytes) if self._clock.monotonic_s() >= self._forward_after_s else []
+        )
 
     def resolve(self, request_id: bytes, outcome: Outcome) -> None:
         """Record the outcome of an applied command for `notify_callers` to deliver."""
@@ -166,11 +170,11 @@ class Proposals:
             self._undelivered.append((write.reply, outcome, write.deadline_s))
 
     @property
-    def untold(self) -> int:
+    def undelivered_count(self) -> int:
         """The number of outcomes that the next `notify_callers` will deliver."""
         return len(self._undelivered)
 
-    def tell(self) -> None:
+    def notify_callers(self) -> None:
         """Deliver the outcomes of applied writes.
 
         Woken callers compete for the GIL, so call this when the engine is about to wait, after it
@@ -193,7 +197,7 @@ class Proposals:
                 pass  # The node has stopped in the meantime.
         self._undelivered.clear()
 
-    def times(self) -> CommitTimes:
+    def get_commit_times(self) -> CommitTimes:
         """Return the latency histogram of completed writes, measured from `submit`."""
         return CommitTimes(tuple(self._latency_counts), self._latency_sum_s)
 
@@ -225,7 +229,7 @@ class Proposals:
 
     def fail_unsent(self, error: Callable[[], HeroctlError]) -> None:
         """Fail all queued writes, with OutcomeUnknown if an earlier copy was sent."""
-        self.drain()
+        self.drain_inbox()
         while self._queue:
             write = self._queue.popleft()
             write.queued = False
@@ -236,7 +240,7 @@ class Proposals:
                 write, OutcomeUnknown(error().message) if write.sent else error()
             )
 
-    def refused(self, request_id: bytes, error: HeroctlError) -> None:
+    def fail_rejected(self, request_id: bytes, error: HeroctlError) -> None:
         """Fail a write that the leader rejected.
 
         If it was sent more than once, its outcome is unknown: an earlier copy may be in a log.
@@ -247,7 +251,7 @@ class Proposals:
                 write, error if is_only_copy else OutcomeUnknown(error.message)
             )
 
-    def expire(self, *, leading: bool = False) -> None:
+    def fail_expired(self, *, leading: bool = False) -> None:
         """Fail the writes that timed out because the leader is missing or overloaded."""
         now = self._clock.monotonic_s()
         expired = [w for group in self._by_id.values() for w in group if w.deadline_s <= now]
@@ -256,7 +260,7 @@ class Proposals:
         while self._queue and self._queue[0].ended:  # `take_batch` may not run for a long time.
             self._queued_bytes -= len(self._queue.popleft().command)
 
-    def _remove_and_fail_write(self, write: Waiting, error: HeroctlError) -> None:
+    def _remove_and_fail_write(self, write: PendingWrite, error: HeroctlError) -> None:
         group = self._by_id.get(write.request_id, [])
         if write in group:
             group.remove(write)
@@ -264,17 +268,17 @@ class Proposals:
                 del self._by_id[write.request_id]
         _fail_write(write, error)
 
-    def end(self, error: Callable[[], HeroctlError]) -> None:
+    def close(self, error: Callable[[], HeroctlError]) -> None:
         """Fail all pending and future writes with the reason why the node stopped."""
         self._closed_error = error
-        self.tell()
+        self.notify_callers()
         while self._callers.wake_next():
             pass
         self.fail_sent(error().message)
         self.fail_unsent(error)
 
 
-def _make_timeout_error(write: Waiting, *, leading: bool) -> HeroctlError:
+def _make_timeout_error(write: PendingWrite, *, leading: bool) -> HeroctlError:
     """Return the error that describes a timed-out write."""
     if write.sent:
         return OutcomeUnknown(f"no response from the cluster within {WRITE_TIMEOUT_S:g} s")
@@ -285,6 +289,6 @@ def _make_timeout_error(write: Waiting, *, leading: bool) -> HeroctlError:
     return NoLeader(f"no leader within {WRITE_TIMEOUT_S:g} s")
 
 
-def _fail_write(write: Waiting, error: HeroctlError) -> None:
+def _fail_write(write: PendingWrite, error: HeroctlError) -> None:
     write.ended = True
-    fail(write.reply, error)
+    fail_if_pending(write.reply, error)

@@ -51,19 +51,19 @@ class DurableLog(Protocol):
 class CoreOwner(Protocol):
     """Callbacks that the Raft core invokes synchronously during a tick or a message."""
 
-    def core_sends(self, member_id: str, message: dict[str, Any]) -> None:
+    def send_message(self, member_id: str, message: dict[str, Any]) -> None:
         """Send a request_vote, response_vote or next_node_idx message to a member."""
 
-    def core_applies(self) -> bool:
+    def apply_committed_entries(self) -> bool:
         """Apply committed entries. Return True if followers need the commit index now."""
 
-    def core_composes(self) -> None:
+    def batch_proposals(self) -> None:
         """Batch the pending proposals into one log entry."""
 
-    def core_leads(self) -> None:
+    def on_become_leader(self) -> None:
         """Handle a won election, after the no-op is appended and before anything is sent."""
 
-    def log_changed(self, index: int, *, truncated: bool, data: bytes | None) -> None:
+    def on_log_changed(self, index: int, *, truncated: bool, data: bytes | None) -> None:
         """Handle an append at `index`, or a truncation of the log from `index` onward."""
 
 
@@ -97,12 +97,12 @@ class _LogJournal(Journal):  # type: ignore[misc]
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         self._log.append(command, idx, term)
-        self._owner.log_changed(idx, truncated=False, data=command)
+        self._owner.on_log_changed(idx, truncated=False, data=command)
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
         index = self._log.entries[0][1] + entryFrom
         self._log.truncate_from(index)
-        self._owner.log_changed(index, truncated=True, data=None)
+        self._owner.on_log_changed(index, truncated=True, data=None)
 
     def __getitem__(self, item: Any) -> Any:
         return self._log.entries[item]
@@ -137,7 +137,7 @@ class _CoreTransport(Transport):  # type: ignore[misc]
         self._owner = owner
 
     def send(self, node: Node, message: dict[str, Any]) -> bool:
-        self._owner.core_sends(node.id, message)
+        self._owner.send_message(node.id, message)
         return True
 
 
@@ -191,10 +191,10 @@ class RaftCore(SyncObj):  # type: ignore[misc]
         return math.inf
 
     def _SyncObj__applyLogEntries(self) -> bool:
-        return self._owner.core_applies()
+        return self._owner.apply_committed_entries()
 
     def _checkCommandsToApply(self) -> None:
-        self._owner.core_composes()
+        self._owner.batch_proposals()
 
     def _SyncObj__sendAppendEntries(self) -> None:
         """Send nothing; `Leadership.run_leader_iteration` sends the entries instead."""
@@ -202,7 +202,7 @@ class RaftCore(SyncObj):  # type: ignore[misc]
 
     def _SyncObj__onBecomeLeader(self) -> None:
         super()._SyncObj__onBecomeLeader()
-        self._owner.core_leads()
+        self._owner.on_become_leader()
 
     def _SyncObj__tryLogCompaction(self) -> None:
         """Do nothing; HeroCtl takes Raft snapshots and compacts the log (rows 4 to 6)."""
@@ -283,7 +283,7 @@ class RaftCore(SyncObj):  # type: ignore[misc]
         )
         report(self._peers[member_id])
 
-    def installed(self, index: int) -> None:
+    def on_snapshot_installed(self, index: int) -> None:
         """Advance the applied and commit indexes after installing a snapshot at `index`."""
         self._SyncObj__raftLastApplied = index
         self._SyncObj__raftCommitIndex = max(index, self._SyncObj__raftCommitIndex)
@@ -313,7 +313,7 @@ class RaftCore(SyncObj):  # type: ignore[misc]
     def set_next_index(self, member_id: str, index: int) -> None:
         self._SyncObj__raftNextIndex[self._peers[member_id]] = index
 
-    def forget_match(self, member_id: str) -> None:
+    def reset_match_index(self, member_id: str) -> None:
         """Reset a follower's matchIndex, so that it must acknowledge its log again."""
         self._SyncObj__raftMatchIndex[self._peers[member_id]] = 0
 

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from ..base.clock import Clock
 from ..errors import HeroctlError, NoLeader
 from .interface import READ_TIMEOUT_S
-from .reply import EngineFuture, fail
+from .reply import EngineFuture, fail_if_pending
 
 
 @dataclass(slots=True)
@@ -71,17 +71,17 @@ class Reads:
         self._inbox.append((self.clock.monotonic_s() + READ_TIMEOUT_S, future))
         # Check after appending, so that a concurrent `close` cannot miss the read.
         if self._closed_error is not None:
-            fail(future, self._closed_error())
+            fail_if_pending(future, self._closed_error())
         self.wake()
         return future
 
     @property
-    def anything_waiting(self) -> bool:
+    def has_pending(self) -> bool:
         return bool(
             self._inbox or self._waiting or self._rounds or self._requested or self._confirmed
         )
 
-    def drain(self) -> None:
+    def drain_inbox(self) -> None:
         while self._inbox:
             read = self._inbox.popleft()
             self._waiting.append(read[1])
@@ -89,11 +89,11 @@ class Reads:
 
     # -- Leader
 
-    def asked_by(self, member_id: str, number: int) -> None:
+    def add_follower_request(self, member_id: str, number: int) -> None:
         """Queue a follower's ReadIndex request."""
         self._remote.append((member_id, number))
 
-    def register(self, commit_index: int, seq: int) -> bool:
+    def start_read_round(self, commit_index: int, seq: int) -> bool:
         """Start a confirmation round for all pending reads. Return False if there are none."""
         if not self._waiting and not self._remote:
             return False
@@ -107,7 +107,9 @@ class Reads:
         """Whether a confirmation round is in progress."""
         return bool(self._rounds)
 
-    def confirm(self, quorum_seq: int, respond: Callable[[str, int, int], None]) -> None:
+    def confirm_read_rounds(
+        self, quorum_seq: int, respond: Callable[[str, int, int], None]
+    ) -> None:
         """Complete the rounds that a majority has confirmed, up to message `quorum_seq`.
 
         `respond(member_id, number, index)` is called for each follower's request.
@@ -121,7 +123,7 @@ class Reads:
 
     # -- Follower
 
-    def ask(self) -> int | None:
+    def start_read_index_request(self) -> int | None:
         """Group all pending reads into one ReadIndex request. Return its number, or None."""
         if not self._waiting:
             return None
@@ -130,14 +132,14 @@ class Reads:
         self._waiting = []
         return self.number
 
-    def told(self, number: int, index: int) -> None:
+    def handle_read_index_response(self, number: int, index: int) -> None:
         """Record the read index that the leader returned for request `number`."""
         if futures := self._requested.pop(number, None):
             self._confirmed.append(_ConfirmedReads(index, futures))
 
     # -- Any role
 
-    def applied(self, index: int) -> None:
+    def complete_applied_reads(self, index: int) -> None:
         """Complete the reads whose read index is at most the applied `index`."""
         if not self._confirmed:
             return
@@ -147,7 +149,7 @@ class Reads:
                     future.set_result(index)
         self._confirmed = [a for a in self._confirmed if a.index > index]
 
-    def lost_leader(self) -> None:
+    def requeue_unconfirmed(self) -> None:
         """Requeue all unconfirmed reads with their original deadlines.
 
         Repeating a read is safe because it has no effect.
@@ -159,32 +161,34 @@ class Reads:
         self._remote.clear()
         self._waiting += [f for f in to_requeue if not f.done()]
 
-    def end(self, error: Callable[[], HeroctlError]) -> None:
+    def close(self, error: Callable[[], HeroctlError]) -> None:
         """Fail all pending and future reads because no more entries will be applied.
 
         This includes reads whose index is already confirmed.
         """
         self._closed_error = error
-        self.fail(error)
+        self.fail_pending(error)
         for waiting in self._confirmed:
             for future in waiting.futures:
-                fail(future, error())
+                fail_if_pending(future, error())
         self._confirmed.clear()
 
-    def fail(self, error: Callable[[], HeroctlError]) -> None:
+    def fail_pending(self, error: Callable[[], HeroctlError]) -> None:
         """Fail every read that is waiting for a leader."""
-        self.drain()
-        self.lost_leader()
+        self.drain_inbox()
+        self.requeue_unconfirmed()
         for future in self._waiting:
-            fail(future, error())
+            fail_if_pending(future, error())
         self._waiting.clear()
 
-    def expire(self) -> None:
+    def fail_expired(self) -> None:
         """Fail the reads whose deadline has passed."""
         now = self.clock.monotonic_s()
         while self._deadlines and (self._deadlines[0][0] <= now or self._deadlines[0][1].done()):
             _, future = self._deadlines.popleft()
-            fail(future, NoLeader(f"no leader confirmed the read within {READ_TIMEOUT_S:g} s"))
+            fail_if_pending(
+                future, NoLeader(f"no leader confirmed the read within {READ_TIMEOUT_S:g} s")
+            )
         # Otherwise requests that the leader never answers would accumulate forever.
         done = [n for n, futures in self._requested.items() if all(f.done() for f in futures)]
         for number in done:
@@ -206,16 +210,16 @@ class Freshness:
     hour hears from the leader long before it has received that hour's entries or a snapshot.
     """
 
-    shown_s: float = -math.inf
+    current_at_s: float = -math.inf
     _pending_notice: _CommitNotice | None = None  # A commit index that is not applied yet.
 
-    def told(self, term: int, commit_index: int, now_s: float) -> None:
+    def record_leader_commit(self, term: int, commit_index: int, now_s: float) -> None:
         """Record that the leader of `term` reported `commit_index`."""
         # Track one at a time: under load, the latest commit index is always ahead.
         if self._pending_notice is None:
             self._pending_notice = _CommitNotice(term, commit_index, now_s)
 
-    def applied(self, index: int, term: int) -> None:
+    def record_applied_index(self, index: int, term: int) -> None:
         """Record that entries up to `index`, an entry of `term`, have been applied.
 
         The term matters because a leader does not know how much is committed until it has committed
@@ -223,8 +227,8 @@ class Freshness:
         """
         notice = self._pending_notice
         if notice is not None and index >= notice.commit_index and term >= notice.term:
-            self.shown_s, self._pending_notice = notice.at_s, None
+            self.current_at_s, self._pending_notice = notice.at_s, None
 
-    def led(self, now_s: float) -> None:
+    def record_leader_up_to_date(self, now_s: float) -> None:
         """Record that this node is an up-to-date leader with a quorum."""
-        self.shown_s = now_s
+        self.current_at_s = now_s

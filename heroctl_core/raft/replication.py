@@ -24,7 +24,7 @@ CAUGHT_UP_ENTRIES: Final = 64
 
 
 @dataclass(slots=True)
-class Follower:
+class FollowerProgress:
     """A follower's replication progress, beyond nextIndex and matchIndex.
 
     Times are monotonic seconds.
@@ -36,19 +36,19 @@ class Follower:
     in_flight: deque[tuple[int, int]] = field(default_factory=deque)  # (seq, bytes)
     in_flight_bytes: int = 0
 
-    def has_room(self) -> bool:
+    def has_window_space(self) -> bool:
         if self.probing:
             return not self.in_flight
         return len(self.in_flight) < WINDOW_MESSAGES and self.in_flight_bytes < WINDOW_BYTES
 
-    def answered(self, seq: int, now_s: float) -> None:
+    def record_response(self, seq: int, now_s: float) -> None:
         """Record a response to message `seq` and free the window up to that message."""
         self.answered_s = now_s
         self.answered_seq = max(self.answered_seq, seq)
         while self.in_flight and self.in_flight[0][0] <= seq:
             self.in_flight_bytes -= self.in_flight.popleft()[1]
 
-    def disconnected(self) -> None:
+    def reset_to_probing(self) -> None:
         self.in_flight.clear()
         self.in_flight_bytes = 0
         self.probing = True
@@ -63,23 +63,25 @@ class Replication:
         self._core = core
         self._log = log
         self._send = send
-        self.followers: dict[str, Follower] = {}
+        self.followers: dict[str, FollowerProgress] = {}
         self.seq = 0
         self.needs_snapshot: set[str] = set()
-        self.held: dict[str, int] = {}  # Highest committed index that each member acknowledged.
+        self.acknowledged_indexes: dict[
+            str, int
+        ] = {}  # Highest committed index that each member acknowledged.
 
-    def begin(self, members: Iterable[str], now_s: float) -> None:
+    def on_become_leader(self, members: Iterable[str], now_s: float) -> None:
         """Reset the progress of all followers at the start of a leadership."""
-        self.followers = {m: Follower(now_s) for m in members}
+        self.followers = {m: FollowerProgress(now_s) for m in members}
         self.needs_snapshot.clear()
 
     def set_members(self, members: Iterable[str], now_s: float) -> None:
         """Update the set of followers, keeping the progress of those that remain."""
         old = self.followers
-        self.followers = {m: old.get(m) or Follower(now_s) for m in members}
+        self.followers = {m: old.get(m) or FollowerProgress(now_s) for m in members}
         self.needs_snapshot &= set(self.followers)
 
-    def send_all(self, connected: set[str], *, heartbeat: bool) -> None:
+    def broadcast_append(self, connected: set[str], *, heartbeat: bool) -> None:
         """Send entries to each follower with window space, and heartbeats if requested."""
         for member_id in self.followers:
             if member_id in connected and not self._send_entries(member_id) and heartbeat:
@@ -90,7 +92,7 @@ class Replication:
         core, log = self._core, self._log
         first, last = log.entries[0][1], log.entries[-1][1]
         sent = False
-        while (next_index := core.next_index(member_id)) <= last and follower.has_room():
+        while (next_index := core.next_index(member_id)) <= last and follower.has_window_space():
             if next_index <= first:
                 self.needs_snapshot.add(member_id)
                 return sent
@@ -120,7 +122,7 @@ class Replication:
         frame = ["ae", core.term, self.seq, prev_index, prev_term, batch, core.commit_index]
         self._send(member_id, frame)
 
-    def answered(
+    def handle_append_response(
         self, member_id: str, next_index: int, seq: int, now_s: float, *, success: bool
     ) -> str | None:
         """Process an AppendEntries response of the current term.
@@ -134,7 +136,7 @@ class Replication:
             return f"the peer acknowledged index {next_index - 1}, which is beyond the leader's log"
         if seq > self.seq:
             return f"the peer responded to message {seq}, but the last message sent was {self.seq}"
-        follower.answered(seq, now_s)
+        follower.record_response(seq, now_s)
         before = self._core.next_index(member_id)
         matched = self._core.match_index(member_id)
         if not success and next_index <= matched:
@@ -158,23 +160,25 @@ class Replication:
             follower.probing = True
         return None
 
-    def note_held(self) -> None:
+    def record_acknowledged_indexes(self) -> None:
         """Record the committed index that each follower has on disk, for later terms too."""
         commit_index = self._core.commit_index
         for member_id in self.followers:
             index = min(self._core.match_index(member_id), commit_index)
-            self.held[member_id] = max(index, self.held.get(member_id, 0))
+            self.acknowledged_indexes[member_id] = max(
+                index, self.acknowledged_indexes.get(member_id, 0)
+            )
 
-    def reconnected(self, member_id: str) -> None:
+    def on_follower_reconnected(self, member_id: str) -> None:
         """Probe a reconnected follower again, because it may have restarted.
 
         This detects and repairs a disk that lost synced entries (row 9).
         """
         if follower := self.followers.get(member_id):
-            follower.disconnected()
-            self._core.forget_match(member_id)
+            follower.reset_to_probing()
+            self._core.reset_match_index(member_id)
 
-    def quorum_seq(self, configuration: Configuration, self_id: str) -> int:
+    def get_quorum_acked_seq(self, configuration: Configuration, self_id: str) -> int:
         """Return the highest sequence number that a majority of voters has responded to."""
         answered = [
             self.seq + 1 if voter == self_id else self._get_last_response_seq(voter)
@@ -183,7 +187,7 @@ class Replication:
         answered.sort(reverse=True)
         return answered[configuration.quorum - 1] if answered else 0
 
-    def quorum_heard_s(self, configuration: Configuration, self_id: str) -> float:
+    def get_last_quorum_contact_s(self, configuration: Configuration, self_id: str) -> float:
         """Return when a majority of voters last responded, or infinity for a sole voter."""
         contact_times = [
             math.inf if voter == self_id else self.followers[voter].answered_s
@@ -201,11 +205,11 @@ class Replication:
         follower = self.followers.get(member_id)
         return follower.answered_seq if follower else 0
 
-    def recently(self, now_s: float, within_s: float) -> set[str]:
+    def get_recently_active(self, now_s: float, within_s: float) -> set[str]:
         """Return the followers that responded in this term within the last `within_s`."""
         return {m for m, f in self.followers.items() if now_s - f.answered_s < within_s}
 
-    def caught_up(self) -> frozenset[str]:
+    def get_caught_up_followers(self) -> frozenset[str]:
         """Return the followers that are missing at most the last few entries."""
         threshold = self._log.entries[-1][1] - CAUGHT_UP_ENTRIES
         return frozenset(

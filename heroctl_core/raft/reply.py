@@ -24,7 +24,7 @@ from ..state.outcome import Outcome
 _COMPLETION_LOCK: Final = threading.RLock()
 
 
-class Answerable(Protocol):
+class OutcomeReceiver(Protocol):
     """The receiver of a write's outcome: a `BlockingReply` or a `Future[Outcome]`.
 
     It can be completed only once. Later attempts raise InvalidStateError.
@@ -35,7 +35,7 @@ class Answerable(Protocol):
     def set_exception(self, exception: BaseException | None, /) -> None: ...
 
 
-def fail(reply: Answerable | Future[Any], error: BaseException) -> None:
+def fail_if_pending(reply: OutcomeReceiver | Future[Any], error: BaseException) -> None:
     """Fail `reply` unless it is already complete.
 
     Two threads may do this at the same time when the node stops.
@@ -44,7 +44,7 @@ def fail(reply: Answerable | Future[Any], error: BaseException) -> None:
         reply.set_exception(error)
 
 
-AnyReply = TypeVar("AnyReply", bound=Answerable)
+AnyReply = TypeVar("AnyReply", bound=OutcomeReceiver)
 T = TypeVar("T")
 
 
@@ -55,9 +55,9 @@ class CallerQueue:
     """
 
     def __init__(self) -> None:
-        self._replies: deque[Reply] = deque()
+        self._replies: deque[BlockingReply] = deque()
 
-    def join(self, reply: Reply) -> None:
+    def enqueue(self, reply: BlockingReply) -> None:
         """Queue `reply` so that its caller is woken in order."""
         self._replies.append(reply)
 
@@ -69,21 +69,21 @@ class CallerQueue:
             except IndexError:
                 return False
             reply.wake()
-            if not reply.has_left:
+            if not reply.has_timed_out:
                 return True
 
 
-class Reply:
+class BlockingReply:
     """The outcome of a write for one blocked thread.
 
     Only one thread may call `result`, and only once. The other methods are thread-safe.
     """
 
-    __slots__ = ("_callers", "_gate", "_outcome", "has_left")
+    __slots__ = ("_callers", "_gate", "_outcome", "has_timed_out")
 
     def __init__(self, callers: CallerQueue) -> None:
         self._callers = callers
-        self.has_left = False  # The caller timed out and will not wake the next one.
+        self.has_timed_out = False  # The caller timed out and will not wake the next one.
         self._outcome: Outcome | BaseException | None = None
         # Not a Lock: free-threaded Python spins before blocking on one, which halves write
         # throughput.
@@ -96,7 +96,7 @@ class Reply:
     def set_result(self, result: Outcome) -> None:
         """Store the outcome of the applied command and queue the caller to be woken."""
         self._store_outcome(result)
-        self._callers.join(self)
+        self._callers.enqueue(self)
 
     def set_exception(self, exception: BaseException | None) -> None:
         """Fail the write and wake the caller.
@@ -126,7 +126,7 @@ class Reply:
         try:
             self._gate.get(timeout=timeout_s)
         except Empty:
-            self.has_left = True
+            self.has_timed_out = True
             raise TimeoutError(f"the write did not complete within {timeout_s:g} s") from None
         self._callers.wake_next()
         outcome = self._outcome

@@ -21,22 +21,22 @@ from ..base.clock import Clock
 from ..errors import FileLost, HeroctlError, LogFault, LogFull, NodeFault, ReadOnly, StateDefect
 from ..state.machine import StateMachine
 from ..state.outcome import Outcome
-from .calls import Calls, failed
-from .datadir.directory import DataFolder
+from .calls import EngineCallQueue, make_failed_future
+from .datadir.directory import DataDirectory
 from .datadir.file_monitor import FileMonitor
 from .datadir.header import Header
 from .elections import Timing
 from .generations import opening
 from .generations.actions import GenerationActions
 from .generations.neighbours import RaftSettings
-from .generations.opening import hand_over
-from .interface import Heard, Member, Order, RaftStatus, Renewal, Waiter
-from .log.entry_log import FreeSpace
-from .network.credentials import Trust
-from .network.dispatch import Dispatcher
+from .generations.opening import transfer_leadership_and_drain
+from .interface import AdminOperation, Member, NodeHeartbeats, RaftStatus, Renewal, Waiter
+from .log.entry_log import DiskSpaceMonitor
+from .network.credentials import PeerCredentials
+from .network.dispatch import TransportDispatcher
 from .network.transport import Transport
 from .node import RaftNode
-from .status import Observed, news_of, observe
+from .status import StatusSample, describe_status_change, sample_status
 
 __all__ = ["RaftSettings", "Runtime"]
 
@@ -50,7 +50,7 @@ class Runtime:
     """A running Raft node. Methods are thread-safe unless stated otherwise."""
 
     def __init__(
-        self, directory: DataFolder, settings: RaftSettings, clock: Clock, trust: Trust
+        self, directory: DataDirectory, settings: RaftSettings, clock: Clock, trust: PeerCredentials
     ) -> None:
         """Open the log and its Raft snapshot.
 
@@ -60,15 +60,15 @@ class Runtime:
         self._directory = directory
         self._settings = settings
         self._clock = clock
-        self._transport = Transport(settings.listen, Dispatcher(self, clock), clock, trust)
+        self._transport = Transport(settings.listen, TransportDispatcher(self, clock), clock, trust)
         self._address = settings.advertise or self._transport.address
         # Only the engine thread may use this object.
         self.generations = GenerationActions(self, directory, settings, self._address)
         self._rng = random.Random(os.urandom(16))
-        self._free_space = FreeSpace(directory.path)
+        self._free_space = DiskSpaceMonitor(directory.path)
         self._files = FileMonitor(directory)
         self._lost: FileLost | None = None
-        self._calls = Calls(self._transport.wake)
+        self._calls = EngineCallQueue(self._transport.wake)
         self.node: RaftNode | None = None
         self._machine = StateMachine()  # Used while no RaftNode is open.
         self._machine.register(settings.extensions)
@@ -81,7 +81,7 @@ class Runtime:
         self._listener: Callable[[], None] = lambda: None
         # Last history and revision reported to the listener.
         self._notified_version: tuple[object, int] = (None, 0)
-        self._observed = Observed.at(clock)
+        self._observed = StatusSample.without_node(clock)
         self._thread = threading.Thread(
             target=self._run_event_loop, name="heroctl-raft", daemon=True
         )
@@ -108,7 +108,7 @@ class Runtime:
 
     @property
     def machine(self) -> StateMachine:
-        self._calls.refuse_fork()  # A forked child would see a frozen copy of the state.
+        self._calls.check_not_forked()  # A forked child would see a frozen copy of the state.
         node = self.node
         return node.machine if node is not None else self._machine
 
@@ -130,7 +130,11 @@ class Runtime:
     def propose(self, command: bytes, request_id: bytes) -> Future[Outcome]:
         """Propose a command and return a future for its outcome; see `Replicator.propose`."""
         node = self._get_serving_node()
-        return node.propose(command, request_id) if node else failed(self._make_unavailable_error())
+        return (
+            node.propose(command, request_id)
+            if node
+            else make_failed_future(self._make_unavailable_error())
+        )
 
     def write(self, command: bytes, request_id: bytes, timeout_s: float) -> Outcome:
         """Propose a command and block until its outcome is known; see `Replicator.write`."""
@@ -148,45 +152,49 @@ class Runtime:
     def clock_ms(self) -> int:
         """Return the estimated real time; see `Replicator.clock_ms`."""
         node = self.node
-        return node.clocks.real_ms() if node is not None else self._clock.time_ms()
+        return node.clocks.get_real_time_ms() if node is not None else self._clock.time_ms()
 
     def read_barrier(self) -> Future[int]:
         """Return a future that completes once a local read would be linearizable."""
         node = self._get_node_for_blocking_call()
-        return node.reads.submit() if node else failed(self._make_unavailable_error())
+        return node.reads.submit() if node else make_failed_future(self._make_unavailable_error())
 
-    def ask_leader(self, operation: Order, member: str = "") -> Future[tuple[Member, ...]]:
+    def send_admin_request(
+        self, operation: AdminOperation, member: str = ""
+    ) -> Future[tuple[Member, ...]]:
         """Send an admin request to the leader; see `Replicator.send_admin_request`."""
         node = self._get_node_for_blocking_call()
         return (
-            node.orders.submit(operation, member)
+            node.admin_requests.submit(operation, member)
             if node
-            else failed(self._make_unavailable_error())
+            else make_failed_future(self._make_unavailable_error())
         )
 
-    def heartbeat(self, node: str = "") -> Future[Heard]:
+    def heartbeat(self, node: str = "") -> Future[NodeHeartbeats]:
         """Report to the leader that a catalog node is alive; see `Replicator.heartbeat`."""
-        return cast(Future[Heard], self.ask_leader(Order.HEARTBEAT, node))
+        return cast(Future[NodeHeartbeats], self.send_admin_request(AdminOperation.HEARTBEAT, node))
 
-    def renew(
+    def renew_leases(
         self, leases: Collection[bytes] = (), waiting: Collection[Waiter] = ()
     ) -> Future[Renewal]:
         """Renew lock leases with the leader; see `Replicator.renew_leases`."""
         node = self._get_node_for_blocking_call()
         return (
-            node.orders.renew(leases, waiting) if node else failed(self._make_unavailable_error())
+            node.admin_requests.renew_leases(leases, waiting)
+            if node
+            else make_failed_future(self._make_unavailable_error())
         )
 
-    def refuse_engine(self) -> None:
+    def check_not_engine_thread(self) -> None:
         """Raise UsageError on the engine thread, where waiting would deadlock the node."""
-        self._calls.refuse_engine()
+        self._calls.check_not_engine_thread()
 
     def _get_node_for_blocking_call(self) -> RaftNode | None:
-        self.refuse_engine()
+        self.check_not_engine_thread()
         return self._get_serving_node()
 
     def _get_serving_node(self) -> RaftNode | None:
-        self._calls.refuse_fork()
+        self._calls.check_not_forked()
         return None if self._fault is not None or self._closing else self.node
 
     def on_change(self, listener: Callable[[], None]) -> None:
@@ -208,7 +216,7 @@ class Runtime:
         """
         self._closing, node = True, self.node
         if node is not None and self._thread.is_alive():
-            hand_over(node, self.call)
+            transfer_leadership_and_drain(node, self.call)
         self._stopping = True
         if self._thread.ident is None:  # The thread was never started.
             self._shut_down()
@@ -230,9 +238,9 @@ class Runtime:
         Raises:
             RecoveryError: The node has a quorum.
         """
-        node = opening.without_quorum(self.node)
+        node = opening.require_no_quorum(self.node)
         node.log.sync_commit()  # Do this first, so that a failure leaves nothing frozen.
-        self._directory.set_mark("frozen", {"reason": reason})
+        self._directory.write_marker("frozen", {"reason": reason})
         self._frozen = True
         node.suspend(reason)
         self._transport.close_all()
@@ -246,7 +254,7 @@ class Runtime:
         if not self._frozen:
             return
         try:
-            self._directory.clear_mark("frozen")
+            self._directory.clear_marker("frozen")
             self.reopen()
         except HeroctlError as error:
             self._stop_with_error(error)
@@ -269,23 +277,23 @@ class Runtime:
             self.node.close()
             self.node = None
 
-    def act_soon(self) -> None:
+    def schedule_generation_check(self) -> None:
         """Evaluate the generation rules in this iteration, after news from another node."""
         self._next_check_s = 0.0
 
-    def drop(self, member_id: str) -> None:
+    def disconnect_member(self, member_id: str) -> None:
         """Close the connections to one member."""
-        self._transport.drop(member_id)
+        self._transport.disconnect_member(member_id)
 
-    def hang_up(self) -> None:
+    def disconnect_all(self) -> None:
         """Close all peer connections. They are reopened with a new handshake."""
         self._transport.close_all()
 
     def _open_generation(self) -> None:
         """Open the Raft node of the generation that CURRENT names, if there is one."""
         settings = self._settings
-        if self._directory.header is None and self.generations.founds_alone:
-            self.generations.found([])
+        if self._directory.header is None and self.generations.bootstraps_alone:
+            self.generations.bootstrap_cluster([])
         if self._directory.header is None:
             return
         self.node = opening.open_node(
@@ -296,21 +304,21 @@ class Runtime:
             transport=self._transport,
             extensions=settings.extensions,
         )
-        if self._directory.mark("frozen") is not None:
+        if self._directory.read_marker("frozen") is not None:
             # The process was killed during a forced bootstrap, before CURRENT changed. No node has
             # seen the next generation, so this one continues.
-            self._directory.clear_mark("frozen")
+            self._directory.clear_marker("frozen")
 
     def _start_peer_discovery(self) -> None:
         self._transport.close_all()
-        self.generations.begin(self._clock.monotonic_s())
-        self._transport.dial(self.generations.addresses())
+        self.generations.start_peer_check(self._clock.monotonic_s())
+        self._transport.set_dial_addresses(self.generations.get_peer_addresses())
         self._next_check_s = 0.0
 
     # -- Event loop
 
     def _run_event_loop(self) -> None:
-        self._calls.engine = threading.get_ident()
+        self._calls.engine_thread_id = threading.get_ident()
         try:
             while not self._stopping and self._fault is None:
                 try:
@@ -328,7 +336,7 @@ class Runtime:
             self._stop_with_error(NodeFault(f"the engine stopped: {error!r}"))
         finally:
             self._shut_down()
-            self._calls.engine = None  # Another thread may reuse this id.
+            self._calls.engine_thread_id = None  # Another thread may reuse this id.
 
     def _shut_down(self) -> None:
         """Fail all pending calls and release resources, even if closing the log fails."""
@@ -338,9 +346,9 @@ class Runtime:
         except (HeroctlError, OSError):
             log.exception("the log was not closed cleanly")
         self._has_ended = True
-        self._calls.end(self._make_unavailable_error)
+        self._calls.close(self._make_unavailable_error)
         self._transport.close()
-        self.publish()
+        self.publish_status()
 
     def _pause_until_disk_space(self, error: LogFull) -> None:
         """Withdraw from the cluster until the disk has free space.
@@ -348,7 +356,7 @@ class Runtime:
         As after a power failure, unsynced entries are discarded. None of them was acknowledged.
         """
         log.critical("%s: this node is read-only until disk space is freed", error)
-        self._free_space.ran_out(error, self._clock.monotonic_s())
+        self._free_space.record_disk_full(error, self._clock.monotonic_s())
         self._withdraw_from_cluster()
 
     def _stop_writing(self, error: FileLost) -> None:
@@ -357,7 +365,7 @@ class Runtime:
         log.critical("%s: this node is read-only", error, extra={"hint": error.hint})
         self._lost = error
         self._withdraw_from_cluster()
-        self.publish()
+        self.publish_status()
 
     def _withdraw_from_cluster(self) -> None:
         """Close the log and all peer connections, and keep the state for stale reads."""
@@ -366,7 +374,7 @@ class Runtime:
         self._transport.close_all()
 
     def _run_iteration(self) -> None:
-        if self._free_space.is_back(self._clock.monotonic_s()):
+        if self._free_space.has_space_again(self._clock.monotonic_s()):
             self.reopen()
             self._free_space.shortage = None
             log.warning(
@@ -374,10 +382,10 @@ class Runtime:
             )
         callers_first = self.node is not None and self.node.awaits_callers
         self._transport.poll(self._wait_s, callers_first=callers_first)
-        self._calls.run()
+        self._calls.run_pending()
         self._files.check_if_due(self.node.log if self.node else None, self._clock.monotonic_s())
         if self.node is not None:
-            self._wait_s = self.node.turn()
+            self._wait_s = self.node.run_iteration()
         else:
             self._wait_s = _CHECK_EVERY_S
         machine = self.machine
@@ -388,10 +396,10 @@ class Runtime:
         now, node = self._clock.monotonic_s(), self.node
         could_vote, leading = (node.may_vote, node.leading) if node is not None else (False, False)
         if now >= self._next_check_s or leading != (self._observed.value.role == "leader"):
-            self._next_check_s = now + max(_CHECK_EVERY_S, self.generations.settled_s)
+            self._next_check_s = now + max(_CHECK_EVERY_S, self.generations.idle_check_interval_s)
             self._apply_generation_rules(now)
         if self.node is not None:
-            self.node.tell()
+            self.node.notify_callers()
         if self.node is None or not self.node.may_vote:
             self._wait_s = min(self._wait_s, _CHECK_EVERY_S)
         elif not could_vote:
@@ -406,16 +414,16 @@ class Runtime:
         # The generation must not change while a restore writes to the directory or files are
         # missing.
         if self._frozen or self._lost is not None:
-            self.generations.note_changes(now)
+            self.generations.refresh_peer_state(now)
         else:
-            self.generations.act(now)
-            self._transport.dial(self.generations.dialed(now))
-        self.publish()
+            self.generations.apply_rules(now)
+            self._transport.set_dial_addresses(self.generations.get_addresses_to_dial(now))
+        self.publish_status()
 
-    def publish(self) -> None:
+    def publish_status(self) -> None:
         """Update the value that `status` returns. Call only from the engine thread."""
         before = self._observed
-        self._observed = observe(
+        self._observed = sample_status(
             before,
             self.generations,
             self._clock,
@@ -423,7 +431,7 @@ class Runtime:
             has_ended=self._has_ended,
             peers_cut_off=self._transport.cut_off,
         )
-        if message := news_of(before.value, self._observed.value):
+        if message := describe_status_change(before.value, self._observed.value):
             log.info("%s", message)
 
     def _stop_with_error(self, error: HeroctlError) -> None:

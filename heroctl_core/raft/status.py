@@ -10,20 +10,20 @@ from ..base.clock import Clock
 from ..errors import HeroctlError
 from .generations.actions import GenerationActions
 from .interface import Mode, RaftStatus
-from .members.roster import alive
+from .members.roster import get_live_members
 from .node import RaftNode
 from .pysyncobj_adapter import CANDIDATE, LEADER
 
 
 @dataclass(frozen=True, slots=True)
-class Observed:
+class StatusSample:
     """A Raft status and the monotonic time at which it was sampled."""
 
     at_s: float
     value: RaftStatus
 
     @classmethod
-    def at(cls, clock: Clock) -> Observed:
+    def without_node(cls, clock: Clock) -> StatusSample:
         """Return the status of an engine that has no open Raft node."""
         value = RaftStatus("", "starting", None, 0, 0, 0, 0, 0, Mode.STARTING, clock.time_ms(),
                            0.0, math.inf, "starting")  # fmt: skip
@@ -37,27 +37,27 @@ class Observed:
         return replace(value, tick_age_s=age_s, last_contact_s=value.last_contact_s + contact)
 
 
-def observe(
-    before: Observed,
+def sample_status(
+    before: StatusSample,
     generations: GenerationActions,
     clock: Clock,
     *,
     problems: Sequence[HeroctlError],
     has_ended: bool,
     peers_cut_off: int,
-) -> Observed:
+) -> StatusSample:
     """Sample the status to publish.
 
     The start time of the mode is kept while the mode is unchanged and that time is in the past.
     `problems` are errors of the engine itself.
     """
-    node, header, old = generations.host.node, generations.folder.header, before.value
-    empty = Observed.at(clock)
+    node, header, old = generations.host.node, generations.directory.header, before.value
+    empty = StatusSample.without_node(clock)
     now_s, time_ms = empty.at_s, empty.value.mode_since_ms
     mode = Mode.READ_ONLY if has_ended or problems else _determine_mode(node, now_s)
     value = replace(
         _collect_node_status(node, empty) if node else replace(empty.value, commits=old.commits),
-        member_id=generations.folder.member_id,
+        member_id=generations.directory.member_id,
         role="stopped" if has_ended else _determine_role(node),
         mode=mode,
         mode_since_ms=min(old.mode_since_ms, time_ms) if old.mode is mode else time_ms,
@@ -68,10 +68,10 @@ def observe(
         peers_cut_off=peers_cut_off,
         read_only_s=old.read_only_s + (now_s - before.at_s if old.mode is Mode.READ_ONLY else 0.0),
     )
-    return Observed(now_s, value)
+    return StatusSample(now_s, value)
 
 
-def news_of(before: RaftStatus, now: RaftStatus) -> str | None:
+def describe_status_change(before: RaftStatus, now: RaftStatus) -> str | None:
     """Return a log message if the mode or the leader has changed, or None."""
     if now.role == "stopped" or (before.mode, before.leader_id) == (now.mode, now.leader_id):
         return None
@@ -83,7 +83,7 @@ def news_of(before: RaftStatus, now: RaftStatus) -> str | None:
     )
 
 
-def _collect_node_status(node: RaftNode, empty: Observed) -> RaftStatus:
+def _collect_node_status(node: RaftNode, empty: StatusSample) -> RaftStatus:
     """Return the status fields that come from the Raft node itself."""
     return replace(
         empty.value,
@@ -93,13 +93,13 @@ def _collect_node_status(node: RaftNode, empty: Observed) -> RaftStatus:
         applied_index=node.core.applied_index,
         first_index=node.log.entries[0][1],
         last_index=node.log.entries[-1][1],
-        last_contact_s=stale_for_s(node, empty.at_s),
+        last_contact_s=compute_staleness_s(node, empty.at_s),
         members=node.members(),
         diverged=node.divergence.warning,
         leader_changes=node.leader_changes,
         failed_installs=node.compaction.failed_installs,
-        commits=node.proposals.times(),
-        state_ahead_s=(node.time_ms() - node.clocks.real_ms()) / 1000,
+        commits=node.proposals.get_commit_times(),
+        state_ahead_s=(node.time_ms() - node.clocks.get_real_time_ms()) / 1000,
     )
 
 
@@ -113,9 +113,9 @@ def _determine_mode(node: RaftNode | None, now_s: float) -> Mode:
     if not node.has_quorum():
         return Mode.READ_ONLY
     # The node is still replaying its log or has not caught up with a leader.
-    if math.isinf(stale_for_s(node, now_s)):
+    if math.isinf(compute_staleness_s(node, now_s)):
         return Mode.STARTING
-    return Mode.NORMAL if node.configuration.voters <= alive(node) else Mode.DEGRADED
+    return Mode.NORMAL if node.configuration.voters <= get_live_members(node) else Mode.DEGRADED
 
 
 def _determine_role(node: RaftNode | None) -> str:
@@ -138,13 +138,13 @@ def _determine_fencing_state(generations: GenerationActions, node: RaftNode | No
     return "serving" if generations.confirmed else "unconfirmed"
 
 
-def stale_for_s(node: RaftNode | None, now_s: float) -> float:
+def compute_staleness_s(node: RaftNode | None, now_s: float) -> float:
     """Return how many seconds a stale read on this node may lag behind the cluster.
 
     A deposed leader that has not noticed yet may lag by one more election timeout.
     """
     if node is None:
         return math.inf
-    if node.leading and node.leadership.shows_commits() and node.has_quorum():
+    if node.leading and node.leadership.has_applied_all_committed() and node.has_quorum():
         return 0.0
-    return now_s - node.freshness.shown_s
+    return now_s - node.freshness.current_at_s

@@ -16,15 +16,15 @@ from ..base import files
 from ..base.clock import rfc3339
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, FileFault, NodeFault, RecoveryError
-from ..raft.datadir.checks import RECEIPT, read_header, read_receipt
-from ..raft.datadir.directory import RESTORE, DataFolder
+from ..raft.datadir.checks import RECEIPT_FILE, read_header, read_receipt
+from ..raft.datadir.directory import GENERATION_RECEIPT_FILE, DataDirectory
 from ..raft.datadir.header import Header
 from ..raft.datadir.identity import Identity, read_json, write_json
-from ..raft.datadir.stored_state import StoredState, read_applicable
+from ..raft.datadir.stored_state import StoredState, read_state_until_failure
 from ..raft.dumps.writer import write_dump
 from ..raft.generations.markers import is_confirmed
 from ..raft.interface import Generation
-from ..raft.log.entry_log import Log
+from ..raft.log.entry_log import RaftLog
 from ..raft.members.membership import Configuration, MemberSpec
 from ..state.machine import DumpState
 from .facts import Present
@@ -40,8 +40,8 @@ class FolderTarget:
 
     def __init__(
         self,
-        folder: DataFolder | None,
-        create: Callable[[], DataFolder],
+        folder: DataDirectory | None,
+        create: Callable[[], DataDirectory],
         *,
         node_name: str,
         cluster_name: str,
@@ -69,7 +69,7 @@ class FolderTarget:
         self._is_running = is_running
 
     @property
-    def _data_dir(self) -> DataFolder:
+    def _data_dir(self) -> DataDirectory:
         if self._folder is None:
             raise NodeFault("the data directory is not open")
         return self._folder
@@ -103,8 +103,8 @@ class FolderTarget:
         if folder.header is None:
             return Stored(self._collect_facts(folder, None))
         try:
-            state = read_applicable(
-                folder.generation_folder, folder.header, include_uncommitted=True
+            state = read_state_until_failure(
+                folder.generation_directory, folder.header, include_uncommitted=True
             )
         except (ArchiveError, NodeFault, FileFault) as error:
             return Stored(self._collect_facts(folder, None, unreadable=str(error)))
@@ -122,7 +122,7 @@ class FolderTarget:
         if not path.exists():
             return None
         header, identity = read_header(path / "header.json"), self._data_dir.identity
-        state = read_applicable(path, header, include_uncommitted=True)
+        state = read_state_until_failure(path, header, include_uncommitted=True)
         facts = replace(
             _build_identity_facts(identity, header),
             cluster_name=header.cluster_name,
@@ -132,7 +132,7 @@ class FolderTarget:
         return Stored(facts, state.machine.view(), state.index, state.term, state.machine.audit)
 
     def _collect_facts(
-        self, folder: DataFolder, state: StoredState | None, unreadable: str | None = None
+        self, folder: DataDirectory, state: StoredState | None, unreadable: str | None = None
     ) -> Present:
         header, identity = folder.header, folder.identity
         receipt = read_receipt(folder.path)
@@ -180,8 +180,8 @@ class FolderTarget:
                     hint="run the restore again: the new plan shows what would be lost",
                 )
         else:
-            self._folder.refuse_suspect()
-            self._folder.finish_leaving()
+            self._folder.check_no_failed_write()
+            self._folder.finish_leaving_generation()
             if not self._is_running:
                 for leftover in self.spool.glob("*"):  # Killed restores leave files here.
                     shutil.rmtree(leftover, ignore_errors=True)
@@ -192,7 +192,7 @@ class FolderTarget:
     def stage(self, plan: RestorePlan, state: DumpState) -> None:
         """Write the new generation to the spool, removing it again on failure."""
         header = self._build_header(plan)
-        staged = self.spool / header.folder_name
+        staged = self.spool / header.directory_name
         try:
             self._write_generation(staged, header, plan, state)
         except BaseException:
@@ -215,8 +215,8 @@ class FolderTarget:
             pause=lambda: None,
             is_fresh=True,
         )
-        Log.create(staged / "log", dump=ref).close()
-        write_json(staged / RESTORE, plan.receipt())
+        RaftLog.create(staged / "log", dump=ref).close()
+        write_json(staged / GENERATION_RECEIPT_FILE, plan.receipt())
         write_json(staged / "header.json", header.to_value())  # This also syncs the directory.
         files.give_to_owner(staged, self._data_dir.path)
 
@@ -241,7 +241,7 @@ class FolderTarget:
 
     def write_receipt(self, receipt: Mapping[str, Any]) -> None:
         """Write receipt.json, which marks the restore as complete."""
-        write_json(self._data_dir.path / RECEIPT, receipt)
+        write_json(self._data_dir.path / RECEIPT_FILE, receipt)
         files.give_to_owner(self._data_dir.path, self._data_dir.path)
 
     def _build_header(self, plan: RestorePlan) -> Header:
@@ -252,7 +252,7 @@ class FolderTarget:
             cluster_id=plan.cluster_id,
             cluster_name=plan.cluster_name,
             lineage=tuple(Generation(number, restore_id) for number, restore_id in plan.lineage),
-            members=plan.present.members.restored(identity.member_id, spec),
+            members=plan.present.members.for_restored_member(identity.member_id, spec),
             origin="restore",
             created_at=rfc3339(plan.now_ms),
             parent=plan.parent,
@@ -277,7 +277,7 @@ def _get_member_address(plan: RestorePlan, member_id: str) -> str:
 
 
 def _find_voters_to_fence(
-    folder: DataFolder, header: Header, members: Configuration, state: StoredState | None
+    folder: DataDirectory, header: Header, members: Configuration, state: StoredState | None
 ) -> tuple[Configuration, int, int]:
     """Return the voters to fence off, and the term and index of their last known entry.
 
@@ -297,9 +297,9 @@ def _is_untouched(header: Header, state: StoredState) -> bool:
     return header.origin == "restore" and state.last_index == FIRST_INDEX
 
 
-def _read_unfinished_receipt(folder: DataFolder, receipt: Mapping[str, Any]) -> dict[str, Any]:
+def _read_unfinished_receipt(folder: DataDirectory, receipt: Mapping[str, Any]) -> dict[str, Any]:
     """Return the current generation's receipt if the data directory's receipt is older."""
-    path = folder.generation_folder / RESTORE
+    path = folder.generation_directory / GENERATION_RECEIPT_FILE
     generation_receipt = read_json(path) if path.exists() else {}
     return (
         {}

@@ -18,7 +18,7 @@ from ..base.deprecation import DeprecatedAlias
 from ..base.formatting import age
 from ..errors import CommandRejected
 from ..raft.members.membership import EMPTY, Configuration
-from ..raft.network.handshake import Lineage, contains
+from ..raft.network.handshake import Lineage, extends_lineage
 from ..snapshot.manifest import ManifestHeader
 from ..state.extensions import SETTINGS, is_extension
 from .facts import METRICS, ArchiveFacts, Loss, Peer, Present, Refusal, RestoreOptions, StoredEnds
@@ -335,7 +335,7 @@ def _choose_parent_lineage(present: Present, archive: ArchiveFacts) -> Lineage:
     If one lineage contains the other, that is the longer one. Otherwise it is the data directory's,
     so that its old peers see that the new generation continues theirs.
     """
-    if not present.lineage or contains(archive.lineage, present.lineage):
+    if not present.lineage or extends_lineage(archive.lineage, present.lineage):
         return archive.lineage
     return present.lineage
 

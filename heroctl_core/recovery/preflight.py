@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from ..base.formatting import counted, in_command
-from ..raft.network.handshake import contains
+from ..raft.network.handshake import extends_lineage
 from ..state.extensions import PREFIX, is_opaque
 from .facts import ArchiveFacts, Peer, Present, Refusal, RestoreOptions
 
@@ -255,7 +255,7 @@ def warnings_of(archive: ArchiveFacts, present: Present) -> list[str]:
             f"{counted(present.doubtful, 'write')} may not have been acknowledged; "
             f"{'it is' if present.doubtful == 1 else 'they are'} kept in the safety copy"
         )
-    related = contains(archive.lineage, present.lineage) or contains(
+    related = extends_lineage(archive.lineage, present.lineage) or extends_lineage(
         present.lineage, archive.lineage
     )
     if not present.is_empty and present.cluster_id == archive.header.cluster_id and not related:

@@ -24,7 +24,7 @@ from ..catalogue.resources.base import Resource
 from ..catalogue.writes import unwrap_outcome
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, CommandRejected, HeroctlError, NodeFault
-from ..raft.interface import Heard, Member, Order, RaftStatus, Renewal, Waiter
+from ..raft.interface import AdminOperation, Member, NodeHeartbeats, RaftStatus, Renewal, Waiter
 from ..state.command_kinds import operation
 from ..state.commands import Command, Expectation, Transaction
 from ..state.extensions import SETTINGS
@@ -317,10 +317,10 @@ class _DryRunReplicator:
     def call(self, function: Callable[[], T]) -> Future[T]:
         return _make_completed_future(function())
 
-    def heartbeat(self, _node: str = "") -> Future[Heard]:
-        return _make_completed_future(Heard({}, 0.0))
+    def heartbeat(self, _node: str = "") -> Future[NodeHeartbeats]:
+        return _make_completed_future(NodeHeartbeats({}, 0.0))
 
-    def renew(
+    def renew_leases(
         self, leases: Collection[bytes] = (), waiting: Collection[Waiter] = ()
     ) -> Future[Renewal]:
         raise _make_not_a_member_error()
@@ -328,7 +328,9 @@ class _DryRunReplicator:
     def on_change(self, _listener: Callable[[], None]) -> None:
         """Ignore the listener, because a dry-run catalogue is never watched."""
 
-    def ask_leader(self, _order: Order, _member: str = "") -> Future[tuple[Member, ...]]:
+    def send_admin_request(
+        self, _order: AdminOperation, _member: str = ""
+    ) -> Future[tuple[Member, ...]]:
         raise _make_not_a_member_error()
 
     def status(self) -> RaftStatus:

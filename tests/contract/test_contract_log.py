@@ -9,7 +9,7 @@ from typing import Protocol
 
 import pytest
 
-from heroctl_core.raft.log.entry_log import DumpRef, Log
+from heroctl_core.raft.log.entry_log import DumpRef, RaftLog
 from heroctl_core.raft.log.replay import LogState
 from tests.harness.memory_log import MemoryLog
 
@@ -19,7 +19,7 @@ ANCHOR = b"\x01"
 class Subject(Protocol):
     """A log and the way to see what a power cut would leave of it."""
 
-    log: Log | MemoryLog
+    log: RaftLog | MemoryLog
 
     def crash(self) -> None: ...
 
@@ -30,16 +30,16 @@ class DurableSubject:
     def __init__(self, folder: Path, dump: DumpRef | None = None) -> None:
         self._folder = folder / "log-0"
         self._count = 0
-        self.log: Log = Log.create(self._folder, dump=dump, segment_bytes=8192)
+        self.log: RaftLog = RaftLog.create(self._folder, dump=dump, segment_bytes=8192)
 
     def crash(self) -> None:
         self._count += 1
         copy = self._folder.parent / f"log-{self._count}"
-        self.log._disk.wait_discarded()
+        self.log._disk.wait_for_deletion()
         shutil.copytree(self._folder, copy)
         self.log.close()
         self._folder = copy
-        self.log = Log.open(copy, segment_bytes=8192)
+        self.log = RaftLog.open(copy, segment_bytes=8192)
 
 
 class MemorySubject:

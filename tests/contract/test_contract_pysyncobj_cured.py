@@ -263,7 +263,7 @@ def test_row_6_a_dump_counts_only_when_it_is_durable() -> None:
     bench.run(0.05)
     node = bench.nodes["a"]
     node.begin_dump()
-    assert node.compaction.dumps.busy
+    assert node.compaction.dumps.is_writing
     assert node.log.dump is None
     assert node.log.entries[0][1] == 1
     dump = bench.write_dump("a")

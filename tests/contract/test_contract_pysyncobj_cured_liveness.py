@@ -92,7 +92,7 @@ def test_row_26_a_backlog_is_applied_in_slices() -> None:
     bench.receive("b", "a", append_entries(1, previous=(1001, 1), commit=1001))
     while node.core.applied_index < 1001:
         before_s = bench.clock.monotonic_s()
-        node.turn()
+        node.run_iteration()
         longest_s = max(longest_s, bench.clock.monotonic_s() - before_s)
     assert 0.005 <= longest_s <= 0.007
 

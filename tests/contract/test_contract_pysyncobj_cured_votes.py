@@ -10,8 +10,8 @@ import pytest
 
 from heroctl_core.base.codec import unpack
 from heroctl_core.errors import NodeFault
-from heroctl_core.raft.log.records import Base
-from heroctl_core.raft.network.handshake import Hello, Relation, judge
+from heroctl_core.raft.log.records import LogCheckpoint
+from heroctl_core.raft.network.handshake import Hello, Relation, classify_peer
 from heroctl_core.state.outcome import Applied
 from tests.harness.memory_log import MemoryLog
 from tests.harness.raft_bench import RaftBench, append_entries, entries, members
@@ -118,7 +118,7 @@ def test_row_9_a_wiped_node_is_somebody_else() -> None:
 
 def test_row_9_two_processes_with_one_member_id_are_refused() -> None:
     """A copied data folder would vote twice."""
-    verdict = judge(hello("m1", "boot-1"), hello("m1", "boot-2"))
+    verdict = classify_peer(hello("m1", "boot-1"), hello("m1", "boot-2"))
     assert verdict.relation is Relation.REFUSED
     assert "data directory was copied" in verdict.reason
 
@@ -133,13 +133,13 @@ def test_row_9_a_node_that_lost_what_it_acknowledged_does_not_vote_until_it_has_
     assert told.result(0) == Applied(1)
     node = bench.restart("b", older)
     bench.deliver(cut="c")
-    assert not node.takes_part
+    assert not node.participates_in_elections
     last = leader.log.entries[-1][1]
     assert bench.receive("b", "c", ["pv", 9, 1, 2, 1]) == [["pva", node.core.term, 1, False]]
     assert bench.receive("b", "c", ["rv", 9, 1, 2]) == []
     bench.run(0.5, cut="c")
     assert node.log.entries[-1][1] >= last
-    assert node.takes_part
+    assert node.participates_in_elections
 
 
 def test_row_10_somebody_elses_entry_is_no_answer() -> None:
@@ -175,7 +175,7 @@ def test_row_10_a_repeated_write_is_applied_once() -> None:
 def test_row_11_a_commit_index_beyond_the_log_commits_nothing_new() -> None:
     """It is clamped to what the log has."""
     bench = RaftBench()
-    base = Base(1, 0, 3, 1, 1, None, 100, None)
+    base = LogCheckpoint(1, 0, 3, 1, 1, None, 100, None)
     node = bench.start("b", members("abc"), MemoryLog(base, [(b"\x01", 1, 0), *entries(2, 3)]))
     assert node.core.commit_index == 3
     bench.receive("b", "a", append_entries(2, entries(4, 9, 2), previous=(3, 1), commit=3))

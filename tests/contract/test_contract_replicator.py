@@ -15,9 +15,9 @@ import pytest
 
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import CommandRejected, HeroctlError
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.interface import Mode, Renewal, Replicator, Waiter
-from heroctl_core.raft.network.credentials import Trust
+from heroctl_core.raft.network.credentials import PeerCredentials
 from heroctl_core.raft.runtime import RaftSettings, Runtime
 from heroctl_core.state.commands import Command, DeleteJob, PutJob
 from heroctl_core.state.envelope import Envelope, encode, new_request_id
@@ -34,9 +34,9 @@ def in_memory(_folder: Path) -> Replicator:
 
 def engine(folder: Path) -> Replicator:
     """The real one: disk, thread and pysyncobj."""
-    data = DataFolder.open(folder / "data", node_name="node-1", cluster_name="test")
+    data = DataDirectory.open(folder / "data", node_name="node-1", cluster_name="test")
     settings = RaftSettings("node-1", "test", "key", expect=1)
-    runtime = Runtime(data, settings, SystemClock(), Trust(b"key"))
+    runtime = Runtime(data, settings, SystemClock(), PeerCredentials(b"key"))
     runtime.start()
     return runtime
 
@@ -205,7 +205,7 @@ def test_heartbeats_are_remembered(replicator: Replicator) -> None:
     replicator.heartbeat("machine").result(DEADLINE_S)
     heard = replicator.heartbeat().result(DEADLINE_S)
     assert heard.ages.keys() == {"machine"}
-    assert 0 <= heard.ages["machine"] <= heard.listens_s
+    assert 0 <= heard.ages["machine"] <= heard.listening_s
 
 
 def test_a_lock_is_held_while_it_is_renewed(replicator: Replicator) -> None:
@@ -213,15 +213,15 @@ def test_a_lock_is_held_while_it_is_renewed(replicator: Replicator) -> None:
     one, other = b"1" * 16, b"2" * 16
     taken = propose(replicator, TakeLock("invoices", one, "web-1", 5_000)).result(DEADLINE_S)
     assert isinstance(taken, Applied)
-    assert replicator.renew([one, other]).result(DEADLINE_S) == Renewal(frozenset([one]))
+    assert replicator.renew_leases([one, other]).result(DEADLINE_S) == Renewal(frozenset([one]))
     assert replicator.machine.revision == taken.revision
     with pytest.raises(CommandRejected, match="lock invoices is held by web-1"):
         propose(replicator, TakeLock("invoices", other, "web-2", 5_000)).result(DEADLINE_S)
     waiter = Waiter(other, "invoices", "web-2")
-    assert replicator.renew((), [waiter]).result(DEADLINE_S).may_try == frozenset()
-    assert replicator.renew().result(DEADLINE_S).waiting == (waiter,)
+    assert replicator.renew_leases((), [waiter]).result(DEADLINE_S).may_try == frozenset()
+    assert replicator.renew_leases().result(DEADLINE_S).waiting == (waiter,)
     propose(replicator, DropLocks([["invoices", one]])).result(DEADLINE_S)
-    assert replicator.renew([one], [waiter]).result(DEADLINE_S) == Renewal(
+    assert replicator.renew_leases([one], [waiter]).result(DEADLINE_S) == Renewal(
         frozenset(), frozenset([other])
     )
 

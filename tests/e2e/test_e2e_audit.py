@@ -12,7 +12,7 @@ from heroctl_core.catalogue.audit import verify_chain
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft import divergence
-from heroctl_core.raft.interface import Order
+from heroctl_core.raft.interface import AdminOperation
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state.audit import Audit
 from tests.harness.polling import wait
@@ -21,7 +21,7 @@ from tests.harness.polling import wait
 @pytest.fixture
 def three(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreeNodes]:
     """A cluster that compares its states all the time."""
-    monkeypatch.setattr(divergence, "EVERY_S", 0.2)
+    monkeypatch.setattr(divergence, "CHECK_INTERVAL_S", 0.2)
     cluster = ThreeNodes(tmp_path)
     try:
         cluster.start()
@@ -62,7 +62,7 @@ def test_all_nodes_have_the_same_log(three: ThreeNodes, tmp_path: Path) -> None:
         dump(plane)
     three.start(lagging)
     three.wait_ready()
-    wait(lambda: leader._runtime.ask_leader(Order.TRANSFER).result())
+    wait(lambda: leader._runtime.send_admin_request(AdminOperation.TRANSFER).result())
     put(leader, "more")
     assert len(chains(three)) == 1
     three.stop(lagging)

@@ -13,7 +13,7 @@ from heroctl_cli.main import run
 from heroctl_core import Actor, ControlPlane
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import CommandRejected
-from heroctl_core.raft.interface import SYNC_TIME, Order
+from heroctl_core.raft.interface import SYNC_TIME, AdminOperation
 from tests.harness.polling import wait
 from tests.harness.raft_bench import RaftBench
 
@@ -72,7 +72,7 @@ def test_a_follower_can_ask_the_leader_to_synchronize() -> None:
     bench.clock.set_time_ms(bench.clock.time_ms() + 48 * HOUR_MS)
     bench.run(11)
     assert bench.nodes["c"].time_ms() < bench.clock.time_ms() - 47 * HOUR_MS
-    bench.nodes["c"].orders.submit(Order.MEMBERS, SYNC_TIME)
+    bench.nodes["c"].admin_requests.submit(AdminOperation.MEMBERS, SYNC_TIME)
     bench.run(0.5)
     assert bench.write("a", 2)
     bench.run(0.5)

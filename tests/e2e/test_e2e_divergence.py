@@ -16,7 +16,7 @@ from tests.harness.polling import wait
 @pytest.fixture
 def three(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreeNodes]:
     """A cluster that compares its states all the time."""
-    monkeypatch.setattr(divergence, "EVERY_S", 0.2)
+    monkeypatch.setattr(divergence, "CHECK_INTERVAL_S", 0.2)
     cluster = ThreeNodes(tmp_path)
     try:
         cluster.start()

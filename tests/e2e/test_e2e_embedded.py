@@ -25,8 +25,8 @@ from heroctl_core.errors import (
     Unreachable,
     UsageError,
 )
-from heroctl_core.raft.datadir.directory import DataFolder
-from heroctl_core.raft.datadir.stored_state import read_stored
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.raft.interface import Mode
 from heroctl_core.state.acl_commands import PutToken
 from heroctl_core.state.outcome import Applied
@@ -208,7 +208,9 @@ def test_expired_tokens_go_together(tmp_path: Path) -> None:
         assert len(plane.acl.tokens.list()) == 301
         plane.acl.tokens.expire(1)
         assert [token.name for token in plane.acl.tokens.list()] == ["stays"]
-    with closing(DataFolder.open_existing(tmp_path)) as folder:
+    with closing(DataDirectory.open_existing(tmp_path)) as folder:
         assert folder.header is not None
-        stored = read_stored(folder.generation_folder, folder.header, include_uncommitted=False)
+        stored = read_stored_state(
+            folder.generation_directory, folder.header, include_uncommitted=False
+        )
         assert stored.last_index < 200

@@ -20,8 +20,8 @@ from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import RecoveryError
 from heroctl_core.node import offline
 from heroctl_core.node.probing import probe_peers
-from heroctl_core.raft.datadir.directory import DataFolder
-from heroctl_core.raft.interface import Mode, Order, RaftStatus
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.interface import AdminOperation, Mode, RaftStatus
 from heroctl_core.recovery.facts import RestoreOptions
 from tests.harness.polling import wait
 
@@ -132,7 +132,12 @@ def test_who_was_removed_before_a_restore_stays_away(three: Fenced) -> None:
     an empty one it joins, as after every removal."""
     archive = three.begin()
     three.stop("n2")
-    wait(lambda: three.nodes["n0"]._runtime.ask_leader(Order.REMOVE, "n2").result() == ())
+    wait(
+        lambda: (
+            three.nodes["n0"]._runtime.send_admin_request(AdminOperation.REMOVE, "n2").result()
+            == ()
+        )
+    )
     three.close()
     three.restore("n0", archive)
     three.start("n0", "n1")
@@ -342,13 +347,13 @@ def test_killed_while_it_leaves_a_node_goes_on_from_there(three: Fenced, step: s
     three.restore("n0", archive)
     three.start("n0")
     restored = wait(lambda: three.raft("n0").lineage)[-1]
-    folder = DataFolder.open(three.folder / "n1", node_name="n1", cluster_name="test")
+    folder = DataDirectory.open(three.folder / "n1", node_name="n1", cluster_name="test")
     mark = {"generation": 2, "restore_id": restored.restore_id, "member_id": folder.member_id}
-    folder.set_mark("left", mark)
+    folder.write_marker("left", mark)
     if STEPS[step] == 1:
         assert folder.header is not None
-        name = folder.header.folder_name
-        folder.generation_folder.rename(folder.path / "quarantine" / f"{name}-1")
+        name = folder.header.directory_name
+        folder.generation_directory.rename(folder.path / "quarantine" / f"{name}-1")
     elif STEPS[step] == 2:
         folder.quarantine_generation()
     folder.close()

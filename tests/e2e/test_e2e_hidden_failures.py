@@ -15,7 +15,7 @@ from heroctl_core import ControlPlane
 from heroctl_core.base.file_limit import AcceptFailures
 from heroctl_core.base.periodic import Duties
 from heroctl_core.errors import LogFault, NodeFault
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.server import status
 from tests.harness.crash_disk import CrashDisk
 from tests.harness.polling import wait
@@ -84,7 +84,7 @@ def test_the_console_warns_when_it_cannot_accept(monkeypatch: pytest.MonkeyPatch
 
 def test_the_open_file_limit_is_not_taken_for_a_disk_failure(tmp_path: Path) -> None:
     disk = CrashDisk()
-    log = Log.create(tmp_path / "log", segment_bytes=8192, disk=disk)
+    log = RaftLog.create(tmp_path / "log", segment_bytes=8192, disk=disk)
     disk.fail["create"] = TOO_MANY_FILES
     log.append(bytes(10_000), 2, 1)
     with pytest.raises(NodeFault, match="Too many open files") as failure:

@@ -18,9 +18,9 @@ from heroctl_cli.cluster.local_cluster import free_ports
 from heroctl_core.config.model import Cluster, Config, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import HeroctlError, NodeFault, NotApplied, RecoveryError
-from heroctl_core.raft.admin_operations import Changes
+from heroctl_core.raft.admin_operations import AdminExecutor
 from heroctl_core.raft.generations import opening
-from heroctl_core.raft.interface import Member, Mode, Order
+from heroctl_core.raft.interface import AdminOperation, Member, Mode
 from heroctl_core.state.outcome import Applied
 from tests.harness.polling import wait
 
@@ -52,10 +52,14 @@ class Growing(ThreeNodes):
 
     def members(self) -> tuple[Member, ...]:
         """The members as the leader sees them."""
-        return next(iter(self.nodes.values()))._runtime.ask_leader(Order.MEMBERS).result()
+        return (
+            next(iter(self.nodes.values()))
+            ._runtime.send_admin_request(AdminOperation.MEMBERS)
+            .result()
+        )
 
     def remove(self, name: str, through: str) -> None:
-        self.nodes[through]._runtime.ask_leader(Order.REMOVE, name).result()
+        self.nodes[through]._runtime.send_admin_request(AdminOperation.REMOVE, name).result()
 
 
 @pytest.fixture
@@ -151,7 +155,7 @@ def test_a_cluster_grows_to_five_and_shrinks_to_three_under_load(growing: Growin
 def test_a_node_joins_through_a_member_that_does_not_lead(growing: Growing) -> None:
     """It knows the address of one member only, and hears the others' from that one."""
     growing.join("n1", "n2")
-    growing.nodes["n0"]._runtime.ask_leader(Order.TRANSFER, "n1").result()
+    growing.nodes["n0"]._runtime.send_admin_request(AdminOperation.TRANSFER, "n1").result()
     wait(lambda: growing.leader() == "n1")
     growing.join("n3")
     assert wait(lambda: growing.voters(growing.nodes["n3"]) == 4)
@@ -164,7 +168,7 @@ def test_a_node_that_was_down_when_removed_is_told(three: ThreeNodes, tmp_path: 
     old_id = three.nodes[name].status().raft.member_id
     three.stop(name)
     plane = three.nodes[through]
-    wait(lambda: plane._runtime.ask_leader(Order.REMOVE, name).result() == ())
+    wait(lambda: plane._runtime.send_admin_request(AdminOperation.REMOVE, name).result() == ())
     three.start(name)
     fault = wait(lambda: three.nodes[name].fault)
     assert "was removed" in str(fault)
@@ -246,7 +250,13 @@ def test_leadership_changes_under_load_and_no_client_sees_it(three: ThreeNodes) 
         for turn in range(6):
             before, to = len(writing.acknowledged), f"n{turn % 3}"
             # A machine that is busy with something else may miss one try.
-            wait(lambda to=to: three.nodes["n0"]._runtime.ask_leader(Order.TRANSFER, to).result())
+            wait(
+                lambda to=to: (
+                    three.nodes["n0"]
+                    ._runtime.send_admin_request(AdminOperation.TRANSFER, to)
+                    .result()
+                )
+            )
             wait(lambda to=to: three.leader() == to)
             wait(lambda before=before: len(writing.acknowledged) > before + 10)
     assert writing.errors == []
@@ -261,7 +271,7 @@ def test_an_orderly_stop_hands_over_first(
     through them see no error. A machine that is busy may take longer than a stop would wait."""
     monkeypatch.setattr(opening, "_WAIT_TIMEOUTS", DEADLINE_S)
     monkeypatch.setattr(opening, "_WAIT_MAX_S", DEADLINE_S)
-    monkeypatch.setattr(Changes, "_compute_transfer_deadline_s", lambda _: math.inf)
+    monkeypatch.setattr(AdminExecutor, "_compute_transfer_deadline_s", lambda _: math.inf)
     old = three.leader()
     others = three.followers()
     with under_load(three, *others) as writing:
@@ -282,8 +292,8 @@ def test_a_removal_that_would_end_the_cluster_is_refused(three: ThreeNodes) -> N
     with pytest.raises(
         RecoveryError, match=f"removing {other} would leave no quorum: no response from {down}"
     ):
-        three.nodes[leader]._runtime.ask_leader(Order.REMOVE, other).result()
-    three.nodes[other]._runtime.ask_leader(Order.REMOVE, down).result()
+        three.nodes[leader]._runtime.send_admin_request(AdminOperation.REMOVE, other).result()
+    three.nodes[other]._runtime.send_admin_request(AdminOperation.REMOVE, down).result()
     wait(lambda: three.voters(three.nodes[leader]) == 2)
 
 
@@ -294,7 +304,7 @@ def test_without_a_quorum_no_order_is_taken(three: ThreeNodes) -> None:
         three.stop(name)
     wait(lambda: not three.nodes[last].status().has_quorum)
     with pytest.raises(NotApplied):
-        three.nodes[last]._runtime.ask_leader(Order.REMOVE, others[0]).result()
+        three.nodes[last]._runtime.send_admin_request(AdminOperation.REMOVE, others[0]).result()
 
 
 def test_a_waiting_node_is_told_whom_to_join(growing: Growing, tmp_path: Path) -> None:

@@ -12,14 +12,14 @@ from heroctl_cli.cluster.local_cluster import free_ports
 from heroctl_core.config.model import Node
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.raft.datadir.checks import read_header
-from heroctl_core.raft.datadir.directory import DataFolder
-from heroctl_core.raft.datadir.stored_state import read_stored
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.datadir.stored_state import read_stored_state
 from tests.harness.polling import wait
 
 
 def member_id(folder: Path) -> str:
     """Of a stopped node."""
-    opened = DataFolder.open_existing(folder)
+    opened = DataDirectory.open_existing(folder)
     opened.close()
     return opened.member_id
 
@@ -55,7 +55,9 @@ def test_an_old_node_with_another_name_and_address(tmp_path: Path) -> None:
         assert three.jobs() == {name: ["after", "kept"] for name in three.nodes}
         (left,) = (old.node.data_dir / "quarantine").iterdir()
         header = read_header(left / "header.json")
-        assert read_stored(left, header, include_uncommitted=True).machine.get("jobs", "later")
+        assert read_stored_state(left, header, include_uncommitted=True).machine.get(
+            "jobs", "later"
+        )
         three.stop("new")
         three.nodes["new"] = ControlPlane.open(config, wait_s=0)
         wait(lambda: three.nodes["new"].status().is_ready)

@@ -75,7 +75,7 @@ def previous(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 def test_the_old_release_keeps_revoked_certificates(old: Path) -> None:
     """It leads while the others are new, and writes down whole configurations."""
     spec = MemberSpec("node-1", "h:1", voter=True)
-    ours = Configuration({"a": spec, "b": spec}).without("b", 7, revoked_s=1_800_000_000)
+    ours = Configuration({"a": spec, "b": spec}).without_member("b", 7, revoked_s=1_800_000_000)
     again = "import sys; from heroctl_core.raft.membership import decode; "
     again += "print(decode(bytes.fromhex(sys.argv[1])).encode().hex())"
     theirs = run(

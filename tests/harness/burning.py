@@ -30,8 +30,8 @@ import yaml
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core.base.codec import unpack
 from heroctl_core.raft import guard
-from heroctl_core.raft.datadir.directory import DataFolder
-from heroctl_core.raft.datadir.stored_state import read_stored
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.raft.log.scan import scan_log
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
@@ -173,13 +173,13 @@ def different(restored: StateMachine, revision: int, kept: Sequence[Path]) -> li
 def machine_in(data_dir: Path, revision: int | None = None) -> StateMachine:
     """The state in a stopped folder; with `revision` only the commands up to that one, where no
     dump is newer."""
-    with closing(DataFolder.open_existing(data_dir)) as folder:
+    with closing(DataDirectory.open_existing(data_dir)) as folder:
         assert folder.header is not None
         if revision is None:
-            path, header = folder.generation_folder, folder.header
-            return read_stored(path, header, include_uncommitted=True).machine
+            path, header = folder.generation_directory, folder.header
+            return read_stored_state(path, header, include_uncommitted=True).machine
         machine = StateMachine()
-        for data, index, _ in scan_log(folder.generation_folder / "log").replay.entries():
+        for data, index, _ in scan_log(folder.generation_directory / "log").replay.entries():
             if data[:1] != bytes([guard.REGULAR]):
                 continue
             time_ms, commands = unpack(memoryview(data)[1:])

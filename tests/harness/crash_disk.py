@@ -86,12 +86,12 @@ class CrashDisk(Disk):
             self._unlinks.append((path, path.read_bytes()))
         super().unlink(path)
 
-    def discard(self, path: Path) -> bool:
+    def delete_in_background(self, path: Path) -> bool:
         """At once, so that a history has one order."""
         self.unlink(path)
         return True
 
-    def sync_folder(self, path: Path) -> None:
+    def sync_directory(self, path: Path) -> None:
         self._step("sync_folder")
         self._names = [name for name in self._names if name[0] != path]
         self._unlinks = [unlink for unlink in self._unlinks if unlink[0].parent != path]

@@ -80,7 +80,11 @@ class GenerationChecks:
     def _note_confirmed(self, member: Member) -> None:
         lineage, folder = member.lineage, member.folder
         assert folder is not None
-        if len(lineage) == 1 or lineage in self.confirmed or folder.mark("confirmed") is not None:
+        if (
+            len(lineage) == 1
+            or lineage in self.confirmed
+            or folder.read_marker("confirmed") is not None
+        ):
             return
         if not markers.is_confirmed(folder):
             return

@@ -99,7 +99,7 @@ class Operator:
         for other in world.up:
             ways = {(member.name, other.name), (other.name, member.name)}
             if other is not member and not ways & world.links.cut and other.generations is not None:
-                said = other.generations.hello()
+                said = other.generations.build_hello()
                 if said.cluster_id:
                     found.append(
                         Peer(other.address, other.name, said.cluster_id, said.has_quorum,
@@ -136,29 +136,35 @@ class Operator:
         world = self._world
         for generations in self._contested():
             try:
-                operator_decisions.resume(
+                operator_decisions.resume_generation(
                     generations, world.now_s, others_destroyed=world.rng.random() < 0.5
                 )
             except RecoveryError:
-                rival = rules.rival_of(generations.situation(world.now_s))
+                rival = rules.find_conflicting_node(generations.collect_rule_inputs(world.now_s))
                 assert rival is not None
-                operator_decisions.yield_to(generations, world.now_s, rival.lineage[-1][1])
+                operator_decisions.yield_to_generation(
+                    generations, world.now_s, rival.lineage[-1][1]
+                )
             return True
         for member in world.up:
             generations = member.running
-            if member.folder is not None and markers.promise(member.folder):
+            if member.folder is not None and markers.read_departure_record(member.folder):
                 hosts = [h for h in self._heard(generations, Relation.HOST) if not h.suspended]
                 if hosts:
-                    operator_decisions.yield_to(generations, world.now_s, hosts[0].lineage[-1][1])
+                    operator_decisions.yield_to_generation(
+                        generations, world.now_s, hosts[0].lineage[-1][1]
+                    )
                     return True
             if forks := self._heard(generations, Relation.FORK):
-                operator_decisions.yield_to(generations, world.now_s, forks[0].lineage[-1][1])
+                operator_decisions.yield_to_generation(
+                    generations, world.now_s, forks[0].lineage[-1][1]
+                )
                 return True
         return self._restore_what_is_dead()
 
     def _heard(self, generations: GenerationActions, relation: Relation) -> list[Hello]:
         """Those that a node would yield to: it refuses who was not heard of lately."""
-        seen = generations.neighbours.seen(self._world.now_s)
+        seen = generations.neighbours.list_observations(self._world.now_s)
         return [m.hello for m in seen if m.relation is relation and m.age_s <= rules.HELLO_VALID_S]
 
     def _restore_what_is_dead(self) -> bool:

@@ -16,13 +16,13 @@ from typing import Any, Final
 
 from heroctl_core.base import codec
 from heroctl_core.errors import NodeFault
-from heroctl_core.raft.datadir.header import Header, check_hello
-from heroctl_core.raft.inbound import SHAPES
+from heroctl_core.raft.datadir.header import Header, validate_hello_header
+from heroctl_core.raft.inbound import FRAME_SCHEMAS
 from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
-from heroctl_core.raft.network.authentication import NONCE_BYTES, Introduction
-from heroctl_core.raft.network.channel import FRAME_HEAD, NO_TAG, Channel, Stream
-from heroctl_core.raft.network.handshake import Hello, judge
+from heroctl_core.raft.network.authentication import NONCE_BYTES, PeerHandshake
+from heroctl_core.raft.network.channel import FRAME_HEAD, NO_TAG, PeerChannel, SocketStream
+from heroctl_core.raft.network.handshake import Hello, classify_peer
 
 from .crash_disk import PowerCut
 from .simulator import World
@@ -55,7 +55,7 @@ def hello_of(member_id: str) -> Hello:
     )
 
 
-class _Bytes(Stream):
+class _Bytes(SocketStream):
     """A stream that gives what it was made of."""
 
     def __init__(self, data: bytes) -> None:
@@ -99,7 +99,7 @@ class Attack:
         self._stranger(self.rng.randbytes(self.rng.randrange(200)))
 
     def _spoiled_greeting(self) -> None:
-        self._stranger(self._spoil(_framed(self._introduction(dialed=True).greet())))
+        self._stranger(self._spoil(_framed(self._introduction(dialed=True).build_greeting_frame())))
 
     def _spoiled_proof(self) -> None:
         greeting, answer = self._conversation(self._theirs.to_value())
@@ -149,9 +149,9 @@ class Attack:
 
     # -- the parts
 
-    def _introduction(self, *, dialed: bool, nonce: bytes | None = None) -> Introduction:
+    def _introduction(self, *, dialed: bool, nonce: bytes | None = None) -> PeerHandshake:
         hello = self._theirs if dialed else self._mine
-        return Introduction(
+        return PeerHandshake(
             lambda: hello,
             KEY,
             dialed=dialed,
@@ -163,26 +163,26 @@ class Attack:
         """Greeting and proven hello of a dialer, for the acceptor whose nonce is all zeros.
         `value` may be bytes: the hello as it is packed."""
         dialer = self._introduction(dialed=True)
-        greeting = dialer.greet()
+        greeting = dialer.build_greeting_frame()
         acceptor = self._introduction(dialed=False, nonce=bytes(NONCE_BYTES))
-        dialer.take(list(acceptor.greet()))
+        dialer.handle_frame(list(acceptor.build_greeting_frame()))
         body = value if isinstance(value, bytes) else codec.pack_frame(value)
-        return _framed(greeting), _framed(["hello", body, dialer.proof_of(body)])
+        return _framed(greeting), _framed(["hello", body, dialer.compute_proof(body)])
 
     def _converse(self, data: bytes) -> Hello | None:
         """What the acceptor's side makes of all that came on a connection."""
-        channel = Channel(_Bytes(data), None, 0.0, "a peer")
-        channel.introduction = self._introduction(dialed=False, nonce=bytes(NONCE_BYTES))
+        channel = PeerChannel(_Bytes(data), None, 0.0, "a peer")
+        channel.handshake = self._introduction(dialed=False, nonce=bytes(NONCE_BYTES))
         try:
-            channel.fill()
+            channel.fill_read_buffer()
             while (frame := channel.next_frame()) is not None:
                 value = codec.unpack(frame[1])
                 if not isinstance(value, list) or not value:
                     raise ValueError("a frame that is no list")
-                taken = channel.introduction.take(value)
+                taken = channel.handshake.handle_frame(value)
                 if taken.hello is not None:
-                    check_hello(taken.hello)
-                    relation = judge(self._mine, taken.hello).relation
+                    validate_hello_header(taken.hello)
+                    relation = classify_peer(self._mine, taken.hello).relation
                     self.outcomes[f"met: {relation.value}"] += 1
                     return taken.hello
                 if taken.refusal:
@@ -195,8 +195,8 @@ class Attack:
         return None
 
     def _frame(self) -> list[object]:
-        kind = self.rng.choice(sorted(SHAPES))
-        return [kind, *(self._value(shape) for shape in SHAPES[kind])]
+        kind = self.rng.choice(sorted(FRAME_SCHEMAS))
+        return [kind, *(self._value(shape) for shape in FRAME_SCHEMAS[kind])]
 
     def _value(self, shape: object) -> object:
         """Mostly what the shape says, else anything."""

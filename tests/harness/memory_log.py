@@ -6,14 +6,14 @@ from __future__ import annotations
 from typing import Self
 
 from heroctl_core.raft.log import records
-from heroctl_core.raft.log.records import Base, DumpRef
+from heroctl_core.raft.log.records import DumpRef, LogCheckpoint
 from heroctl_core.raft.log.replay import ANCHOR_DATA, Entry, LogState
 
 
 class MemoryLog(LogState):
     """The same calls and meanings as Log; `crash` gives back what a disk would have kept."""
 
-    def __init__(self, base: Base, entries: list[Entry]) -> None:
+    def __init__(self, base: LogCheckpoint, entries: list[Entry]) -> None:
         super().__init__(base, entries)
         self._dirty = False
         self._durable = base
@@ -25,7 +25,7 @@ class MemoryLog(LogState):
         cls, *, anchor_index: int = 1, anchor_term: int = 0, dump: DumpRef | None = None
     ) -> Self:
         """A new log. With a dump the anchor is the dump's place."""
-        base = records.first_base(anchor_index, anchor_term, dump)
+        base = records.make_initial_checkpoint(anchor_index, anchor_term, dump)
         return cls(base, [(ANCHOR_DATA, base.anchor_index, base.anchor_term)])
 
     def crash(self, *, keep_unsynced: bool = False) -> Self:

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft.elections import Timing
 from heroctl_core.raft.guard import Entry
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
 from heroctl_core.raft.node import RaftNode
@@ -87,7 +87,7 @@ class RaftBench:
     _boots: int = 0
 
     def start(
-        self, letter: str, configuration: Configuration, log: MemoryLog | Log | None = None
+        self, letter: str, configuration: Configuration, log: MemoryLog | RaftLog | None = None
     ) -> RaftNode:
         """A node over `log`, or over an empty one; connected to all that are there."""
         self._boots += 1
@@ -142,8 +142,8 @@ class RaftBench:
 
     def turn(self, letter: str) -> RaftNode:
         """One turn of one node."""
-        self.nodes[letter].turn()
-        self.nodes[letter].tell()
+        self.nodes[letter].run_iteration()
+        self.nodes[letter].notify_callers()
         return self.nodes[letter]
 
     def receive(self, letter: str, sender: str, frame: list[Any]) -> list[list[Any]]:

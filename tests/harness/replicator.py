@@ -22,17 +22,17 @@ from heroctl_core.errors import (
 )
 from heroctl_core.raft.interface import (
     SYNC_TIME,
+    AdminOperation,
     Generation,
-    Heard,
     Member,
     Mode,
-    Order,
+    NodeHeartbeats,
     RaftStatus,
     Renewal,
     Waiter,
 )
-from heroctl_core.raft.lease_manager import refusal_of_take
-from heroctl_core.raft.leases import Leases, Turns
+from heroctl_core.raft.lease_manager import find_lock_conflict
+from heroctl_core.raft.leases import LeaseTracker, LockWaitQueues
 from heroctl_core.state.envelope import Envelope, encode, new_request_id
 from heroctl_core.state.lock_commands import DropLocks, TakeLock
 from heroctl_core.state.machine import StateMachine
@@ -70,7 +70,7 @@ class InMemoryReplicator:
         self._listener: Callable[[], None] = lambda: None
         self._heard: dict[str, float] = {}
         self._listens_since_s = self._clock.monotonic_s()
-        self._leases, self._turns = Leases(), Turns()
+        self._leases, self._turns = LeaseTracker(), LockWaitQueues()
 
     def propose(self, command: bytes, request_id: bytes) -> Future[Outcome]:
         """The outcome, already there; or the failure that the switches ask for."""
@@ -163,7 +163,9 @@ class InMemoryReplicator:
                 state_ahead_s=(self.time_ms() - self.clock_ms()) / 1000,
             )
 
-    def ask_leader(self, order: Order, member: str = "") -> Future[tuple[Member, ...]]:
+    def send_admin_request(
+        self, order: AdminOperation, member: str = ""
+    ) -> Future[tuple[Member, ...]]:
         """The one member, which can neither be removed nor hand over to another."""
         future: Future[tuple[Member, ...]] = Future()
         with self._lock:
@@ -173,15 +175,17 @@ class InMemoryReplicator:
                 future.set_exception(fault)
             elif member not in ("", SYNC_TIME, only.name, only.member_id):
                 future.set_exception(CommandRejected("not_found", f"{member} is no member"))
-            elif order in (Order.MEMBERS, Order.TRANSFER) and (member or order is Order.MEMBERS):
+            elif order in (AdminOperation.MEMBERS, AdminOperation.TRANSFER) and (
+                member or order is AdminOperation.MEMBERS
+            ):
                 future.set_result((only,))
             else:
                 future.set_exception(RecoveryError("there is no other voter"))
         return future
 
-    def heartbeat(self, node: str = "") -> Future[Heard]:
+    def heartbeat(self, node: str = "") -> Future[NodeHeartbeats]:
         """Kept until `lead_anew`."""
-        future: Future[Heard] = Future()
+        future: Future[NodeHeartbeats] = Future()
         with self._lock:
             now = self._clock.monotonic_s()
             if (fault := self._fault or self._no_quorum("a heartbeat")) is not None:
@@ -190,10 +194,10 @@ class InMemoryReplicator:
                 if node:
                     self._heard[node] = now
                 ages = {} if node else {name: now - at_s for name, at_s in self._heard.items()}
-                future.set_result(Heard(ages, now - self._listens_since_s))
+                future.set_result(NodeHeartbeats(ages, now - self._listens_since_s))
         return future
 
-    def renew(
+    def renew_leases(
         self, leases: Collection[bytes] = (), waiting: Collection[Waiter] = ()
     ) -> Future[Renewal]:
         """At once. Locks whose holders are silent go when somebody calls this or writes."""
@@ -205,12 +209,12 @@ class InMemoryReplicator:
                 return future
             self._drop_silent()
             machine = self.machine
-            self._leases.hear(leases, machine.leases, now)
-            alive = self._leases.alive(leases, machine.leases)
+            self._leases.record_renewals(leases, machine.leases, now)
+            alive = self._leases.filter_valid_leases(leases, machine.leases)
             if not leases and not waiting:
-                future.set_result(Renewal(alive, waiting=self._turns.all(now)))
+                future.set_result(Renewal(alive, waiting=self._turns.list_waiters(now)))
                 return future
-            may_try = self._turns.ask(
+            may_try = self._turns.poll_waiters(
                 waiting, lambda name: machine.get(LOCKS, name) is not None,
                 machine.lock_changes, now,
             )  # fmt: skip
@@ -219,12 +223,12 @@ class InMemoryReplicator:
 
     def _refuses(self, command: bytes) -> HeroctlError | None:
         self._drop_silent()
-        return refusal_of_take(self.machine, command) if command[1] == TakeLock.kind else None
+        return find_lock_conflict(self.machine, command) if command[1] == TakeLock.kind else None
 
     def _drop_silent(self) -> None:
         now, machine = self._clock.monotonic_s(), self.machine
         if machine.leases and (
-            silent := self._leases.silent(machine.leases, now, self._listens_since_s)
+            silent := self._leases.collect_expired(machine.leases, now, self._listens_since_s)
         ):
             request_id = new_request_id(self.time_ms(), (self._index + 1).to_bytes(10))
             drop = Envelope(request_id, self.time_ms(), "leader", "raft", DropLocks(silent))
@@ -235,7 +239,7 @@ class InMemoryReplicator:
         with self._lock:
             self._term += 1
             self._heard.clear()
-            self._leases, self._turns = Leases(), Turns()
+            self._leases, self._turns = LeaseTracker(), LockWaitQueues()
             self._listens_since_s = self._clock.monotonic_s()
 
     def close(self) -> None:

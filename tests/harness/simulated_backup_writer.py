@@ -26,7 +26,7 @@ from heroctl_core.catalogue.backup_records import Run
 from heroctl_core.catalogue.backups import REPLACES
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import StorageDenied
-from heroctl_core.raft.clocks import EntryTime
+from heroctl_core.raft.clocks import EntryClock
 from heroctl_core.recovery.revisions import ORIGIN_MS, choose_revision
 from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
 from heroctl_core.snapshot.manifest import ManifestHeader
@@ -117,7 +117,7 @@ class BackupWriter:
         self.machine.journal = Journal(0)
         self._parent: TrueState | None = None
         self._pending: list[TrueState] = []
-        self._entry_time = EntryTime()
+        self._entry_time = EntryClock()
 
     @property
     def clock_ms(self) -> int:
@@ -140,12 +140,14 @@ class BackupWriter:
         """Boot from a disk image that was taken at an earlier state of this epoch."""
         view = image.view
         self.load(view, view.revision, view.epoch, view.time_ms)
-        self._parent, self._entry_time = image, EntryTime()
+        self._parent, self._entry_time = image, EntryClock()
 
     def write(self) -> TrueState:
         """Change one row to a value that no other state has."""
         number, machine = next(self.site.numbers), self.machine
-        time_ms = self._entry_time.next_ms(self.clock_ms, self.site.now_ms / 1000, machine.time_ms)
+        time_ms = self._entry_time.next_timestamp_ms(
+            self.clock_ms, self.site.now_ms / 1000, machine.time_ms
+        )
         command = PutNode(
             _ROW_NAMES[number % len(_ROW_NAMES)], "10.0.0.1", {"write": str(number)}, {}
         )

@@ -21,7 +21,7 @@ from typing import Any, Final
 from heroctl_core.base import codec
 from heroctl_core.errors import HeroctlError, NotApplied
 from heroctl_core.raft.node import RaftNode
-from heroctl_core.raft.status import stale_for_s
+from heroctl_core.raft.status import compute_staleness_s
 from heroctl_core.state.commands import DeleteJob, PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.outcome import Applied, Outcome
@@ -109,7 +109,7 @@ class Clients:
         """A stale read: a moment of the history, and no older than it says."""
         self.stats["stale reads"] += 1
         key = f"job-{self.rng.randrange(KEYS)}"
-        revision, age_s = node.machine.revision, stale_for_s(node, node.clock.monotonic_s())
+        revision, age_s = node.machine.revision, compute_staleness_s(node, node.clock.monotonic_s())
         if value_of(node.machine, key) != self.applications.value_at(key, revision):
             raise Violation(f"a stale read of {key} shows what revision {revision} never had")
         at = bisect_right(self._told_s, now_s - age_s / 0.9 - STALE_S)

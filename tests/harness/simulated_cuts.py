@@ -81,7 +81,7 @@ class NetworkFaults:
             return
         source.node.set_connected(target.member_id, connected=False)
         if target.node is not None:
-            target.node.peer_closed(source.member_id)
+            target.node.on_peer_disconnected(source.member_id)
         world.network.reconnect(source.member_id, target.member_id)
         source.node.set_connected(target.member_id, connected=True)
         world.stats["reconnections"] += 1

@@ -14,9 +14,9 @@ from typing import Final, Protocol
 
 from heroctl_core.errors import LogFault, LogFull
 from heroctl_core.limits import DUMP_CHUNK_BYTES
-from heroctl_core.raft.dumps.install import Loaded, LoadFailed
+from heroctl_core.raft.dumps.install import InstallableDump, LoadFailed
 from heroctl_core.raft.guard import Entry
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.raft.log.replay import LogState
 from heroctl_core.raft.members.membership import Configuration
@@ -95,7 +95,7 @@ class MemoryStorage:
         self._log = self._log.crash(keep_unsynced=rng.random() < 0.2)
 
 
-class _SteppedFileLog(Log):
+class _SteppedFileLog(RaftLog):
     """The real log; its disk tells of every write, sync, creation and unlink."""
 
     step: Step = staticmethod(lambda _: None)
@@ -131,9 +131,9 @@ class FileStorage:
         self._folder = folder
         self._step = step
         self._disk = CrashDisk()
-        Log.create(folder, segment_bytes=SEGMENT_BYTES).close()
+        RaftLog.create(folder, segment_bytes=SEGMENT_BYTES).close()
 
-    def open(self) -> Log:
+    def open(self) -> RaftLog:
         self._disk = _SteppedDisk(self._step)
         log = _SteppedFileLog.open(self._folder, segment_bytes=SEGMENT_BYTES, disk=self._disk)
         log.step = self._step
@@ -202,7 +202,7 @@ class SimulatedDumps:
         self._writing: tuple[int, DumpRef, _Stored] | None = None
         self._loading: tuple[int, DumpRef] | None = None
 
-    def begin(
+    def start_write(
         self, index: int, term: int, configuration: Configuration, machine: StateMachine
     ) -> None:
         state = machine.dump()
@@ -211,7 +211,7 @@ class SimulatedDumps:
         self._writing = (self._rng.randint(1, 10), ref, _Stored(configuration, state))
 
     @property
-    def busy(self) -> bool:
+    def is_writing(self) -> bool:
         return self._writing is not None
 
     def poll_written(self) -> DumpRef | None:
@@ -228,16 +228,16 @@ class SimulatedDumps:
         self._disk.stored[ref.name] = self._sent[ref.name] = stored
         return ref
 
-    def source(self, ref: DumpRef) -> _Bytes:
+    def open_source(self, ref: DumpRef) -> _Bytes:
         return _Bytes(self._disk.stored[ref.name])
 
-    def sink(self, ref: DumpRef, size: int) -> _Sink:
+    def open_sink(self, ref: DumpRef, size: int) -> _Sink:
         return _Sink()
 
-    def load(self, ref: DumpRef, sink: object) -> None:
+    def start_load(self, ref: DumpRef, sink: object) -> None:
         self._loading = (self._rng.randint(0, 5), ref)
 
-    def poll_loaded(self) -> Loaded | LoadFailed | None:
+    def poll_loaded(self) -> InstallableDump | LoadFailed | None:
         if self._loading is None:
             return None
         turns, ref = self._loading
@@ -248,14 +248,14 @@ class SimulatedDumps:
         if self._disk.full or self._rng.random() < 0.1:
             return LoadFailed("damaged on the way, or no space")
         stored = self._disk.stored[ref.name] = self._sent[ref.name]
-        return Loaded(ref, stored.configuration, loaded(self._new_machine(), stored.state))
+        return InstallableDump(ref, stored.configuration, loaded(self._new_machine(), stored.state))
 
     def close(self) -> None:
         """Nothing to end."""
 
-    def release(self, entries: list[Entry]) -> None:
+    def free_entries(self, entries: list[Entry]) -> None:
         """Nobody waits here."""
 
-    def forget_but(self, ref: DumpRef) -> None:
+    def delete_all_except(self, ref: DumpRef) -> None:
         for name in [n for n in self._disk.stored if n != ref.name]:
             del self._disk.stored[name]

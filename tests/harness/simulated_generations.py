@@ -156,11 +156,11 @@ class Generations:
     def _turn(self, member: Member) -> None:
         try:
             if member.node is not None:
-                member.node.turn()
-                member.node.tell()
+                member.node.run_iteration()
+                member.node.notify_callers()
             if member.next_check_s <= self.now_s and member.generations is not None:
                 member.next_check_s = self.now_s + _LOOK_S
-                member.generations.act(self.now_s)
+                member.generations.apply_rules(self.now_s)
                 self.links.dial(member)
         except (NodeFault, AssertionError, KeyError, IndexError, ValueError) as error:
             raise Violation(f"{member.name} stopped itself: {error!r}") from error

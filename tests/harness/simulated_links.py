@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from heroctl_core.base import codec
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft.generations import rules
-from heroctl_core.raft.generations.rules import Do, Situation, Step
-from heroctl_core.raft.network.handshake import Hello, Judgement, Relation, judge
+from heroctl_core.raft.generations.rules import GenerationStep, RuleInputs, StepKind
+from heroctl_core.raft.network.handshake import Hello, PeerClassification, Relation, classify_peer
 from heroctl_core.raft.node import RaftNode
 
 from .invariants import Violation
@@ -33,22 +33,22 @@ _CUTS: Final = ((True, True), (True, True), (True, False), (False, True))  # int
 class Fencing:
     """How nodes judge each other and what they do about it. Only the simulator weakens it."""
 
-    judge: Callable[[Hello, Hello], Judgement] = judge
-    decide: Callable[[Situation], Step] = rules.decide
+    judge: Callable[[Hello, Hello], PeerClassification] = classify_peer
+    decide: Callable[[RuleInputs], GenerationStep] = rules.decide_next_step
 
 
-def _judge_cluster_only(mine: Hello, theirs: Hello) -> Judgement:
+def _judge_cluster_only(mine: Hello, theirs: Hello) -> PeerClassification:
     """Whoever is of the same cluster is a peer, as it is with pysyncobj alone."""
-    judgement = judge(mine, theirs)
+    judgement = classify_peer(mine, theirs)
     related = (Relation.NEWER, Relation.OLDER, Relation.FORK, Relation.ASIDE)
-    return Judgement(Relation.PEER) if judgement.relation in related else judgement
+    return PeerClassification(Relation.PEER) if judgement.relation in related else judgement
 
 
-def _decide_alone(situation: Situation) -> Step:
+def _decide_alone(situation: RuleInputs) -> GenerationStep:
     """Nobody stands aside, leaves or is contested."""
-    step = rules.decide(situation)
-    if step.do in (Do.SUSPEND, Do.LEAVE, Do.CONTEST):
-        return Step(Do.WAIT if situation.voting else Do.VOTE)
+    step = rules.decide_next_step(situation)
+    if step.kind in (StepKind.SUSPEND, StepKind.LEAVE, StepKind.CONTEST):
+        return GenerationStep(StepKind.WAIT if situation.voting else StepKind.VOTE)
     return step
 
 
@@ -100,11 +100,11 @@ class Links:
         if source is not None:
             source.set_connected(link.target_id, connected=False)
         if target is not None:
-            target.peer_closed(link.source_id)
+            target.on_peer_disconnected(link.source_id)
 
     def dial(self, member: Member) -> None:
         generations = member.running
-        for address in sorted(generations.addresses()):
+        for address in sorted(generations.get_peer_addresses()):
             if self._world.now_s < member.next_dial_s.get(address, 0.0):
                 continue
             member.next_dial_s[address] = self._world.now_s + _REDIAL_S
@@ -113,19 +113,19 @@ class Links:
             if way in self._links or member.generations is None:
                 continue
             if way in self.cut or way[::-1] in self.cut:
-                generations.neighbours.unreachable(address, refused=False)
+                generations.neighbours.record_unreachable(address, refused=False)
             elif target.generations is None:
-                generations.neighbours.unreachable(address, refused=True)
+                generations.neighbours.record_unreachable(address, refused=True)
             else:
                 self._greet(member, target)
 
     def _greet(self, source: Member, target: Member) -> None:
         """Both sides say hello, each judges for itself."""
         there, here, world = target.running, source.running, self._world
-        mine, theirs = here.hello(), there.hello()
+        mine, theirs = here.build_hello(), there.build_hello()
         told = world.fencing.judge(theirs, mine), world.fencing.judge(mine, theirs)
-        accepted = there.met(None, mine, told[0], world.now_s)
-        judged = here.met(target.address, theirs, told[1], world.now_s)
+        accepted = there.handle_hello(None, mine, told[0], world.now_s)
+        judged = here.handle_hello(target.address, theirs, told[1], world.now_s)
         if accepted.relation is judged.relation is Relation.PEER and source.node is not None:
             link = _Link(mine.member_id, theirs.member_id)
             self._links[source.name, target.name] = link

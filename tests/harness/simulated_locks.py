@@ -105,7 +105,7 @@ class Locker:
             self.until_s, self.lease = -math.inf, b""
             self.lockers.stats["died"] += 1
         else:
-            future = node.orders.renew([self.lease], ())
+            future = node.admin_requests.renew_leases([self.lease], ())
             self.renewals.append(Asked(mine_s, future, rng.random() < 0.05))
 
     def _want(self, mine_s: float, node: RaftNode) -> None:
@@ -115,7 +115,9 @@ class Locker:
         if rng.random() < 0.3:
             waited_ms = int((mine_s - self.waits_since_s) * 1000)
             waiter = Waiter(self.number.to_bytes(16), LOCK, f"sim-{self.number}", waited_ms)
-            self.renewals.append(Asked(mine_s, node.orders.renew((), [waiter]), lost=False))
+            self.renewals.append(
+                Asked(mine_s, node.admin_requests.renew_leases((), [waiter]), lost=False)
+            )
         else:
             self._take(mine_s, node)
 
@@ -220,7 +222,7 @@ class LockWorld(World):
         World.boot(self, host)
         if host.node is not None:
             left_s = self.opens_s - self.now_s
-            host.node.locks.opens_s = host.clock.monotonic_s() + left_s
+            host.node.locks.grants_from_s = host.clock.monotonic_s() + left_s
 
     def connect(self) -> None:
         """Everybody knows what the others can apply, also of those who are down."""
@@ -278,7 +280,7 @@ class LockWorld(World):
         term = 0
         while True:
             self.step()
-            leaders = [n for n in self.nodes if n.leading and n.leadership.knows_commits()]
+            leaders = [n for n in self.nodes if n.leading and n.leadership.has_committed_in_term()]
             leader = max(leaders, key=lambda n: n.core.term, default=None)
             if leader is None:
                 if self.now_s > began_s + SERVES_S:
@@ -289,7 +291,10 @@ class LockWorld(World):
             sleeps = self.hosts[leader.member_id].clock.busy
             if leader.core.term != term or open_ones or sleeps:
                 term, elected_s = leader.core.term, self.now_s
-            if leader.machine.get(LOCKS, LOCK) is None and leader.leadership.shows_commits():
+            if (
+                leader.machine.get(LOCKS, LOCK) is None
+                and leader.leadership.has_applied_all_committed()
+            ):
                 return
             if self.now_s > elected_s + FREE_S:
                 raise Violation(

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from heroctl_core.errors import NodeFault
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.elections import Timing
 from heroctl_core.raft.generations.actions import GenerationActions
@@ -42,16 +42,16 @@ class Disk:
     dumps: DumpDisk = field(default_factory=DumpDisk)
 
 
-class SteppedFolder(DataFolder):
+class SteppedFolder(DataDirectory):
     """A data folder without a log of its own; `step` is called around each durable change, and may
     raise PowerCut."""
 
     step: Callable[[], None] = staticmethod(lambda: None)
     put_away: Callable[[str], None] = staticmethod(lambda _: None)
 
-    def set_mark(self, name: str, value: Any) -> None:
+    def write_marker(self, name: str, value: Any) -> None:
         self.step()
-        super().set_mark(name, value)
+        super().write_marker(name, value)
         self.step()
 
     def make_current(self, header: Header) -> None:
@@ -60,10 +60,10 @@ class SteppedFolder(DataFolder):
         self.step()
 
     def _create_generation(self, header: Header) -> None:
-        folder = self.generations / header.folder_name
+        folder = self.generations / header.directory_name
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)
-        self.put_away(header.folder_name)
+        self.put_away(header.directory_name)
         self.write_header(folder, header)
         self.make_current(header)
 
@@ -108,17 +108,17 @@ class Member:
         folder.reload()
         if folder.header is not None:
             self.up_node = self._open_node(folder, folder.header)
-        self.hang_up()
+        self.disconnect_all()
         if generations is not None:
-            generations.begin(self.world.now_s)
+            generations.start_peer_check(self.world.now_s)
 
-    def hang_up(self) -> None:
+    def disconnect_all(self) -> None:
         self.world.links.hang_up(self)
         self.next_dial_s.clear()
 
-    def drop(self, member_id: str) -> None:
+    def disconnect_member(self, member_id: str) -> None:
         """All connections come back with a new hello, also that of the one which is meant."""
-        self.hang_up()
+        self.disconnect_all()
 
     # -- the process
 
@@ -162,7 +162,7 @@ class Member:
             self.world.forget(self.up_node)
             self.up_node.stop(lambda: NodeFault("crash"))
             self.up_node = None
-        self.hang_up()
+        self.disconnect_all()
         for disk in self.disks.values():
             disk.log = disk.log.crash()
         if folder is not None:
@@ -181,11 +181,11 @@ class Member:
         machine = loaded(StateMachine(), state)
         disk = DumpDisk()
         dumps = SimulatedDumps(disk, random.Random(0), self.world.sent_dumps(header.restore_id))
-        dumps.begin(2, 1, header.members, machine)
+        dumps.start_write(2, 1, header.members, machine)
         while (ref := dumps.poll_written()) is None:
             pass
-        self.disks[header.folder_name] = Disk(MemoryLog.create(dump=ref), disk)
-        place = folder.generations / header.folder_name
+        self.disks[header.directory_name] = Disk(MemoryLog.create(dump=ref), disk)
+        place = folder.generations / header.directory_name
         place.mkdir()
         folder.write_header(place, header)
         folder.make_current(header)
@@ -205,7 +205,7 @@ class Member:
         folder.put_away = put_away
         return folder
 
-    def _open_node(self, folder: DataFolder, header: Header) -> RaftNode:
+    def _open_node(self, folder: DataDirectory, header: Header) -> RaftNode:
         world = self.world
         disk = self.disk_of(header)
         machine, configuration = StateMachine(), header.members
@@ -240,7 +240,7 @@ class Member:
 
     def disk_of(self, header: Header) -> Disk:
         """Log and dumps of a generation, empty ones where a kill came before the first node."""
-        return self.disks.setdefault(header.folder_name, Disk(MemoryLog.create()))
+        return self.disks.setdefault(header.directory_name, Disk(MemoryLog.create()))
 
     def newest_configuration(self, header: Header) -> Configuration:
         """The voters that a restore over this generation has to fence."""

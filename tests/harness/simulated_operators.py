@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from heroctl_core.errors import HeroctlError
 from heroctl_core.raft.guard import MEMBERSHIP
-from heroctl_core.raft.interface import Order
+from heroctl_core.raft.interface import AdminOperation
 from heroctl_core.raft.members.membership import decode
 from heroctl_core.raft.node import RaftNode
 
@@ -41,15 +41,15 @@ class Operators:
     def remove(self, node: RaftNode, now_s: float) -> None:
         """Some member, by its name or its id, as `node` knows it."""
         member_id, spec = self.rng.choice(sorted(node.configuration.members.items()))
-        self._give(node, Order.REMOVE, self.rng.choice((member_id, spec.name)), now_s)
+        self._give(node, AdminOperation.REMOVE, self.rng.choice((member_id, spec.name)), now_s)
 
     def hand_over(self, node: RaftNode, now_s: float) -> None:
         """To a named member, or to any other one."""
         member = self.rng.choice(["", *sorted(node.configuration.members)])
-        self._give(node, Order.TRANSFER, member, now_s)
+        self._give(node, AdminOperation.TRANSFER, member, now_s)
 
-    def _give(self, node: RaftNode, order: Order, member: str, now_s: float) -> None:
-        given = _Given(order.value, now_s, node.orders.submit(order, member))
+    def _give(self, node: RaftNode, order: AdminOperation, member: str, now_s: float) -> None:
+        given = _Given(order.value, now_s, node.admin_requests.submit(order, member))
         self.open.append(given)
 
     def go_on(self, now_s: float) -> None:

@@ -174,7 +174,7 @@ class World:
                 if reached != (b in host.node.connected):
                     host.node.set_connected(b, connected=reached)
                     if not reached:
-                        host.node.peer_closed(b)
+                        host.node.on_peer_disconnected(b)
             met = sorted(self.hosts.keys() & host.node.connected)
             host.node.candidates = {m: self.hosts[m].names for m in met}
 
@@ -237,8 +237,8 @@ class World:
             raise Violation(f"an honest peer was cut off: {fault}")
 
     def _turn(self, node: RaftNode, host: Host) -> None:
-        wait_s = node.turn()
-        node.tell()
+        wait_s = node.run_iteration()
+        node.notify_callers()
         host.wakes_s = host.clock.now_s + min(wait_s, 0.1)
 
     # -- the run

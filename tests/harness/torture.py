@@ -27,9 +27,9 @@ from typing import Any, Final
 from heroctl_core.base import files
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import HeroctlError
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.header import Header
-from heroctl_core.raft.datadir.stored_state import read_stored
+from heroctl_core.raft.datadir.stored_state import read_stored_state
 
 from .polling import wait
 from .torture_writer import SLOTS
@@ -185,7 +185,7 @@ def _dump(plane: ControlPlane) -> None:
     node = plane._runtime.node
     assert node is not None
     plane._runtime.call(node.begin_dump).result()
-    wait(lambda: not node.compaction.dumps.busy or plane.fault is not None, _DUMPED_S)
+    wait(lambda: not node.compaction.dumps.is_writing or plane.fault is not None, _DUMPED_S)
 
 
 # -- damage
@@ -194,8 +194,8 @@ def _dump(plane: ControlPlane) -> None:
 def damage(folder: Path, places: int, chance: random.Random) -> Counter[str]:
     """Flips bits and cuts files of a stopped node, one at a time, at `places` places each."""
     acknowledged = live(folder, 60)
-    with closing(DataFolder.open_existing(folder)) as data:
-        header, generation = data.header, data.generation_folder
+    with closing(DataDirectory.open_existing(folder)) as data:
+        header, generation = data.header, data.generation_directory
     assert header is not None
     seen: Counter[str] = Counter()
     paths = sorted([*(generation / "log").iterdir(), *(generation / "dumps").iterdir()])
@@ -218,7 +218,7 @@ def damage(folder: Path, places: int, chance: random.Random) -> Counter[str]:
 def _look(generation: Path, header: Header, acknowledged: list[str], what: str) -> str:
     """Whether the state was taken with all that was acknowledged, or refused with reason."""
     try:
-        machine = read_stored(generation, header, include_uncommitted=False).machine
+        machine = read_stored_state(generation, header, include_uncommitted=False).machine
     except HeroctlError as error:
         assert error.message and error.hint, f"{what}: refused without a way out: {error}"
         return "refused"

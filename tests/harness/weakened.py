@@ -33,7 +33,7 @@ class Unguarded(RaftNode):
         if term >= self.core.term:
             message = guard.AppendEntries(term, prev_index, prev_term, batch, commit_index)
             self.core.receive_append(sender, message)
-            self.elections.heard_leader()
+            self.elections.record_leader_contact()
         return None
 
 
@@ -50,8 +50,8 @@ class TermBlind(RaftNode):
 class _Unconfirmed(Reads):
     __slots__ = ()
 
-    def confirm(self, quorum_seq: int, answer: Callable[[str, int, int], None]) -> None:
-        super().confirm(2**63, answer)
+    def confirm_read_rounds(self, quorum_seq: int, answer: Callable[[str, int, int], None]) -> None:
+        super().confirm_read_rounds(2**63, answer)
 
 
 class UnconfirmedReads(RaftNode):

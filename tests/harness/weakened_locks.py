@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from heroctl_core.raft.interface import Renewal, Waiter
-from heroctl_core.raft.lease_manager import LockDuties, Round
-from heroctl_core.raft.leases import Held, Leases
+from heroctl_core.raft.lease_manager import LeaseManager, ReadWithCallback
+from heroctl_core.raft.leases import HeldLeases, LeaseTracker
 from heroctl_core.raft.node import RaftNode
 from heroctl_core.state import rules as state_rules
 from heroctl_core.state import staging
@@ -27,41 +27,45 @@ from .simulated_machine import WatchedMachine
 from .weakened import Parts
 
 
-class _AnyRound(LockDuties):
+class _AnyRound(LeaseManager):
     """Says yes after any round, also one that the next leader confirmed."""
 
-    def renew(
+    def renew_leases(
         self,
         leases: Collection[bytes],
         waiting: Collection[Waiter],
         respond: Callable[[Renewal], object],
     ) -> None:
         node = self._node
-        self._leases.hear(leases, node.machine.leases, node.clock.monotonic_s())
+        self._leases.record_renewals(leases, node.machine.leases, node.clock.monotonic_s())
 
-        node.reads.submit(Round(lambda: respond(self._build_renewal_response(leases, waiting))))
+        node.reads.submit(
+            ReadWithCallback(lambda: respond(self._build_renewal_response(leases, waiting)))
+        )
 
 
-class _NoRound(LockDuties):
+class _NoRound(LeaseManager):
     """Asks nobody whether it still leads."""
 
-    def renew(
+    def renew_leases(
         self,
         leases: Collection[bytes],
         waiting: Collection[Waiter],
         respond: Callable[[Renewal], object],
     ) -> None:
         node = self._node
-        self._leases.hear(leases, node.machine.leases, node.clock.monotonic_s())
+        self._leases.record_renewals(leases, node.machine.leases, node.clock.monotonic_s())
         respond(self._build_renewal_response(leases, waiting))
 
 
-class _QueuedDrop(LockDuties):
+class _QueuedDrop(LeaseManager):
     """Sends its drops the way of everybody's writes."""
 
-    def work(self, now: float) -> None:
+    def expire_leases(self, now: float) -> None:
         node = self._node
-        silent = self._leases.silent(node.machine.leases, now, node.leadership.listens_since_s)
+        silent = self._leases.collect_expired(
+            node.machine.leases, now, node.leadership.listening_since_s
+        )
         if silent:
             time_ms = node.time_ms()
             request_id = new_request_id(time_ms, node.log.entries[-1][1].to_bytes(10))
@@ -69,34 +73,36 @@ class _QueuedDrop(LockDuties):
             node.propose(drop, request_id)
 
 
-class _Renewed(Leases):
+class _Renewed(LeaseTracker):
     """Renews what it is about to drop."""
 
-    def alive(self, leases: Iterable[bytes], held: Held) -> frozenset[bytes]:
+    def filter_valid_leases(self, leases: Iterable[bytes], held: HeldLeases) -> frozenset[bytes]:
         return frozenset(lease for lease in leases if lease in held)
 
 
-class _RenewsDropped(LockDuties):
-    def begin(self) -> None:
-        super().begin()
+class _RenewsDropped(LeaseManager):
+    def on_become_leader(self) -> None:
+        super().on_become_leader()
         self._leases = _Renewed()
 
 
-class _Impatient(Leases):
+class _Impatient(LeaseTracker):
     """Takes everybody for silent whom it has not heard itself."""
 
-    def silent(self, held: Held, now_s: float, listening_since_s: float) -> list[list[str | bytes]]:
+    def collect_expired(
+        self, held: HeldLeases, now_s: float, listening_since_s: float
+    ) -> list[list[str | bytes]]:
         self._renewed_at_s = {lease: self._renewed_at_s.get(lease, now_s - TTL_S) for lease in held}
-        return super().silent(held, now_s, 0.0)
+        return super().collect_expired(held, now_s, 0.0)
 
 
-class _NoPatience(LockDuties):
-    def begin(self) -> None:
-        super().begin()
+class _NoPatience(LeaseManager):
+    def on_become_leader(self) -> None:
+        super().on_become_leader()
         self._leases = _Impatient()
 
 
-def _node(duties: type[LockDuties]) -> type[RaftNode]:
+def _node(duties: type[LeaseManager]) -> type[RaftNode]:
     class Weaker(RaftNode):
         def __init__(self, member_id: str, **parts: Any) -> None:
             super().__init__(member_id, **parts)

@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
 from tests.harness.crash_disk import CrashDisk, PowerCut
 
@@ -44,7 +44,7 @@ class LogModel:
         self.anchor, self.rows = (index, term), dict(rows)
 
 
-def state_of(log: Log) -> State:
+def state_of(log: RaftLog) -> State:
     (_, index, term), *rest = log.entries
     return (index, term, {i: (data, t) for data, i, t in rest}, log.term, log.vote, log.dump)
 
@@ -57,7 +57,7 @@ class LogMachine(RuleBasedStateMachine):
         self.chance = random.Random(seed)
         self.root = Path(tempfile.mkdtemp(prefix="log-"))
         self.disk = CrashDisk()
-        self.log = Log.create(self.root / "log", segment_bytes=SEGMENT, disk=self.disk)
+        self.log = RaftLog.create(self.root / "log", segment_bytes=SEGMENT, disk=self.disk)
         self.model = LogModel()
         self.durable = self.model.state()
 
@@ -133,7 +133,7 @@ class LogMachine(RuleBasedStateMachine):
     def reopen(self, possible: list[State]) -> None:
         self.disk.power_cut(self.chance)
         self.disk = CrashDisk()
-        self.log = Log.open(self.root / "log", segment_bytes=SEGMENT, disk=self.disk)
+        self.log = RaftLog.open(self.root / "log", segment_bytes=SEGMENT, disk=self.disk)
         found = state_of(self.log)
         assert found in possible
         self.model.load(found)

@@ -16,8 +16,8 @@ from heroctl_core.base.codec import unpack
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.node.offline import Local, open_restore
-from heroctl_core.raft.datadir.directory import DataFolder
-from heroctl_core.raft.datadir.stored_state import read_stored
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.commands import Command, PutKeyring, PutSecret
@@ -52,11 +52,11 @@ def restored(archive: Path, data_dir: Path) -> View:
         archive, Local(data_dir, [KEY]), RestoreOptions(), probe=lambda _: []
     ) as restore:
         restore.execute()
-    folder = DataFolder.open_existing(data_dir)
+    folder = DataDirectory.open_existing(data_dir)
     try:
         assert folder.header is not None
-        generation, header = folder.generation_folder, folder.header
-        return read_stored(generation, header, include_uncommitted=True).machine.view()
+        generation, header = folder.generation_directory, folder.header
+        return read_stored_state(generation, header, include_uncommitted=True).machine.view()
     finally:
         folder.close()
 

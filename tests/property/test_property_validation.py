@@ -21,7 +21,7 @@ from heroctl_core.base.codec import pack
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.errors import CommandRejected, NotApplied
 from heroctl_core.raft import guard
-from heroctl_core.raft.members.compatibility import refusal_of
+from heroctl_core.raft.members.compatibility import find_compatibility_error
 from heroctl_core.recovery.checks import Examined, check_state, examine
 from heroctl_core.recovery.content import read_content
 from heroctl_core.recovery.online_target import staging_commands
@@ -135,7 +135,9 @@ class RecordingNode(MemoryNode):
         self.replicator.propose = self._record  # type: ignore[method-assign]
 
     def _record(self, command: bytes, request_id: bytes) -> Future[Outcome]:
-        if refusal := refusal_of(command, members("a"), {"a": SCHEMA}, {"a": {"notes": 1}}):
+        if refusal := find_compatibility_error(
+            command, members("a"), {"a": SCHEMA}, {"a": {"notes": 1}}
+        ):
             raise refusal
         self.proposed.append(command)
         return self._propose(command, request_id)

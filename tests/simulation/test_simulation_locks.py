@@ -37,7 +37,7 @@ def locked(rules: Rules) -> RaftBench:
 def renew_at_a_deposed_leader(rules: Rules) -> bool:
     """Its round is confirmed by the next one, which heard nothing of the holder."""
     bench, told = locked(rules), list[Renewal]()
-    bench.nodes["a"].locks.renew([LEASE], [], told.append)
+    bench.nodes["a"].locks.renew_leases([LEASE], [], told.append)
     bench.elect("b")
     bench.run(0.5)
     return bool(told)
@@ -47,7 +47,7 @@ def renew_at_a_leader_that_is_cut_off(rules: Rules) -> bool:
     """Another one leads already."""
     bench, told = locked(rules), list[Renewal]()
     bench.elect("b", cut="a")
-    bench.nodes["a"].locks.renew([LEASE], [], told.append)
+    bench.nodes["a"].locks.renew_leases([LEASE], [], told.append)
     return bool(told)
 
 
@@ -68,11 +68,11 @@ def drop_at_a_deposed_leader(rules: Rules) -> bool:
     bench, told = locked(rules), list[Renewal]()
     bench.run(TTL_S - 0.4)
     bench.elect("b", cut="a")
-    bench.nodes["b"].locks.renew([LEASE], [], told.append)
+    bench.nodes["b"].locks.renew_leases([LEASE], [], told.append)
     bench.run(0.6, cut="a")
     node = bench.nodes["a"]
     if not node.leading:  # it woke up, and looks at its leases before it hears of anybody
-        node.locks.work(bench.clock.monotonic_s())
+        node.locks.expire_leases(bench.clock.monotonic_s())
     bench.run(1.0)
     assert told and LEASE in told[0].alive
     return bench.nodes["b"].machine.get(LOCKS, "invoices") is None

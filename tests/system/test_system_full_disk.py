@@ -31,10 +31,10 @@ from heroctl_core.errors import (
 )
 from heroctl_core.node import offline
 from heroctl_core.node.offline import PreparedRestore
-from heroctl_core.raft.datadir.directory import DataFolder
-from heroctl_core.raft.datadir.stored_state import read_stored
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.raft.interface import Mode
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.archive import open_archive, outline, rewrap
 from tests.harness.polling import wait
@@ -88,7 +88,7 @@ def test_a_read_only_disk_says_so(small_disk: Path) -> None:
 
 def test_a_full_log_keeps_what_was_synced_and_goes_on(small_disk: Path) -> None:
     """LogFull loses nothing: with room again the same sync succeeds, and a restart shows all."""
-    log = Log.create(small_disk / "log", segment_bytes=64 * KIB)
+    log = RaftLog.create(small_disk / "log", segment_bytes=64 * KIB)
     ballast = fill(small_disk)
     index = 1
     with pytest.raises(LogFull, match="no space"):
@@ -103,14 +103,14 @@ def test_a_full_log_keeps_what_was_synced_and_goes_on(small_disk: Path) -> None:
     log.sync()
     assert log.synced_index == index
     log.close()
-    again = Log.open(small_disk / "log", segment_bytes=64 * KIB)
+    again = RaftLog.open(small_disk / "log", segment_bytes=64 * KIB)
     assert [entry[1] for entry in again.entries] == [*range(1, index + 1)]
     again.close()
 
 
 def test_a_crash_on_a_full_disk_keeps_what_was_synced(small_disk: Path) -> None:
     """What sync returned for is there after a start, also when the disk is still full."""
-    log = Log.create(small_disk / "log", segment_bytes=64 * KIB)
+    log = RaftLog.create(small_disk / "log", segment_bytes=64 * KIB)
     fill(small_disk)
     index = 1
     with pytest.raises(LogFull):
@@ -119,7 +119,7 @@ def test_a_crash_on_a_full_disk_keeps_what_was_synced(small_disk: Path) -> None:
             log.append(bytes(4 * KIB), index, 1)
             log.sync()
     log.close()
-    again = Log.open(small_disk / "log", segment_bytes=64 * KIB)
+    again = RaftLog.open(small_disk / "log", segment_bytes=64 * KIB)
     assert again.last_index == index - 1
     again.close()
 
@@ -163,10 +163,10 @@ def test_a_node_on_a_full_disk_is_read_only_until_there_is_room(node_disk: Path)
 
 def test_a_log_on_a_read_only_disk_is_refused(small_disk: Path) -> None:
     """A node must not start on a log that it cannot write."""
-    Log.create(small_disk / "log", segment_bytes=64 * KIB).close()
+    RaftLog.create(small_disk / "log", segment_bytes=64 * KIB).close()
     subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True)
     with pytest.raises(LogFault):
-        Log.open(small_disk / "log", segment_bytes=64 * KIB)
+        RaftLog.open(small_disk / "log", segment_bytes=64 * KIB)
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,9 +189,11 @@ class Stopped:
             restore.execute()
 
     def jobs(self) -> list[str]:
-        with closing(DataFolder.open_existing(self.data_dir)) as folder:
+        with closing(DataDirectory.open_existing(self.data_dir)) as folder:
             assert folder.header is not None
-            stored = read_stored(folder.generation_folder, folder.header, include_uncommitted=True)
+            stored = read_stored_state(
+                folder.generation_directory, folder.header, include_uncommitted=True
+            )
             return [name for name, _ in stored.machine.view().items("jobs")]
 
 

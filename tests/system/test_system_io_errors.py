@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 
 pytestmark = pytest.mark.system
 
@@ -83,7 +83,7 @@ def test_a_failed_sync_is_final(steps: Steps, tmp_path: Path) -> None:
     assert "input/output error" in answer.lower()
     steps.process.kill()
     steps.process.wait()
-    log = Log.open(tmp_path / "log")
+    log = RaftLog.open(tmp_path / "log")
     assert log.last_index >= 2  # what was acknowledged
     log.close()
 

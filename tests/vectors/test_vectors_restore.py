@@ -35,8 +35,8 @@ from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.stream import CHUNK_BYTES
 from heroctl_core.errors import ArchiveError
 from heroctl_core.node.offline import Local, open_restore
-from heroctl_core.raft.datadir.directory import DataFolder
-from heroctl_core.raft.datadir.stored_state import read_stored
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.invariants import violations
 from heroctl_core.state.machine import View
@@ -69,11 +69,11 @@ def told(name: str) -> dict[str, Any]:
 
 def state_in(data_dir: Path) -> View:
     """What a node would start with."""
-    folder = DataFolder.open_existing(data_dir)
+    folder = DataDirectory.open_existing(data_dir)
     try:
         assert folder.header is not None
-        generation, header = folder.generation_folder, folder.header
-        return read_stored(generation, header, include_uncommitted=True).machine.view()
+        generation, header = folder.generation_directory, folder.header
+        return read_stored_state(generation, header, include_uncommitted=True).machine.view()
     finally:
         folder.close()
 

@@ -13,7 +13,7 @@ from typing import Final
 from ...base.formatting import type_of
 from ...base.quoting import as_text, quote
 from ...errors import CommandRejected, NoLeader, OutcomeUnknown
-from ...raft.interface import Heard, Replicator
+from ...raft.interface import NodeHeartbeats, Replicator
 from ...state.commands import Command, DeleteNode, PutNode, PutNodeState
 from ...values.rows import Node as Node
 from ...values.rows import Written
@@ -153,7 +153,7 @@ class Nodes(Resource[Node]):
         return exchange_heartbeats(self._replicator).ages
 
 
-def exchange_heartbeats(replicator: Replicator, node: str = "") -> Heard:
+def exchange_heartbeats(replicator: Replicator, node: str = "") -> NodeHeartbeats:
     """Send a heartbeat for `node`, if given, and return the leader's heartbeat ages.
 
     Raises:

@@ -12,24 +12,24 @@ from ...config.model import split_address
 from ...errors import Damaged, RecoveryError, UnsupportedVersion, UsageError
 from ..network.handshake import is_restore_id
 from . import header as headers
-from .header import Header, header_from
-from .identity import FILE, read_json
+from .header import Header, parse_header
+from .identity import IDENTITY_FILE, read_json
 
-RECEIPT: Final = "receipt.json"
-FOLDERS: Final = ("generations", "quarantine", "backups", "spool")
+RECEIPT_FILE: Final = "receipt.json"
+SUBDIRECTORIES: Final = ("generations", "quarantine", "backups", "spool")
 _MARKERS: Final = (
     *("left", "frozen", "suspect", "contested", "confirmed", "parent_left"),
     *("join", "removed", "capabilities", "locks"),
 )
 _KNOWN_NAMES: Final = {
-    *("lock", FILE, "CURRENT", RECEIPT, "cluster.key", "token"),
+    *("lock", IDENTITY_FILE, "CURRENT", RECEIPT_FILE, "cluster.key", "token"),
     *("alerts", "reports", "heroctl.sock", "lost+found"),
-    *FOLDERS,
+    *SUBDIRECTORIES,
     *(f"{name}.json" for name in _MARKERS),
 }
 
 
-def make_folder(path: Path) -> None:
+def create_data_directory(path: Path) -> None:
     """Durably create the data directory and its parents if it does not exist."""
     if path.exists():
         return
@@ -42,10 +42,10 @@ def make_folder(path: Path) -> None:
             files.fsync_dir(missing)
 
 
-def refuse_foreign(path: Path) -> None:
+def check_no_foreign_files(path: Path) -> None:
     """Raise UsageError if `path` is not a directory or contains unrelated files."""
     with files.faults(path):
-        if not os.path.lexists(path) or (path / FILE).exists():
+        if not os.path.lexists(path) or (path / IDENTITY_FILE).exists():
             return
         if not path.is_dir():
             raise UsageError(f"{path} is not a directory", hint="check node.data_dir")
@@ -58,20 +58,20 @@ def refuse_foreign(path: Path) -> None:
         )
 
 
-def refuse_orphans(path: Path) -> None:
+def check_no_orphaned_data(path: Path) -> None:
     """Raise Damaged if a directory without node.json contains Raft data.
 
     The owner of that data is unknown, so no new member may be created next to it.
     """
     if any(p.exists() for p in (path / "CURRENT", *(path / "generations").glob("*"))):
         raise Damaged(
-            f"{path / FILE} is missing, but the data directory contains Raft data",
+            f"{path / IDENTITY_FILE} is missing, but the data directory contains Raft data",
             hint="restore the file from a backup, or move the data directory aside and let this "
             "node join as a new member",
         )
 
 
-def read_current(file: Path) -> str:
+def read_current_generation_name(file: Path) -> str:
     """Return the generation directory name in CURRENT, rejecting any other path."""
     with files.faults(file):
         name = file.read_bytes()[:200].decode(errors="replace").strip()
@@ -86,7 +86,7 @@ def read_current(file: Path) -> str:
 
 def read_receipt(path: Path) -> dict[str, Any]:
     """Return the receipt of the last restore into this directory, or an empty dict."""
-    file = path / RECEIPT
+    file = path / RECEIPT_FILE
     hint = (
         f"move {file} aside: the next start recreates it from the copy in the restored generation"
     )
@@ -105,12 +105,12 @@ def read_header(file: Path) -> Header:
             hint="install the release that wrote it, or a newer one",
         )
     try:
-        return header_from(value)
+        return parse_header(value)
     except ValueError as error:
         raise Damaged(f"{file}: {error}") from error
 
 
-def refuse_join(path: Path, header: Header | None, address: str) -> None:
+def check_can_join(path: Path, header: Header | None, address: str) -> None:
     """Check that the data directory can join the cluster at `address`.
 
     Raises:
@@ -129,7 +129,7 @@ def refuse_join(path: Path, header: Header | None, address: str) -> None:
         )
 
 
-def refuse_removed(path: Path, cluster_name: str, removed: Mapping[str, Any] | None) -> None:
+def check_not_removed(path: Path, cluster_name: str, removed: Mapping[str, Any] | None) -> None:
     """Raise RecoveryError if this member was removed from its cluster."""
     if removed is not None:
         index = removed.get("index")

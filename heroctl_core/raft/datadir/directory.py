@@ -22,29 +22,31 @@ from ...base import files
 from ...base.clock import rfc3339
 from ...errors import Damaged, NodeFault, UsageError
 from ..interface import Generation
-from ..log.entry_log import Log
+from ..log.entry_log import RaftLog
 from ..members.membership import Configuration, MemberSpec
 from .checks import (
-    FOLDERS,
-    RECEIPT,
-    make_folder,
-    read_current,
+    RECEIPT_FILE,
+    SUBDIRECTORIES,
+    check_can_join,
+    check_no_foreign_files,
+    check_no_orphaned_data,
+    check_not_removed,
+    create_data_directory,
+    read_current_generation_name,
     read_header,
     read_receipt,
-    refuse_foreign,
-    refuse_join,
-    refuse_orphans,
-    refuse_removed,
 )
-from .header import Header, header_from
-from .identity import FILE, Identity, read_identity, read_json, write_identity, write_json
+from .header import Header, parse_header
+from .identity import IDENTITY_FILE, Identity, read_identity, read_json, write_identity, write_json
 
-RESTORE: Final = "restore.json"  # The copy of the restore receipt inside its generation.
+GENERATION_RECEIPT_FILE: Final = (
+    "restore.json"  # The copy of the restore receipt inside its generation.
+)
 # Markers that apply only to the generation in which they were written.
 _PER_GENERATION_MARKERS: Final = ("frozen", "contested", "confirmed", "removed", "locks")
 
 
-class DataFolder:
+class DataDirectory:
     """An open, locked data directory. Use it from one thread at a time."""
 
     new_id = staticmethod(lambda: secrets.token_hex(16))  # The simulator replaces this.
@@ -65,17 +67,19 @@ class DataFolder:
             Busy: Another process has locked it.
         """
         path = Path(path).absolute()
-        refuse_foreign(path)  # Check first, so that no lock file is left in an unrelated directory.
-        make_folder(path)
+        check_no_foreign_files(
+            path
+        )  # Check first, so that no lock file is left in an unrelated directory.
+        create_data_directory(path)
         lock = files.lock_dir(path)
         try:
-            refuse_foreign(path)
+            check_no_foreign_files(path)
             with files.faults(path):
-                for name in FOLDERS:
+                for name in SUBDIRECTORIES:
                     (path / name).mkdir(mode=0o700, exist_ok=True)
             identity = read_identity(path)
             if identity is None:
-                refuse_orphans(path)
+                check_no_orphaned_data(path)
                 identity = Identity(node_name, cls.new_id(), cluster_name)
                 write_identity(path, identity)
             if identity.cluster_name != cluster_name:
@@ -87,7 +91,7 @@ class DataFolder:
                 identity = replace(identity, node_name=node_name)
                 write_identity(path, identity)
             directory = cls(path, lock, identity)
-            directory.tidy()
+            directory.recover_and_clean_up()
         except BaseException:
             lock.release()
             raise
@@ -102,7 +106,7 @@ class DataFolder:
         """
         path = Path(path).absolute()
         with files.faults(path):
-            if not (path / FILE).is_file():
+            if not (path / IDENTITY_FILE).is_file():
                 raise UsageError(f"{path} is not a HeroCtl data directory", hint="check --data-dir")
         lock = files.lock_dir(path)
         try:
@@ -126,11 +130,11 @@ class DataFolder:
         return self.path / "generations"
 
     @property
-    def generation_folder(self) -> Path:
+    def generation_directory(self) -> Path:
         """The directory of the current generation."""
         if self.header is None:
             raise NodeFault(f"{self.path} does not contain a generation")
-        return self.generations / self.header.folder_name
+        return self.generations / self.header.directory_name
 
     @property
     def spool(self) -> Path:
@@ -165,20 +169,24 @@ class DataFolder:
                     "or move the data directory aside and let this node join as a new member",
                 )
             return None
-        name = read_current(current)
+        name = read_current_generation_name(current)
         file = self.generations / name / "header.json"
         if not file.parent.exists() and self._has_committed_to_leave():
             # The process was killed right after the rename; `recover_and_clean_up` finishes the
             # job.
             return None
         header = read_header(file)
-        if header.folder_name != name:
-            raise Damaged(f"{file} is the header of {header.folder_name}, but CURRENT names {name}")
+        if header.directory_name != name:
+            raise Damaged(
+                f"{file} is the header of {header.directory_name}, but CURRENT names {name}"
+            )
         return header
 
     # -- Generations
 
-    def found(self, cluster_name: str, members: Mapping[str, tuple[str, str]]) -> Header:
+    def bootstrap_cluster(
+        self, cluster_name: str, members: Mapping[str, tuple[str, str]]
+    ) -> Header:
         """Create generation 1 of a new cluster.
 
         `members` maps the id of each initial voter to its name and address.
@@ -195,20 +203,20 @@ class DataFolder:
         self._create_generation(header)
         return header
 
-    def adopt(self, value: Mapping[str, Any]) -> Header:
+    def adopt_generation(self, value: Mapping[str, Any]) -> Header:
         """Create the generation of the cluster that this node joins, with an empty log."""
-        header = header_from({**value, "origin": "join"})
+        header = parse_header({**value, "origin": "join"})
         self._create_generation(header)
         return header
 
     def _create_generation(self, header: Header) -> None:
-        directory = self.generations / header.folder_name
+        directory = self.generations / header.directory_name
         with files.faults(directory):
             # Remove an attempt that never updated CURRENT.
             shutil.rmtree(directory, ignore_errors=True)
             directory.mkdir(mode=0o700)
             (directory / "dumps").mkdir(mode=0o700)
-        Log.create(directory / "log").close()
+        RaftLog.create(directory / "log").close()
         self.write_header(directory, header)
         self.make_current(header)
 
@@ -221,8 +229,8 @@ class DataFolder:
     def make_current(self, header: Header) -> None:
         """Atomically point CURRENT at the generation described by `header`."""
         if self.header is not None:
-            _start_retention_period(self.generation_folder)
-        files.write_atomic(self.path / "CURRENT", f"{header.folder_name}\n".encode())
+            _start_retention_period(self.generation_directory)
+        files.write_atomic(self.path / "CURRENT", f"{header.directory_name}\n".encode())
         self._markers.clear()
         self.reload()
         self._sync_identity_with_header()
@@ -243,7 +251,7 @@ class DataFolder:
         After a single rename, the node gets a new member id and is ready to join another
         generation. If the process is killed in between, `open` finishes the job.
         """
-        source = self.generation_folder
+        source = self.generation_directory
         quarantine = self.path / "quarantine"
         target = self._find_unused_path(quarantine, source.name)
         _start_retention_period(source)
@@ -260,8 +268,8 @@ class DataFolder:
         files.fsync_dir(self.path)
         self.identity = replace(self.identity, member_id=self.new_id(), cluster_id=None)
         write_identity(self.path, self.identity)
-        self.clear_mark("contested")
-        self.clear_mark("frozen")
+        self.clear_marker("contested")
+        self.clear_marker("frozen")
         self.reload()
 
     def _find_unused_path(self, directory: Path, stem: str) -> Path:
@@ -270,24 +278,24 @@ class DataFolder:
             counter += 1
         return directory / f"{stem}-{counter}"
 
-    def join(self, address: str) -> None:
+    def set_join_address(self, address: str) -> None:
         """Durably record the address of a member of the cluster that this node should join.
 
         Raises:
             RecoveryError: The directory already belongs to a cluster.
         """
-        refuse_join(self.path, self.header, address)
-        self.set_mark("join", {"address": address})
+        check_can_join(self.path, self.header, address)
+        self.write_marker("join", {"address": address})
 
     # -- Marker files
 
-    def set_mark(self, name: str, value: Mapping[str, Any]) -> None:
+    def write_marker(self, name: str, value: Mapping[str, Any]) -> None:
         """Durably write a marker file. Its key `of` identifies the current generation."""
         value = {**value, "of": None if self.header is None else self.header.restore_id}
         write_json(self.path / f"{name}.json", value)
         self._markers[name] = value
 
-    def mark(self, name: str) -> dict[str, Any] | None:
+    def read_marker(self, name: str) -> dict[str, Any] | None:
         """Return a marker's content, or None if it is missing or for another generation."""
         if name not in self._markers:
             file = self.path / f"{name}.json"
@@ -301,7 +309,7 @@ class DataFolder:
             return None
         return value
 
-    def clear_mark(self, name: str) -> None:
+    def clear_marker(self, name: str) -> None:
         with files.faults(self.path):
             (self.path / f"{name}.json").unlink(missing_ok=True)
         files.fsync_dir(self.path)
@@ -315,14 +323,14 @@ class DataFolder:
 
         Until then, the page cache may show data that never reached the disk.
         """
-        self.set_mark("suspect", {"boot_id": _read_boot_id(), "reason": reason})
+        self.write_marker("suspect", {"boot_id": _read_boot_id(), "reason": reason})
 
-    def left_marks(self) -> tuple[tuple[str, str], ...]:
+    def get_own_departures(self) -> tuple[tuple[str, str], ...]:
         """Return this node's (old member id, target restore id) pairs for the handshake."""
-        marker = self.mark("left")
+        marker = self.read_marker("left")
         return ((str(marker["member_id"]), str(marker["restore_id"])),) if marker else ()
 
-    def note_left(self, left: tuple[tuple[str, str], ...]) -> None:
+    def record_departures(self, left: tuple[tuple[str, str], ...]) -> None:
         """Record the members that left the parent generation to join this one."""
         if self.header is None or not self.header.parent_voters:
             return
@@ -330,9 +338,9 @@ class DataFolder:
         known = self._read_departed_members()
         if departed & self.header.parent_voters - known:
             value = {"restore_id": self.header.restore_id, "members": sorted(known | departed)}
-            self.set_mark("parent_left", value)
+            self.write_marker("parent_left", value)
 
-    def parent_voters_left(self) -> frozenset[str]:
+    def get_departed_parent_voters(self) -> frozenset[str]:
         """Return the members that can never vote in the parent generation again.
 
         These are the members that reported leaving it, and the restored node itself, whose
@@ -340,11 +348,11 @@ class DataFolder:
         """
         if self.header is None:
             return frozenset()
-        own_ids = {m for m, r in self.left_marks() if r == self.header.restore_id}
+        own_ids = {m for m, r in self.get_own_departures() if r == self.header.restore_id}
         return frozenset(self._read_departed_members() | own_ids | set(self.header.members.members))
 
     def _read_departed_members(self) -> set[str]:
-        marker = self.mark("parent_left")
+        marker = self.read_marker("parent_left")
         if marker is None or self.header is None or marker["restore_id"] != self.header.restore_id:
             return set()
         return set(marker["members"])
@@ -352,7 +360,7 @@ class DataFolder:
     @property
     def is_leaving(self) -> bool:
         """Whether this member has committed to leaving its generation but has not finished."""
-        marker = self.mark("left")
+        marker = self.read_marker("left")
         return (
             marker is not None
             and self._has_committed_to_leave()
@@ -360,17 +368,17 @@ class DataFolder:
         )
 
     def _has_committed_to_leave(self) -> bool:
-        marker = self.mark("left")
+        marker = self.read_marker("left")
         return marker is not None and marker["member_id"] == self.member_id
 
     # -- Startup
 
-    def tidy(self) -> None:
+    def recover_and_clean_up(self) -> None:
         """Finish interrupted operations, and delete partial files and old generations."""
-        self.refuse_suspect()
-        self.refuse_removed()
+        self.check_no_failed_write()
+        self.check_not_removed()
         self._recover_restore_receipt()
-        self.finish_leaving()
+        self.finish_leaving_generation()
         self._sync_identity_with_header()
         with files.faults(self.spool):
             # The process may be killed right after this.
@@ -388,16 +396,18 @@ class DataFolder:
 
         Once the node has run, restoring the same archive again must count as a new restore.
         """
-        generation_receipt = self.generation_folder / RESTORE if self.header is not None else None
+        generation_receipt = (
+            self.generation_directory / GENERATION_RECEIPT_FILE if self.header is not None else None
+        )
         if generation_receipt is None or not generation_receipt.exists():
             return
         receipt = read_json(generation_receipt)
         if read_receipt(self.path).get("restore_id") != receipt.get("restore_id"):
-            write_json(self.path / RECEIPT, receipt)
+            write_json(self.path / RECEIPT_FILE, receipt)
 
-    def refuse_suspect(self) -> None:
+    def check_no_failed_write(self) -> None:
         """Raise NodeFault if a write to this directory has failed since the last reboot."""
-        suspect = self.mark("suspect")
+        suspect = self.read_marker("suspect")
         if suspect is None:
             return
         if suspect.get("boot_id") == _read_boot_id():
@@ -405,13 +415,13 @@ class DataFolder:
                 f"{self.path} may be inconsistent after a failed write: {suspect.get('reason')}",
                 hint="check the disk, reboot the machine, then start the node again",
             )
-        self.clear_mark("suspect")
+        self.clear_marker("suspect")
 
-    def refuse_removed(self) -> None:
+    def check_not_removed(self) -> None:
         """Raise RecoveryError if this member was removed from its cluster."""
-        refuse_removed(self.path, self.identity.cluster_name, self.mark("removed"))
+        check_not_removed(self.path, self.identity.cluster_name, self.read_marker("removed"))
 
-    def finish_leaving(self) -> None:
+    def finish_leaving_generation(self) -> None:
         """Finish leaving the generation if the process was killed while doing so."""
         if self.is_leaving:
             if self.header is not None:
@@ -420,7 +430,7 @@ class DataFolder:
                 self._reset_to_empty()
 
     def _delete_old_generations(self, directory: Path) -> None:
-        current = self.header.folder_name if self.header else ""
+        current = self.header.directory_name if self.header else ""
         for path in files.old_copies(p for p in directory.iterdir() if p.name != current):
             shutil.rmtree(path)
 

@@ -11,9 +11,9 @@ from typing import Final
 
 from ...base import files
 from ...errors import NodeFault
-from ..log.entry_log import Log, describe_lost_file
-from .directory import DataFolder
-from .identity import FILE
+from ..log.entry_log import RaftLog, describe_lost_file
+from .directory import DataDirectory
+from .identity import IDENTITY_FILE
 
 _CHECK_EVERY_S: Final = 1.0
 
@@ -21,14 +21,14 @@ _CHECK_EVERY_S: Final = 1.0
 class FileMonitor:
     """Checks the files of one open data directory once a second, on the engine's thread."""
 
-    def __init__(self, directory: DataFolder) -> None:
+    def __init__(self, directory: DataDirectory) -> None:
         self._directory = directory
         self._lock_path = directory.path / files.LOCK_NAME
         self._directory_id = _get_file_id(directory.path)
         self._lock_id = _get_file_id(self._lock_path)
         self._next_check_s = 0.0
 
-    def check_if_due(self, log: Log | None, now_s: float) -> None:
+    def check_if_due(self, log: RaftLog | None, now_s: float) -> None:
         """Check the directory and, while `log` is open, every file that a restart needs.
 
         Raises:
@@ -44,8 +44,13 @@ class FileMonitor:
         log.check_open_segment()
         if _get_file_id(self._lock_path) != self._lock_id:
             raise describe_lost_file(self._lock_path)
-        root, generation = self._directory.path, self._directory.generation_folder
-        needed = [root / FILE, root / "CURRENT", generation / "header.json", *log.segment_paths]
+        root, generation = self._directory.path, self._directory.generation_directory
+        needed = [
+            root / IDENTITY_FILE,
+            root / "CURRENT",
+            generation / "header.json",
+            *log.segment_paths,
+        ]
         if log.dump is not None:
             needed.append(generation / "dumps" / log.dump.name)
         for path in needed:

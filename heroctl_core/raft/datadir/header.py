@@ -54,7 +54,7 @@ class Header:
         return int(datetime.fromisoformat(self.created_at).timestamp() * 1000)
 
     @property
-    def folder_name(self) -> str:
+    def directory_name(self) -> str:
         """The name of the generation's directory."""
         return f"{self.generation}-{self.restore_id}"
 
@@ -85,7 +85,7 @@ class Header:
         }
 
 
-def header_from(value: Mapping[str, Any]) -> Header:
+def parse_header(value: Mapping[str, Any]) -> Header:
     """Parse a generation header from a JSON object.
 
     Raises:
@@ -117,14 +117,14 @@ def header_from(value: Mapping[str, Any]) -> Header:
     return header
 
 
-def check_hello(hello: Hello) -> None:
+def validate_hello_header(hello: Hello) -> None:
     """Raise ValueError unless a hello's header matches its cluster id and lineage.
 
     A joining node relies on this header.
     """
     if not hello.cluster_id:
         return
-    header = header_from(hello.header)
+    header = parse_header(hello.header)
     lineage = tuple((g.number, g.restore_id) for g in header.lineage)
     if (header.cluster_id, lineage) != (hello.cluster_id, hello.lineage):
         raise ValueError("malformed hello: its header belongs to another cluster or lineage")

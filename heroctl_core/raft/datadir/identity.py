@@ -20,7 +20,7 @@ from ...base import files
 from ...errors import Damaged, UnsupportedVersion
 
 FORMAT: Final = 1
-FILE: Final = "node.json"
+IDENTITY_FILE: Final = "node.json"
 _BYTES_MAX: Final = 1 << 20
 _CHECKSUM_KEY, _NOTE_KEY = "sha256", "sha256_of"
 _NOTE_TEXT: Final = "this object without these two keys, as JSON with sorted keys and indent 1"
@@ -88,7 +88,7 @@ def read_identity(path: Path) -> Identity | None:
         Damaged: The file is invalid.
         UnsupportedVersion: A newer release wrote the file.
     """
-    file = path / FILE
+    file = path / IDENTITY_FILE
     if not file.exists():
         return None
     value = read_json(file)
@@ -120,4 +120,4 @@ def write_identity(path: Path, identity: Identity) -> None:
         "cluster_name": identity.cluster_name,
         "cluster_id": identity.cluster_id,
     }
-    write_json(path / FILE, value)
+    write_json(path / IDENTITY_FILE, value)

@@ -25,7 +25,7 @@ from .header import Header
 
 
 @dataclass(frozen=True, slots=True)
-class Unapplied:
+class UnappliedEntries:
     """The tail of a log, starting at the first entry that cannot be applied."""
 
     first_index: int
@@ -60,23 +60,25 @@ class StoredState:
     last_term: int
     uncommitted: int
     doubtful: int
-    unapplied: Unapplied | None = None
+    unapplied: UnappliedEntries | None = None
 
 
-def read_stored(directory: Path, header: Header, *, include_uncommitted: bool) -> StoredState:
+def read_stored_state(directory: Path, header: Header, *, include_uncommitted: bool) -> StoredState:
     """Read the complete state of the generation in `directory`.
 
     Raises:
         StateDefect: A log entry cannot be applied.
         LogFault, Damaged: The log or the Raft snapshot cannot be read.
     """
-    state = read_applicable(directory, header, include_uncommitted=include_uncommitted)
+    state = read_state_until_failure(directory, header, include_uncommitted=include_uncommitted)
     if state.unapplied is not None:
         raise state.unapplied.error
     return state
 
 
-def read_applicable(directory: Path, header: Header, *, include_uncommitted: bool) -> StoredState:
+def read_state_until_failure(
+    directory: Path, header: Header, *, include_uncommitted: bool
+) -> StoredState:
     """Read the state of a generation, up to the last entry that can be applied.
 
     The caller must report `unapplied`. The commit index on disk may lag, except after a clean stop;
@@ -101,7 +103,7 @@ def read_applicable(directory: Path, header: Header, *, include_uncommitted: boo
         try:
             writes = _apply_entry(machine, data, index)
         except Exception as error:  # noqa: BLE001 - the caller reports it, whatever the cause
-            unapplied = Unapplied(index, last_index, explain_apply_failure(index, error))
+            unapplied = UnappliedEntries(index, last_index, explain_apply_failure(index, error))
             break
         doubtful += writes if index > committed else 0
     if unapplied is not None:

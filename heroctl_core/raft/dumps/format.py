@@ -127,11 +127,11 @@ class DumpReader:
         self.header = self._read_header()
         self._lookahead = self._read_frame()
 
-    def requests(self) -> bytes:
+    def read_request_table(self) -> bytes:
         """Read the request table, in the format of `DumpState.request_bytes`."""
         return self._read_section(_REQUESTS)
 
-    def audit(self) -> bytes:
+    def read_audit_log(self) -> bytes:
         """Read the audit log, which follows the request table and is empty in format 1."""
         return self._read_section(_AUDIT)
 
@@ -142,13 +142,13 @@ class DumpReader:
             self._lookahead = self._read_frame()
         return b"".join(chunks)
 
-    def rows(self) -> Iterator[Row]:
+    def iter_rows(self) -> Iterator[Row]:
         """Yield every row. Call `read_audit_log` first."""
-        for kind, batch in self.batches():
+        for kind, batch in self.iter_row_batches():
             for key, row in batch:
                 yield kind, key, row
 
-    def batches(self) -> Iterator[tuple[str, list[tuple[str, bytes]]]]:
+    def iter_row_batches(self) -> Iterator[tuple[str, list[tuple[str, bytes]]]]:
         """Yield the rows in batches of one kind. Call `read_audit_log` first."""
         value = self._lookahead
         while value is not None:

@@ -41,7 +41,7 @@ class DumpSink(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Loaded:
+class InstallableDump:
     """A verified and decoded Raft snapshot: its configuration and its state machine."""
 
     ref: DumpRef
@@ -56,34 +56,36 @@ class LoadFailed:
     reason: str
 
 
-class Dumps(Protocol):
+class DumpStore(Protocol):
     """Storage for Raft snapshots. Slow work runs in the background; `poll_*` never blocks."""
 
-    def begin(self, index: int, term: int, configuration: Configuration, machine: Any) -> None:
+    def start_write(
+        self, index: int, term: int, configuration: Configuration, machine: Any
+    ) -> None:
         """Start writing a Raft snapshot of the current state of `machine`."""
 
     def poll_written(self) -> DumpRef | None:
         """Return the snapshot from `start_write` once it is durable and verified."""
 
     @property
-    def busy(self) -> bool: ...
+    def is_writing(self) -> bool: ...
 
     @property
     def write_error(self) -> str | None:
         """The reason why the last snapshot could not be written, which lets the log grow."""
 
-    def source(self, ref: DumpRef) -> DumpSource: ...
-    def sink(self, ref: DumpRef, size: int) -> DumpSink: ...
+    def open_source(self, ref: DumpRef) -> DumpSource: ...
+    def open_sink(self, ref: DumpRef, size: int) -> DumpSink: ...
 
-    def load(self, ref: DumpRef, sink: DumpSink) -> None:
+    def start_load(self, ref: DumpRef, sink: DumpSink) -> None:
         """Start verifying and decoding a received snapshot."""
 
-    def poll_loaded(self) -> Loaded | LoadFailed | None: ...
+    def poll_loaded(self) -> InstallableDump | LoadFailed | None: ...
 
-    def forget_but(self, ref: DumpRef) -> None:
+    def delete_all_except(self, ref: DumpRef) -> None:
         """Delete all snapshots except `ref`."""
 
-    def release(self, entries: list[Entry]) -> None:
+    def free_entries(self, entries: list[Entry]) -> None:
         """Free compacted log entries. The store takes ownership of the list."""
 
     def close(self) -> None:
@@ -100,18 +102,18 @@ class _OutgoingTransfer:
     is_away: bool = False
 
 
-class Sender:
+class DumpSender:
     """Sends the current Raft snapshot to the followers that need it."""
 
     def __init__(
-        self, dumps: Dumps, clock: Clock, send: Callable[[str, list[object]], None]
+        self, dumps: DumpStore, clock: Clock, send: Callable[[str, list[object]], None]
     ) -> None:
         self._dumps = dumps
         self._clock = clock
         self._send = send
         self._transfers: dict[str, _OutgoingTransfer] = {}
 
-    def work(self, members: set[str], ref: DumpRef | None, term: int) -> None:
+    def send_chunks(self, members: set[str], ref: DumpRef | None, term: int) -> None:
         """Send snapshot chunks to `members`, as far as their windows allow.
 
         A transfer to a follower that is no longer in `members` is kept for a while, so that it can
@@ -133,7 +135,7 @@ class Sender:
         for member_id in sorted(members):
             transfer = self._transfers.get(member_id)
             if transfer is None:
-                transfer = _OutgoingTransfer(ref, self._dumps.source(ref), last_s=now)
+                transfer = _OutgoingTransfer(ref, self._dumps.open_source(ref), last_s=now)
                 self._transfers[member_id] = transfer
             elif transfer.is_away:
                 transfer.last_s, transfer.is_away = now, False
@@ -143,7 +145,7 @@ class Sender:
                 if transfer.acknowledged == transfer.source.size or transfer.ref != ref:
                     transfer.source.close()
                     transfer = self._transfers[member_id] = _OutgoingTransfer(
-                        ref, self._dumps.source(ref)
+                        ref, self._dumps.open_source(ref)
                     )
                 transfer.sent, transfer.last_s = transfer.acknowledged, now
             self._fill_window(member_id, transfer, term)
@@ -157,7 +159,7 @@ class Sender:
             self._send(member_id, ["inst", term, identity, transfer.sent, chunk])
             transfer.sent += len(chunk)
 
-    def acknowledged(self, member_id: str, sha256: str, offset: int) -> None:
+    def handle_ack(self, member_id: str, sha256: str, offset: int) -> None:
         """Record that a follower has received the snapshot up to `offset`."""
         transfer = self._transfers.get(member_id)
         if transfer and transfer.ref.sha256 == sha256 and 0 <= offset <= transfer.source.size:
@@ -173,10 +175,10 @@ class Sender:
         self._transfers.clear()
 
 
-class Receiver:
+class DumpReceiver:
     """Receives one Raft snapshot at a time from the leader."""
 
-    def __init__(self, dumps: Dumps) -> None:
+    def __init__(self, dumps: DumpStore) -> None:
         self._dumps = dumps
         self._ref: DumpRef | None = None
         self._sink: DumpSink | None = None
@@ -193,25 +195,25 @@ class Receiver:
         if ref != self._ref:
             if offset != 0:
                 return 0
-            self.abandon()
+            self.abort_transfer()
             self._ref, self._size, self._offset = ref, size, 0
-            self._sink = self._dumps.sink(ref, size)
+            self._sink = self._dumps.open_sink(ref, size)
         if offset == self._offset and self._sink is not None:
             if offset + len(data) > size:
-                self.abandon()
+                self.abort_transfer()
                 raise ValueError("the Raft snapshot is longer than its declared size")
             self._sink.write(data)
             self._offset += len(data)
             if self._offset == size:
                 self.loading_for = sender
-                self._dumps.load(ref, self._sink)
+                self._dumps.start_load(ref, self._sink)
         return self._offset
 
-    def finished(self) -> None:
+    def reset(self) -> None:
         """Reset the receiver after the snapshot was installed or rejected."""
         self._ref, self._sink, self.loading_for, self._offset = None, None, None, 0
 
-    def abandon(self) -> None:
+    def abort_transfer(self) -> None:
         if self._sink is not None and self.loading_for is None:
             self._sink.abort()
             self._ref, self._sink, self._offset = None, None, 0

@@ -24,12 +24,12 @@ from ..interface import Lineage
 from ..log.records import DumpRef
 from ..members import membership
 from ..members.membership import Configuration
-from .install import DumpSink, Loaded, LoadFailed
+from .install import DumpSink, InstallableDump, LoadFailed
 from .writer import (
     LoadedDump,
-    dump_name,
     is_dump_name,
     load_dump,
+    make_dump_name,
     remove_files,
     write_dump,
 )
@@ -111,7 +111,7 @@ class FileSink:
         fsync_dir(target.parent)
 
 
-class DiskDumps:
+class DiskDumpStore:
     """The Raft snapshots of one generation on disk.
 
     `write_error` holds the reason why the last snapshot could not be written.
@@ -124,12 +124,12 @@ class DiskDumps:
         self._wake = wake
         self._threads: list[Thread] = []
         self._writing: tuple[str, Future[DumpRef]] | None = None
-        self._loading: tuple[str, Future[Loaded]] | None = None
+        self._loading: tuple[str, Future[InstallableDump]] | None = None
         self._closing = False
         self.write_error: str | None = None
         remove_files([path for path in directory.iterdir() if _is_partial_dump(path)])
 
-    def read(self, ref: DumpRef) -> Loaded:
+    def read(self, ref: DumpRef) -> InstallableDump:
         """Load the snapshot `ref`. This blocks, so call it only before the loop starts.
 
         Raises:
@@ -174,11 +174,11 @@ class DiskDumps:
     # -- Local snapshots
 
     @property
-    def busy(self) -> bool:
+    def is_writing(self) -> bool:
         """Whether a snapshot is being written."""
         return self._writing is not None
 
-    def begin(
+    def start_write(
         self, index: int, term: int, configuration: Configuration, machine: StateMachine
     ) -> None:
         """Start writing a Raft snapshot of the current state of `machine`."""
@@ -195,7 +195,7 @@ class DiskDumps:
             )
         )
         future.add_done_callback(lambda _: self._wake())
-        self._writing = (dump_name(self._lineage, index, term), future)
+        self._writing = (make_dump_name(self._lineage, index, term), future)
 
     def poll_written(self) -> DumpRef | None:
         """Return the snapshot from `start_write` once it is durable and verified.
@@ -216,7 +216,7 @@ class DiskDumps:
         self.write_error = None
         return ref
 
-    def forget_but(self, ref: DumpRef) -> None:
+    def delete_all_except(self, ref: DumpRef) -> None:
         """Delete all snapshots except `ref` and those being written or loaded."""
         keep = {ref.name}
         keep |= {work[0] for work in (self._writing, self._loading) if work is not None}
@@ -227,7 +227,7 @@ class DiskDumps:
                 partial(_delete_old_dumps, old)
             )  # Deleting large files is slow.
 
-    def release(self, entries: list[Entry]) -> None:
+    def free_entries(self, entries: list[Entry]) -> None:
         """Free compacted entries gradually; all at once would stall the engine for 20 ms."""
 
         def free_in_batches() -> None:
@@ -240,17 +240,17 @@ class DiskDumps:
 
     # -- Snapshot transfer
 
-    def source(self, ref: DumpRef) -> FileSource:
+    def open_source(self, ref: DumpRef) -> FileSource:
         """Open a snapshot for sending. It stays readable even if the file is deleted."""
         return FileSource(self._directory / ref.name)
 
-    def sink(self, ref: DumpRef, size: int) -> FileSink:
+    def open_sink(self, ref: DumpRef, size: int) -> FileSink:
         """Create the file for an incoming snapshot. Raise ValueError if its name is invalid."""
         if not is_dump_name(ref.name):
             raise ValueError(f"{ref.name!r} is not a valid Raft snapshot name")
         return FileSink(self._directory / (ref.name + INCOMING), size)
 
-    def load(self, ref: DumpRef, sink: DumpSink) -> None:
+    def start_load(self, ref: DumpRef, sink: DumpSink) -> None:
         """Start verifying and decoding a received snapshot."""
         if not isinstance(sink, FileSink):
             raise TypeError("the sink was not created by this store")
@@ -258,14 +258,14 @@ class DiskDumps:
         future.add_done_callback(lambda _: self._wake())
         self._loading = (ref.name, future)
 
-    def _finish_and_load_dump(self, ref: DumpRef, sink: FileSink) -> Loaded:
+    def _finish_and_load_dump(self, ref: DumpRef, sink: FileSink) -> InstallableDump:
         sink.finish(self._directory / ref.name)
         dump = load_dump(
             self._directory, ref, self._lineage, pause=self._yield_or_abort, is_known=False
         )
         return _make_installable_dump(ref, dump)
 
-    def poll_loaded(self) -> Loaded | LoadFailed | None:
+    def poll_loaded(self) -> InstallableDump | LoadFailed | None:
         """Return the result of `start_load` once, or None if there is none yet."""
         if self._loading is None or not self._loading[1].done():
             return None
@@ -291,5 +291,5 @@ def _delete_old_dumps(old: list[Path]) -> None:
         log.warning("cannot delete an old Raft snapshot; will retry after the next one: %s", error)
 
 
-def _make_installable_dump(ref: DumpRef, dump: LoadedDump) -> Loaded:
-    return Loaded(ref, membership.decode(dump.header.configuration), dump.machine)
+def _make_installable_dump(ref: DumpRef, dump: LoadedDump) -> InstallableDump:
+    return InstallableDump(ref, membership.decode(dump.header.configuration), dump.machine)

@@ -23,7 +23,7 @@ from ...state.machine import DumpState, StateMachine
 from ...state.tables import FINGERPRINT_MASK, digest_sum
 from ..interface import Lineage
 from ..log.records import DumpRef
-from ..log.segments import WAYS_OUT
+from ..log.segments import CORRUPTION_HINT
 from .format import DumpHeader, DumpReader, Pause, encode_dump
 
 SUFFIX: Final = ".dump"
@@ -38,7 +38,7 @@ class LoadedDump:
     machine: StateMachine
 
 
-def dump_name(lineage: Lineage, index: int, term: int) -> str:
+def make_dump_name(lineage: Lineage, index: int, term: int) -> str:
     """Return the file name of the snapshot at `index` and `term` in the latest generation."""
     head = lineage[-1]
     return f"{head.number}-{head.restore_id[:8]}-{index}-{term}{SUFFIX}"
@@ -83,7 +83,7 @@ def write_dump(
         view.versions,
     )
     digest = hashlib.sha256()
-    with AtomicFile(directory / dump_name(lineage, index, term)) as file:
+    with AtomicFile(directory / make_dump_name(lineage, index, term)) as file:
         for chunk in encode_dump(header, state, pause):
             digest.update(chunk)
             file.write(chunk)
@@ -118,9 +118,9 @@ def load_dump(
         header, machine = reader.header, StateMachine()
         try:
             machine.load_dump(
-                reader.rows(),
-                reader.requests(),
-                reader.audit(),
+                reader.iter_rows(),
+                reader.read_request_table(),
+                reader.read_audit_log(),
                 revision=header.revision,
                 epoch=header.epoch,
                 time_ms=header.time_ms,
@@ -128,7 +128,7 @@ def load_dump(
                 versions=header.versions,
             )
         except (ValueError, StateDefect) as error:
-            raise Damaged(f"{path}: {error}", hint=WAYS_OUT) from error
+            raise Damaged(f"{path}: {error}", hint=CORRUPTION_HINT) from error
     actual = {kind: (machine.count(kind), machine.fingerprint(kind)) for kind in header.counts}
     _check_counts_and_fingerprints(path, header, actual)
     return LoadedDump(header, machine)
@@ -148,9 +148,9 @@ def _open_dump_file(path: Path) -> Iterator[int]:
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError as error:
-        raise Damaged(f"{path} is missing, and the log needs it", hint=WAYS_OUT) from error
+        raise Damaged(f"{path} is missing, and the log needs it", hint=CORRUPTION_HINT) from error
     except OSError as error:
-        raise Damaged(f"{path}: {error.strerror}", hint=WAYS_OUT) from error
+        raise Damaged(f"{path}: {error.strerror}", hint=CORRUPTION_HINT) from error
     try:
         yield fd
     finally:
@@ -164,17 +164,17 @@ def _open_verified_reader(
     sha256 = _compute_file_sha256(fd, path, pause)
     if sha256 != ref.sha256:
         detail = f"its sha256 is {sha256[:16]}..., the log says {ref.sha256[:16]}..."
-        raise Damaged(f"{path}: {detail}", hint=WAYS_OUT)
+        raise Damaged(f"{path}: {detail}", hint=CORRUPTION_HINT)
     reader = DumpReader(_DescriptorReader(fd, path), str(path), pause)
     header = reader.header
     if (header.index, header.term) != (ref.index, ref.term):
         detail = f"it has index {header.index} term {header.term}"
         raise Damaged(
-            f"{path}: {detail}, expected index {ref.index} term {ref.term}", hint=WAYS_OUT
+            f"{path}: {detail}, expected index {ref.index} term {ref.term}", hint=CORRUPTION_HINT
         )
     if header.lineage != lineage:
         detail = f"found {header.lineage[-1:]}, expected {lineage[-1:]}"
-        raise Damaged(f"{path} belongs to another generation: {detail}", hint=WAYS_OUT)
+        raise Damaged(f"{path} belongs to another generation: {detail}", hint=CORRUPTION_HINT)
     return reader
 
 
@@ -183,11 +183,11 @@ def _verify_written_dump(
 ) -> None:
     """Read the whole snapshot back and raise Damaged if it differs from what was written."""
     reader = _open_verified_reader(fd, path, ref, lineage, pause)
-    reader.requests()
-    reader.audit()
+    reader.read_request_table()
+    reader.read_audit_log()
     expected = reader.header.fingerprints
     actual = {kind: (0, 0 if rehash else expected[kind]) for kind in reader.header.counts}
-    for kind, rows in reader.batches():
+    for kind, rows in reader.iter_row_batches():
         count, total = actual.get(kind, (0, 0))
         if rehash:
             total = (total + digest_sum(kind, rows)) & FINGERPRINT_MASK
@@ -201,9 +201,9 @@ def _check_counts_and_fingerprints(
     for kind, (count, fingerprint) in actual.items():
         if count != header.counts.get(kind):
             detail = f"{count} rows in {kind}, the header says {header.counts.get(kind)}"
-            raise Damaged(f"{path}: {detail}", hint=WAYS_OUT)
+            raise Damaged(f"{path}: {detail}", hint=CORRUPTION_HINT)
         if fingerprint != header.fingerprints.get(kind):
-            raise Damaged(f"{path}: the fingerprint of {kind} does not match", hint=WAYS_OUT)
+            raise Damaged(f"{path}: the fingerprint of {kind} does not match", hint=CORRUPTION_HINT)
 
 
 def _compute_file_sha256(fd: int, path: Path, pause: Pause) -> str:
@@ -229,7 +229,7 @@ class _DescriptorReader:
             try:
                 data = os.pread(self._fd, length, self._offset)
             except OSError as error:
-                raise Damaged(f"{self._path}: {error.strerror}", hint=WAYS_OUT) from error
+                raise Damaged(f"{self._path}: {error.strerror}", hint=CORRUPTION_HINT) from error
             if not data:
                 break
             chunks.append(data)

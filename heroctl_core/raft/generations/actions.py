@@ -14,20 +14,20 @@ from typing import Final, Protocol
 
 from ...errors import WrongKey
 from ...version import __version__
-from ..datadir.directory import DataFolder
-from ..datadir.header import header_from
+from ..datadir.directory import DataDirectory
+from ..datadir.header import parse_header
 from ..members import compatibility
-from ..members.membership import CERTIFICATE, EMPTY, Candidate
+from ..members.membership import CERTIFICATE_PREFIX, EMPTY, Candidate
 from ..members.reachability import Reachability
 from ..network.authentication import Greeting
-from ..network.handshake import Hello, Judgement, Relation
+from ..network.handshake import Hello, PeerClassification, Relation
 from ..node import RaftNode
 from . import markers, messages, rules
-from .messages import left_behind
-from .neighbours import Neighbours, RaftSettings
-from .rules import Do, Step
+from .messages import summarize_abandoned_commands
+from .neighbours import PeerTracker, RaftSettings
+from .rules import GenerationStep, StepKind
 
-Decide = Callable[[rules.Situation], Step]
+Decide = Callable[[rules.RuleInputs], GenerationStep]
 
 _IDLE_CHECK_EVERY_S: Final = 0.25
 # A healthy cluster elects a new leader within this many election timeouts.
@@ -36,15 +36,15 @@ _LEADER_CHANGE_TIMEOUTS: Final = 5
 log = logging.getLogger("heroctl.raft")
 
 
-class Host(Protocol):
+class GenerationHost(Protocol):
     """The part of the runtime that is needed to switch generations."""
 
     @property
     def node(self) -> RaftNode | None: ...
     def close_generation(self) -> None: ...
     def reopen(self) -> None: ...
-    def hang_up(self) -> None: ...
-    def drop(self, member_id: str) -> None: ...
+    def disconnect_all(self) -> None: ...
+    def disconnect_member(self, member_id: str) -> None: ...
 
 
 class GenerationActions:
@@ -52,18 +52,18 @@ class GenerationActions:
 
     def __init__(
         self,
-        host: Host,
-        directory: DataFolder,
+        host: GenerationHost,
+        directory: DataDirectory,
         settings: RaftSettings,
         address: str,
-        decide: Decide = rules.decide,
+        decide: Decide = rules.decide_next_step,
     ) -> None:
         """Set up the node that other members reach at `address`.
 
         Only the simulator overrides `decide`.
         """
         self.host = host
-        self.folder = directory
+        self.directory = directory
         self.settings = settings
         self._address = address
         self._decide = decide
@@ -71,46 +71,50 @@ class GenerationActions:
         self._queried_s = 0.0
         self._quorum_s = -math.inf
         self.was_contested = False
-        self.neighbours = Neighbours()
+        self.neighbours = PeerTracker()
         self.reachability = Reachability(settings, address)
         self.contested: str | None = None
         self._split_brain_warning: str | None = None
         self._is_new = False  # This node bootstrapped the cluster.
         self._removed: Mapping[str, int] = {}
 
-    def begin(self, now_s: float) -> None:
+    def start_peer_check(self, now_s: float) -> None:
         """Start querying all known addresses, which must precede voting in a generation."""
         self.contested = None
-        self.was_contested = self.folder.mark("contested") is not None
+        self.was_contested = self.directory.read_marker("contested") is not None
         self._queried_s = now_s
         self._quorum_s = -math.inf
         if self.host.node is not None:
-            compatibility.recall(self.folder, self.host.node.schemas, self.host.node.extensions)
-            self.host.node.locks.opens_s = math.inf
-        self.neighbours.ask(self.addresses())
-        self.reachability.begin(now_s)
+            compatibility.load_member_capabilities(
+                self.directory, self.host.node.schemas, self.host.node.extensions
+            )
+            self.host.node.locks.grants_from_s = math.inf
+        self.neighbours.query_all(self.get_peer_addresses())
+        self.reachability.restart_grace_period(now_s)
 
-    def act(self, now_s: float) -> None:
+    def apply_rules(self, now_s: float) -> None:
         """Refresh the peer state, then decide on and execute the next step."""
-        self.note_changes(now_s)
-        peers = {peer.member_id: peer for peer in self.neighbours.of(Relation.PEER)}
-        self.reachability.update(self.host.node, peers, now_s)
-        situation = self.situation(now_s)
-        self._report_split_brain(rules.split_of(situation))
+        self.refresh_peer_state(now_s)
+        peers = {
+            peer.member_id: peer for peer in self.neighbours.get_hellos_by_relation(Relation.PEER)
+        }
+        self.reachability.update_warnings(self.host.node, peers, now_s)
+        situation = self.collect_rule_inputs(now_s)
+        self._report_split_brain(rules.find_split_brain_node(situation))
         step = self._decide(situation)
-        if step.do is not Do.WAIT:
+        if step.kind is not StepKind.WAIT:
             self._execute_step(step, now_s)
 
     def _report_split_brain(self, other: Hello | None) -> None:
         """Log a new split brain with `other`, which only an operator can resolve."""
         before, self._split_brain_warning = (
             self._split_brain_warning,
-            None if other is None else messages.split(other),
+            None if other is None else messages.describe_split_brain(other),
         )
         if self._split_brain_warning not in (None, before):
             log.critical("%s", self._split_brain_warning)
 
-    def note_changes(self, now_s: float) -> None:
+    def refresh_peer_state(self, now_s: float) -> None:
         """Refresh what is known about the quorum and peers, without changing generation."""
         node = self.host.node
         if node is None:
@@ -120,46 +124,52 @@ class GenerationActions:
         serves = node.has_quorum() if node.may_vote else node.leader_id is not None
         if serves and node.suspended is None:
             self._quorum_s = now_s
-        if node.locks.opens_s == math.inf and self.confirmed:
-            node.locks.opens_s = markers.gives_locks_s(self.folder, now_s, node.time_ms())
-        node.candidates = self.neighbours.candidates(node)
+        if node.locks.grants_from_s == math.inf and self.confirmed:
+            node.locks.grants_from_s = markers.compute_lock_grant_time_s(
+                self.directory, now_s, node.time_ms()
+            )
+        node.candidates = self.neighbours.get_membership_candidates(node)
         if self._address:
             address = self._address if self.reachability.reaches_itself else ""
             own = Candidate(self.settings.node_name, address, __version__)
             node.candidates[node.member_id] = own
-        if self.folder.mark("join") and node.member_id in node.configuration.members:
-            self.folder.clear_mark("join")
+        if self.directory.read_marker("join") and node.member_id in node.configuration.members:
+            self.directory.clear_marker("join")
         for member_id in node.removed.keys() & node.connected:
-            self.host.drop(member_id)  # The handshake informs it when it reconnects.
+            self.host.disconnect_member(member_id)  # The handshake informs it when it reconnects.
         if node.removed is not self._removed:
             revoked = dict(node.removed.items() - self._removed.items())
             self._removed = node.removed
-            for peer in self.neighbours.of(Relation.PEER):
-                if CERTIFICATE + peer.name in revoked:
-                    self.host.drop(peer.member_id)  # It connected before the revocation.
-        node.schemas.update(self.neighbours.schemas())
-        node.extensions.update(self.neighbours.extensions())
+            for peer in self.neighbours.get_hellos_by_relation(Relation.PEER):
+                if CERTIFICATE_PREFIX + peer.name in revoked:
+                    self.host.disconnect_member(
+                        peer.member_id
+                    )  # It connected before the revocation.
+        node.schemas.update(self.neighbours.get_peer_schemas())
+        node.extensions.update(self.neighbours.get_peer_extensions())
         others = node.configuration.members.keys() - {node.member_id}
-        compatibility.keep(self.folder, others, node.schemas, node.extensions)
-        self.neighbours.forget_old(now_s, node.connected, node.heard)
+        compatibility.save_member_capabilities(
+            self.directory, others, node.schemas, node.extensions
+        )
+        self.neighbours.drop_stale_records(now_s, node.connected, node.last_contact_s)
 
-    def met(
-        self, address: str | None, remote: Hello, judgement: Judgement, now_s: float
-    ) -> Judgement:
+    def handle_hello(
+        self, address: str | None, remote: Hello, judgement: PeerClassification, now_s: float
+    ) -> PeerClassification:
         """Process another node's hello and return its relation to this node."""
-        judgement = self.neighbours.met(address, remote, judgement, now_s)
+        judgement = self.neighbours.record_hello(address, remote, judgement, now_s)
         if judgement.relation is Relation.REFUSED:
             return judgement
         if remote.left:
-            self.folder.note_left(remote.left)
+            self.directory.record_departures(remote.left)
         same_generation = judgement.relation in (Relation.PEER, Relation.ASIDE)
         if same_generation and self.host.node is not None:
-            self.host.node.heard[remote.member_id] = now_s
+            self.host.node.last_contact_s[remote.member_id] = now_s
         if same_generation and remote.confirmed and not self.confirmed:
-            markers.confirm(self.folder, f"reported by node {remote.name}")
+            markers.confirm_generation(self.directory, f"reported by node {remote.name}")
         return judgement
 
-    def met_other_key(self, remote: Greeting) -> None:
+    def handle_key_mismatch(self, remote: Greeting) -> None:
         """Handle a dialed node that uses a different secrets key.
 
         The claim is unauthenticated, but an empty node has nothing to lose, and only addresses from
@@ -168,32 +178,32 @@ class GenerationActions:
         Raises:
             WrongKey: This node is empty and can never join that node's cluster with its key.
         """
-        joinable = self.neighbours.of(Relation.HOST)
-        if self.folder.header is None and remote.has_cluster and not joinable:
+        joinable = self.neighbours.get_hellos_by_relation(Relation.HOST)
+        if self.directory.header is None and remote.has_cluster and not joinable:
             raise WrongKey(
                 f"cluster {remote.cluster_name} uses the secrets key {remote.key_id}, "
                 f"but this node has {self.settings.key_id}",
                 hint="give this node the cluster's key file (secrets.key_file)",
             )
 
-    def addresses(self) -> set[str]:
+    def get_peer_addresses(self) -> set[str]:
         """Return the addresses of all nodes that this node should stay connected to."""
-        known = self.neighbours.addresses(
-            self.settings, self._address, self.host.node, self.folder.header
+        known = self.neighbours.get_peer_addresses(
+            self.settings, self._address, self.host.node, self.directory.header
         )
-        joining = self.folder.mark("join")
+        joining = self.directory.read_marker("join")
         return known | {str(joining["address"])} if joining else known
 
-    def dialed(self, now_s: float) -> set[str]:
+    def get_addresses_to_dial(self, now_s: float) -> set[str]:
         """Return the peer addresses, plus this node's own address if it needs testing.
 
         The node dials itself when no peer connects, to see what the peers see. It also does so when
         its address has changed, because the cluster adopts a new address only if it leads here.
         """
-        addresses, node = self.addresses(), self.host.node
+        addresses, node = self.get_peer_addresses(), self.host.node
         own = node.configuration.members.get(node.member_id) if node is not None else None
         has_moved = own is not None and own.address != self._address
-        is_unreached = addresses and not self.reachability.is_reached(now_s)
+        is_unreached = addresses and not self.reachability.is_reachable_by_peers(now_s)
         return (
             addresses | {self._address}
             if self._address and (has_moved or is_unreached)
@@ -201,13 +211,15 @@ class GenerationActions:
         )
 
     @property
-    def founds_alone(self) -> bool:
+    def bootstraps_alone(self) -> bool:
         """Whether this node bootstraps a single-node cluster when its directory is empty."""
         return self._bootstrap_expect == 1 and not self.settings.peers
 
     @property
     def _bootstrap_expect(self) -> int:
-        is_to_join = self.folder.mark("join") or markers.promise(self.folder)
+        is_to_join = self.directory.read_marker("join") or markers.read_departure_record(
+            self.directory
+        )
         return 0 if is_to_join else self.settings.expect
 
     @property
@@ -216,16 +228,16 @@ class GenerationActions:
 
         A node without a Raft listener always counts as confirmed, because no peer can reach it.
         """
-        return self.settings.listen is None or markers.is_confirmed(self.folder)
+        return self.settings.listen is None or markers.is_confirmed(self.directory)
 
     @property
-    def has_decided(self) -> bool:
+    def is_startup_check_complete(self) -> bool:
         """Whether the startup check of the peers has ended in voting or suspension."""
         node = self.host.node
         return node is not None and (node.may_vote or node.suspended is not None)
 
     @property
-    def settled_s(self) -> float:
+    def idle_check_interval_s(self) -> float:
         """Seconds for which the generation rules need not run again if nothing happens.
 
         Evaluating them costs as much as the rest of an idle iteration.
@@ -240,25 +252,29 @@ class GenerationActions:
         """Generation and connectivity problems, each with advice for the operator."""
         own, header = (
             [self._split_brain_warning] if self._split_brain_warning else [],
-            self.folder.header,
+            self.directory.header,
         )
         node = self.host.node
         if self.contested is not None:
             own.append(f"CONTESTED: {self.contested}")
         elif self.was_contested:
-            own.append(messages.was_contested(self.neighbours.silent))
+            own.append(messages.describe_earlier_conflict(self.neighbours.unanswered_addresses))
         elif header is not None and not self.confirmed:
-            own.append(messages.unconfirmed(header, self.folder.parent_voters_left()))
-        if left := markers.promise(self.folder):
-            own.append(messages.waits(left))
+            own.append(
+                messages.describe_unconfirmed_generation(
+                    header, self.directory.get_departed_parent_voters()
+                )
+            )
+        if left := markers.read_departure_record(self.directory):
+            own.append(messages.describe_pending_join(left))
         # Epoch 1 means that there has been no restore since.
         if self._is_new and node is not None and node.machine.epoch == 1:
             own += filter(None, [self.settings.old_backups])
         return (*own, *self.reachability.warnings, *self.neighbours.warnings)
 
-    def hello(self) -> Hello:
+    def build_hello(self) -> Hello:
         """Build the hello message that describes this node's current state."""
-        directory, node, settings = self.folder, self.host.node, self.settings
+        directory, node, settings = self.directory, self.host.node, self.settings
         header = directory.header
         return Hello(
             cluster_name=settings.cluster_name,
@@ -272,7 +288,7 @@ class GenerationActions:
             expect=self._bootstrap_expect,
             has_quorum=node is not None and _is_in_quorum(node),
             suspended=node is not None and node.suspended is not None,
-            left=directory.left_marks(),
+            left=directory.get_own_departures(),
             header=header.to_value() if header else {},
             confirmed=header is not None and self.confirmed,
             contested=self.contested is not None,
@@ -283,10 +299,10 @@ class GenerationActions:
             ),
         )
 
-    def found(self, others: Sequence[Hello]) -> None:
+    def bootstrap_cluster(self, others: Sequence[Hello]) -> None:
         """Create generation 1 of a new cluster of this node and `others`."""
-        members = {h.member_id: (h.name, h.address) for h in [self.hello(), *others]}
-        self.folder.found(self.settings.cluster_name, members)
+        members = {h.member_id: (h.name, h.address) for h in [self.build_hello(), *others]}
+        self.directory.bootstrap_cluster(self.settings.cluster_name, members)
         log.info(
             "bootstrapped cluster %s with %d members", self.settings.cluster_name, len(members)
         )
@@ -294,61 +310,61 @@ class GenerationActions:
         if self.settings.old_backups:
             log.critical("%s", self.settings.old_backups)
 
-    def situation(self, now_s: float) -> rules.Situation:
+    def collect_rule_inputs(self, now_s: float) -> rules.RuleInputs:
         """Collect the inputs for `rules.decide_next_step`."""
-        node, header = self.host.node, self.folder.header
-        return rules.Situation(
-            mine=self.hello(),
-            met=self.neighbours.seen(now_s),
-            open_questions=self.neighbours.questions_open,
-            since_asked_s=now_s - self._queried_s,
+        node, header = self.host.node, self.directory.header
+        return rules.RuleInputs(
+            local=self.build_hello(),
+            observations=self.neighbours.list_observations(now_s),
+            has_unanswered_queries=self.neighbours.has_unanswered_queries,
+            since_queried_s=now_s - self._queried_s,
             voting=node is not None and node.may_vote,
             suspended=node is not None and node.suspended is not None,
             since_quorum_s=now_s - self._quorum_s,
             configuration=node.configuration if node else EMPTY,
-            momentary_s=_LEADER_CHANGE_TIMEOUTS * self.settings.election_timeout_s,
+            leader_change_grace_s=_LEADER_CHANGE_TIMEOUTS * self.settings.election_timeout_s,
             parent_voters=header.parent_voters if header else frozenset(),
             confirmed=self.confirmed,
             was_contested=self.was_contested,
-            left=markers.promise(self.folder),
+            left=markers.read_departure_record(self.directory),
         )
 
     # -- Step execution
 
-    def _execute_step(self, step: Step, now_s: float) -> None:
+    def _execute_step(self, step: GenerationStep, now_s: float) -> None:
         match step, self.host.node:
-            case Step(Do.FOUND), None:
-                self.found(step.others)
+            case GenerationStep(StepKind.FOUND), None:
+                self.bootstrap_cluster(step.others)
                 self.host.reopen()
-            case Step(Do.ADOPT, Hello() as peer), None:
-                self.folder.adopt(peer.header)
+            case GenerationStep(StepKind.ADOPT, Hello() as peer), None:
+                self.directory.adopt_generation(peer.header)
                 log.info("joining cluster %s through %s", peer.cluster_name, peer.name)
                 self.host.reopen()
-            case Step(Do.VOTE), RaftNode() as node:
+            case GenerationStep(StepKind.VOTE), RaftNode() as node:
                 self._start_voting(node)
-            case Step(Do.SUSPEND, Hello() as peer), RaftNode() as node:
+            case GenerationStep(StepKind.SUSPEND, Hello() as peer), RaftNode() as node:
                 self._suspend_node(node, peer, now_s)
-            case Step(Do.TAKE_PART), _:
+            case GenerationStep(StepKind.TAKE_PART), _:
                 log.warning("the newer generation is no longer active: this node is resuming")
                 self.host.reopen()
                 self._quorum_s = now_s  # Allow time to hear from the leader.
-            case Step(Do.LEAVE, Hello() as peer), RaftNode() as node:
-                self.leave(node, peer)
-            case Step(Do.CONTEST, Hello() as peer), RaftNode() as node:
+            case GenerationStep(StepKind.LEAVE, Hello() as peer), RaftNode() as node:
+                self.leave_generation(node, peer)
+            case GenerationStep(StepKind.CONTEST, Hello() as peer), RaftNode() as node:
                 self._enter_contested_state(node, peer)
-            case Step(Do.REMOVED, Hello() as peer), _:
-                self.folder.set_mark(
-                    "removed", {"index": dict(peer.removed)[self.folder.member_id]}
+            case GenerationStep(StepKind.REMOVED, Hello() as peer), _:
+                self.directory.write_marker(
+                    "removed", {"index": dict(peer.removed)[self.directory.member_id]}
                 )
-                self.folder.refuse_removed()
-            case _, None if self.folder.header is not None:
+                self.directory.check_not_removed()
+            case _, None if self.directory.header is not None:
                 pass  # The disk is full, so the node stays closed until space is freed.
             case _, node:
                 raise AssertionError(f"{step} cannot be executed with node {node}")
 
     def _start_voting(self, node: RaftNode) -> None:
         if self.was_contested:
-            self.folder.clear_mark("contested")
+            self.directory.clear_marker("contested")
             self.was_contested = False
         node.start_voting()
 
@@ -361,30 +377,30 @@ class GenerationActions:
         log.warning("%s: this node is suspended", reason)
         node.suspend(reason)
         self._queried_s = now_s
-        self.neighbours.ask_ours(self.addresses())
-        self.host.hang_up()  # The next handshake informs the peers.
+        self.neighbours.requery_own_generation(self.get_peer_addresses())
+        self.host.disconnect_all()  # The next handshake informs the peers.
 
     def _enter_contested_state(self, node: RaftNode, peer: Hello) -> None:
-        header = self.folder.header
+        header = self.directory.header
         assert header is not None
-        self.contested = messages.why_contested(header, self.settings.node_name, peer)
-        self.folder.set_mark("contested", {"reason": self.contested})
+        self.contested = messages.describe_conflict(header, self.settings.node_name, peer)
+        self.directory.write_marker("contested", {"reason": self.contested})
         log.critical("CONTESTED: %s", self.contested)
         node.suspend(self.contested)
-        self.host.hang_up()
+        self.host.disconnect_all()
 
-    def leave(self, node: RaftNode, peer: Hello, *, yielded: bool = False) -> str:
+    def leave_generation(self, node: RaftNode, peer: Hello, *, yielded: bool = False) -> str:
         """Quarantine this generation to join that of `peer`, and return a summary (rule 4).
 
         The steps are: write the marker, close the log, rename the directory and take a new member
         id. The node then joins like any empty node.
         """
-        header = self.folder.header
+        header = self.directory.header
         assert header is not None
-        known = 0 if yielded else header_from(peer.header).known_index
-        summary = left_behind(node.log.entries, known)
+        known = 0 if yielded else parse_header(peer.header).known_index
+        summary = summarize_abandoned_commands(node.log.entries, known)
         number, restore_id = peer.lineage[-1]
-        self.folder.set_mark(
+        self.directory.write_marker(
             "left",
             {
                 "generation": number,
@@ -394,7 +410,7 @@ class GenerationActions:
             },
         )
         self.host.close_generation()
-        path = self.folder.quarantine_generation()
+        path = self.directory.quarantine_generation()
         text = (
             f"left generation {header.generation} for generation {number} of node {peer.name}; "
             f"data missing from the new generation is kept in {path}: "

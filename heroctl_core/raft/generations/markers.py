@@ -13,37 +13,37 @@ from typing import Final
 
 from ... import limits
 from ...errors import FileFault
-from ..datadir.directory import DataFolder
-from .rules import Left
+from ..datadir.directory import DataDirectory
+from .rules import DepartureRecord
 
-NO_LOCKS_S: Final = 120.0
+LOCK_GRANT_DELAY_S: Final = 120.0
 
 log = logging.getLogger("heroctl.raft")
 
 
-def is_confirmed(directory: DataFolder) -> bool:
+def is_confirmed(directory: DataDirectory) -> bool:
     """Check whether no older generation can ever commit again.
 
     This holds once a majority of the parent's voters has left it, or an operator has confirmed it.
     A restore into an empty directory knows no voters, so it needs the operator.
     """
     header = directory.header
-    if header is None or len(header.lineage) == 1 or directory.mark("confirmed") is not None:
+    if header is None or len(header.lineage) == 1 or directory.read_marker("confirmed") is not None:
         return True
     voters = header.parent_voters
-    departed = directory.parent_voters_left() & voters
+    departed = directory.get_departed_parent_voters() & voters
     return bool(voters) and len(departed) > len(voters) // 2
 
 
-def confirm(directory: DataFolder, reason: str) -> None:
+def confirm_generation(directory: DataDirectory, reason: str) -> None:
     """Durably mark the current generation as confirmed."""
     header = directory.header
     assert header is not None
-    directory.set_mark("confirmed", {"why": reason})
-    log.warning("generation %s is confirmed: %s", header.folder_name, reason)
+    directory.write_marker("confirmed", {"why": reason})
+    log.warning("generation %s is confirmed: %s", header.directory_name, reason)
 
 
-def gives_locks_s(directory: DataFolder, now_s: float, time_ms: int) -> float:
+def compute_lock_grant_time_s(directory: DataDirectory, now_s: float, time_ms: int) -> float:
     """Return the monotonic time from which a confirmed generation may grant locks.
 
     Holders in the previous generation may rely on their locks for up to the maximum TTL after their
@@ -52,21 +52,21 @@ def gives_locks_s(directory: DataFolder, now_s: float, time_ms: int) -> float:
     header = directory.header
     if header is None or len(header.lineage) == 1:
         return now_s
-    marker = directory.mark("locks")
+    marker = directory.read_marker("locks")
     if marker is None:
         # If the disk is full, the wait simply restarts on the next start.
         with suppress(FileFault):
-            directory.set_mark("locks", {"confirmed_ms": time_ms})
-        return now_s + NO_LOCKS_S
+            directory.write_marker("locks", {"confirmed_ms": time_ms})
+        return now_s + LOCK_GRANT_DELAY_S
     since_ms = time_ms - int(marker["confirmed_ms"]) - limits.LEADER_TIME_SLACK_MS
-    return now_s + min(NO_LOCKS_S, max(0.0, NO_LOCKS_S - since_ms / 1000))
+    return now_s + min(LOCK_GRANT_DELAY_S, max(0.0, LOCK_GRANT_DELAY_S - since_ms / 1000))
 
 
-def promise(directory: DataFolder) -> Left | None:
+def read_departure_record(directory: DataDirectory) -> DepartureRecord | None:
     """Return the generation that an empty node committed to joining, or None."""
-    marker = directory.mark("left")
+    marker = directory.read_marker("left")
     if directory.header is not None or marker is None:
         return None
-    return Left(
+    return DepartureRecord(
         str(marker.get("of")), str(marker["restore_id"]), yielded=bool(marker.get("yielded"))
     )

@@ -11,31 +11,31 @@ from ...state.envelope import decode
 from .. import guard
 from ..datadir.header import Header
 from ..guard import Entry
-from ..network.handshake import Hello, contains
-from .rules import Left
+from ..network.handshake import Hello, extends_lineage
+from .rules import DepartureRecord
 
 _DESTROYED: Final = "permanently destroyed, run: heroctl cluster resume --others-destroyed"
 
 # The usual hint for a lost quorum suggests a forced bootstrap, which would make things worse here.
-SUSPENDED: Final = (
+SUSPENDED_HINT: Final = (
     "do not force a bootstrap: run heroctl status for instructions. To resume a "
     "contested node, stop the nodes that it names and start it first"
 )
-HAS_QUORUM: Final = (
+HAS_QUORUM_HINT: Final = (
     "to roll back to a snapshot without stopping any node, use --online instead "
     "of --force-bootstrap; or stop all nodes and restore on one of them"
 )
 _LISTED_COMMANDS_MAX: Final = 20
 
 
-def why_contested(header: Header, name: str, rival: Hello) -> str:
+def describe_conflict(header: Header, name: str, rival: Hello) -> str:
     """Explain the conflict between node `name` and `rival`, and how to resolve it."""
     rival_restore_id, own_restore_id = (
         in_command(rival.lineage[-1][1]),
         in_command(header.restore_id),
     )
     own_lineage = tuple((g.number, g.restore_id) for g in header.lineage)
-    if contains(own_lineage, rival.lineage):
+    if extends_lineage(own_lineage, rival.lineage):
         return (
             f"node {rival.name} still serves the generation from before the restore, with a "
             f"quorum. To keep the restore, stop {rival.name} and its peers, run heroctl cluster "
@@ -51,7 +51,7 @@ def why_contested(header: Header, name: str, rival: Hello) -> str:
     )
 
 
-def was_contested(silent: Iterable[str]) -> str:
+def describe_earlier_conflict(silent: Iterable[str]) -> str:
     """Explain why a node that was contested before a restart is not serving yet."""
     return (
         "CONTESTED before this start: this node will serve once each of these addresses has "
@@ -59,7 +59,7 @@ def was_contested(silent: Iterable[str]) -> str:
     )
 
 
-def unconfirmed(header: Header, departed: frozenset[str]) -> str:
+def describe_unconfirmed_generation(header: Header, departed: frozenset[str]) -> str:
     """List the parent's voters that must still be fenced; those in `departed` have left."""
     if not header.parent_voters:
         return (
@@ -81,7 +81,7 @@ def unconfirmed(header: Header, departed: frozenset[str]) -> str:
     )
 
 
-def split(other: Hello) -> str:
+def describe_split_brain(other: Hello) -> str:
     """Describe a split brain in which two generations serve and neither yields."""
     return (
         f"SPLIT: node {other.name} also serves generation {other.lineage[-1][0]} with a quorum, "
@@ -89,7 +89,7 @@ def split(other: Hello) -> str:
     )
 
 
-def waits(left: Left) -> str:
+def describe_pending_join(left: DepartureRecord) -> str:
     """Explain that an empty node joins only the generation that it left for."""
     return (
         f"this node has left its generation for restore {left.followed} and is waiting for a "
@@ -97,7 +97,7 @@ def waits(left: Left) -> str:
     )
 
 
-def left_behind(entries: Sequence[Entry], known_index: int) -> str:
+def summarize_abandoned_commands(entries: Sequence[Entry], known_index: int) -> str:
     """Summarize the commands after `known_index`, naming the last twenty.
 
     Returns "" if there are none. Some may never have been committed. The entries are quarantined

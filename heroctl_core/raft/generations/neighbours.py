@@ -15,9 +15,9 @@ from typing import Final
 from ...state.extensions import Extension
 from ..datadir.header import Header
 from ..members.membership import Candidate
-from ..network.handshake import ITSELF, Hello, Judgement, Relation
+from ..network.handshake import ITSELF, Hello, PeerClassification, Relation
 from ..node import RaftNode
-from .rules import Met
+from .rules import PeerObservation
 
 _REMEMBERED_S: Final = 60.0
 _REMEMBERED_MAX: Final = 256
@@ -31,7 +31,7 @@ _PeerKey = tuple[str, str]
 _REFUSED_S: Final = 10.0
 _MEMBERS_MAX: Final = 256
 _NONCES_PER_MEMBER: Final = 8
-COPIED: Final = Judgement(
+DUPLICATE_MEMBER: Final = PeerClassification(
     Relation.REFUSED,
     "two live processes have the same member id: a data directory was copied; stop one of them "
     "permanently",
@@ -48,7 +48,7 @@ class _ProcessHistory:
     refused_until_s: float = 0.0
 
 
-class LiveProcesses:
+class DuplicateMemberDetector:
     """Distinguishes a restarted node from a second process with a copied data directory.
 
     Both appear as one member id with two boot nonces. A process that has exited never sends another
@@ -59,9 +59,9 @@ class LiveProcesses:
     def __init__(self) -> None:
         self._members: dict[Hashable, _ProcessHistory] = {}
 
-    def judge(
-        self, peer_key: Hashable, nonce: str, judgement: Judgement, now_s: float
-    ) -> Judgement:
+    def check_boot_nonce(
+        self, peer_key: Hashable, nonce: str, judgement: PeerClassification, now_s: float
+    ) -> PeerClassification:
         """Return `judgement`, or a refusal while two live processes share `peer_key`."""
         member = self._members.pop(peer_key, None) or _ProcessHistory()
         self._members[peer_key] = member
@@ -72,7 +72,7 @@ class LiveProcesses:
                 member.refused_until_s = now_s + _REFUSED_S
             member.nonces.remove(nonce)
         member.nonces.append(nonce)
-        return COPIED if now_s < member.refused_until_s else judgement
+        return DUPLICATE_MEMBER if now_s < member.refused_until_s else judgement
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,21 +113,21 @@ class _RefusalRecord:
     logged_s: float
 
 
-class Neighbours:
+class PeerTracker:
     """The other nodes seen since the current generation was opened."""
 
     def __init__(self) -> None:
         self._hellos: dict[_PeerKey, _HelloRecord] = {}
-        self._processes = LiveProcesses()
+        self._processes = DuplicateMemberDetector()
         self._unanswered: set[str] = set()
         self._refusals: dict[str, _RefusalRecord] = {}
 
-    def ask(self, addresses: set[str]) -> None:
+    def query_all(self, addresses: set[str]) -> None:
         """Forget all hellos and wait for new ones from `addresses`."""
         self._hellos.clear()
         self._unanswered = set(addresses)
 
-    def ask_ours(self, addresses: set[str]) -> None:
+    def requery_own_generation(self, addresses: set[str]) -> None:
         """Query `addresses` again, keeping only the hellos of newer generations.
 
         Call this after suspending, because members of this generation may respond differently now.
@@ -135,7 +135,7 @@ class Neighbours:
         self._hellos = {w: m for w, m in self._hellos.items() if m.relation is Relation.NEWER}
         self._unanswered = set(addresses)
 
-    def ask_rivals(self, addresses: set[str]) -> None:
+    def requery_conflicting_nodes(self, addresses: set[str]) -> None:
         """Forget conflicting nodes and query them again, in case they have been stopped."""
         rivals = [
             w for w, m in self._hellos.items() if m.relation in (Relation.OLDER, Relation.FORK)
@@ -145,12 +145,12 @@ class Neighbours:
         }
 
     @property
-    def questions_open(self) -> bool:
+    def has_unanswered_queries(self) -> bool:
         """Whether any address has neither responded nor refused the connection."""
         return bool(self._unanswered)
 
     @property
-    def silent(self) -> list[str]:
+    def unanswered_addresses(self) -> list[str]:
         """The addresses that have neither responded nor refused the connection."""
         return sorted(self._unanswered)
 
@@ -160,19 +160,21 @@ class Neighbours:
         refusals = sorted(self._refusals.items())
         return [f"{source} was refused: {refusal.reason}" for source, refusal in refusals]
 
-    def met(
-        self, address: str | None, remote: Hello, judgement: Judgement, now_s: float
-    ) -> Judgement:
+    def record_hello(
+        self, address: str | None, remote: Hello, judgement: PeerClassification, now_s: float
+    ) -> PeerClassification:
         """Record a node's hello. Return `judgement`, or a refusal for a duplicate member id."""
         if address is not None:
             self._unanswered.discard(address)
         peer_key = _get_peer_key(remote)
         before = self._hellos.pop(peer_key, None)
         if judgement.relation is not Relation.REFUSED:
-            judgement = self._processes.judge(peer_key, remote.boot_nonce, judgement, now_s)
+            judgement = self._processes.check_boot_nonce(
+                peer_key, remote.boot_nonce, judgement, now_s
+            )
         if judgement.reason:
             if judgement.reason != ITSELF:
-                self.refused(remote.name, judgement.reason, now_s)
+                self.record_refusal(remote.name, judgement.reason, now_s)
         else:
             self._refusals.pop(remote.name, None)
         if judgement.relation is not Relation.REFUSED:
@@ -183,12 +185,12 @@ class Neighbours:
                 self._hellos.pop(next(iter(self._hellos)))
         return judgement
 
-    def unreachable(self, address: str, *, refused: bool) -> None:
+    def record_unreachable(self, address: str, *, refused: bool) -> None:
         """Record a failed dial. `refused` means that the host is up but the node is not."""
         if refused:
             self._unanswered.discard(address)
 
-    def refused(self, source: str, reason: str, now_s: float) -> None:
+    def record_refusal(self, source: str, reason: str, now_s: float) -> None:
         """Record that a peer was refused, and log it with rate limiting."""
         old = self._refusals.pop(source, None)
         logged_s = old.logged_s if old is not None else -math.inf
@@ -199,7 +201,7 @@ class Neighbours:
         if len(self._refusals) > _REMEMBERED_MAX:
             self._refusals.pop(next(iter(self._refusals)))
 
-    def accepted(self, source: str, now_s: float) -> None:
+    def record_accepted(self, source: str, now_s: float) -> None:
         """Expire an earlier refusal soon, now that `source` has connected successfully.
 
         The warning stays if the refusal is repeated, for example by another node on the same host.
@@ -208,11 +210,13 @@ class Neighbours:
             soon_s = now_s - _REFUSAL_SHOWN_S + _REFUSAL_REPEATED_WITHIN_S
             self._refusals[source] = replace(refusal, at_s=min(refusal.at_s, soon_s))
 
-    def seen(self, now_s: float) -> tuple[Met, ...]:
+    def list_observations(self, now_s: float) -> tuple[PeerObservation, ...]:
         """Return each node's last hello with its age."""
-        return tuple(Met(m.hello, m.relation, now_s - m.at_s) for m in self._hellos.values())
+        return tuple(
+            PeerObservation(m.hello, m.relation, now_s - m.at_s) for m in self._hellos.values()
+        )
 
-    def forget_old(
+    def drop_stale_records(
         self, now_s: float, connected: set[str], last_contact_s: Mapping[str, float]
     ) -> None:
         """Drop old refusals and nodes that have been silent for a minute.
@@ -227,11 +231,11 @@ class Neighbours:
             if now_s - refusal.at_s > _REFUSAL_SHOWN_S:
                 del self._refusals[source]
 
-    def of(self, relation: Relation) -> list[Hello]:
+    def get_hellos_by_relation(self, relation: Relation) -> list[Hello]:
         """Return the last hello of each node with the given relation to this one."""
         return [record.hello for record in self._hellos.values() if record.relation is relation]
 
-    def candidates(self, node: RaftNode) -> dict[str, Candidate]:
+    def get_membership_candidates(self, node: RaftNode) -> dict[str, Candidate]:
         """Return the connected peers, members or not, as they describe themselves."""
         return {
             m.hello.member_id: Candidate(
@@ -241,27 +245,27 @@ class Neighbours:
             if m.relation is Relation.PEER and m.hello.member_id in node.connected
         }
 
-    def schemas(self) -> dict[str, int]:
+    def get_peer_schemas(self) -> dict[str, int]:
         """Return the newest command schema that each peer supports."""
-        return {h.member_id: h.schema for h in self.of(Relation.PEER)}
+        return {h.member_id: h.schema for h in self.get_hellos_by_relation(Relation.PEER)}
 
-    def extensions(self) -> dict[str, dict[str, int]]:
+    def get_peer_extensions(self) -> dict[str, dict[str, int]]:
         """Return the names and versions of the extensions that each peer has registered."""
-        return {h.member_id: dict(h.extensions) for h in self.of(Relation.PEER)}
+        return {h.member_id: dict(h.extensions) for h in self.get_hellos_by_relation(Relation.PEER)}
 
-    def addresses(
+    def get_peer_addresses(
         self, settings: RaftSettings, own_address: str, node: RaftNode | None, header: Header | None
     ) -> set[str]:
         """Return the addresses of all nodes that this node should stay connected to."""
         addresses = set(settings.peers.values())
         if node is not None:
-            others = node.configuration.without(node.member_id, 0).members
+            others = node.configuration.without_member(node.member_id, 0).members
             addresses |= {spec.address for spec in others.values()}
         if header is not None:
             addresses |= header.parent_addresses
         # The leader dials nodes that want to join, and every node dials members that have moved.
         if node is not None:
-            peers = self.of(Relation.PEER)
+            peers = self.get_hellos_by_relation(Relation.PEER)
             members = node.configuration.members
             addresses |= {h.address for h in peers if node.leading or h.member_id in members}
             # Only the leader can add this node, and any member may be the leader.

@@ -13,14 +13,14 @@ from ...base.clock import Clock
 from ...errors import HeroctlError, RecoveryError
 from ...state.extensions import Extension
 from ...state.machine import StateMachine
-from ..datadir.directory import DataFolder
-from ..dumps.store import DiskDumps
+from ..datadir.directory import DataDirectory
+from ..dumps.store import DiskDumpStore
 from ..elections import Timing
-from ..interface import Order
-from ..log.entry_log import Log
+from ..interface import AdminOperation
+from ..log.entry_log import RaftLog
 from ..network.transport import Transport
 from ..node import RaftNode
-from .messages import HAS_QUORUM
+from .messages import HAS_QUORUM_HINT
 
 # A shutdown waits at most this many election timeouts for in-flight work.
 _WAIT_TIMEOUTS: Final = 2
@@ -31,7 +31,7 @@ log = logging.getLogger("heroctl.raft")
 
 
 def open_node(
-    directory: DataFolder,
+    directory: DataDirectory,
     *,
     clock: Clock,
     rng: random.Random,
@@ -46,15 +46,15 @@ def open_node(
     """
     header = directory.header
     assert header is not None
-    path = directory.generation_folder
-    log = Log.open(path / "log")
-    dumps = DiskDumps(path / "dumps", header.lineage, transport.wake)
+    path = directory.generation_directory
+    log = RaftLog.open(path / "log")
+    dumps = DiskDumpStore(path / "dumps", header.lineage, transport.wake)
     machine, configuration = StateMachine(), header.members
     try:
         if log.dump is not None:
             loaded = dumps.read(log.dump)
             machine, configuration = loaded.machine, loaded.configuration
-            dumps.forget_but(log.dump)
+            dumps.delete_all_except(log.dump)
         machine.register(extensions)
     except BaseException:
         log.close()
@@ -75,7 +75,7 @@ def open_node(
     )
 
 
-def without_quorum(node: RaftNode | None) -> RaftNode:
+def require_no_quorum(node: RaftNode | None) -> RaftNode:
     """Return `node` if it has no quorum, which a forced bootstrap requires.
 
     Raises:
@@ -87,11 +87,13 @@ def without_quorum(node: RaftNode | None) -> RaftNode:
             hint="stop it, restore into its data directory, then start it",
         )
     if node.may_vote and node.has_quorum():
-        raise RecoveryError("this node has a quorum again", hint=HAS_QUORUM)
+        raise RecoveryError("this node has a quorum again", hint=HAS_QUORUM_HINT)
     return node
 
 
-def hand_over(node: RaftNode, call: Callable[[Callable[[], bool]], Future[bool]]) -> None:
+def transfer_leadership_and_drain(
+    node: RaftNode, call: Callable[[Callable[[], bool]], Future[bool]]
+) -> None:
     """Transfer leadership and wait for pending writes before a shutdown, up to a timeout.
 
     `call` runs a function on the engine thread. The caller must already be rejecting new requests.
@@ -101,8 +103,8 @@ def hand_over(node: RaftNode, call: Callable[[Callable[[], bool]], Future[bool]]
     until_s = clock.monotonic_s() + timeout_s
     try:
         if call(lambda: node.leading and len(node.configuration.voters) > 1).result():
-            node.orders.submit(Order.STEP_DOWN, "").result(timeout_s)
+            node.admin_requests.submit(AdminOperation.STEP_DOWN, "").result(timeout_s)
     except (HeroctlError, TimeoutError) as error:
         log.info("could not transfer leadership before stopping: %s", error)
-    while node.proposals.anything_waiting and clock.monotonic_s() < until_s:
+    while node.proposals.has_pending and clock.monotonic_s() < until_s:
         time.sleep(_POLL_S)

@@ -9,29 +9,31 @@ from typing import Final
 
 from ...base.formatting import in_command
 from ...errors import RecoveryError
-from ..network.handshake import Hello, Relation, contains
+from ..network.handshake import Hello, Relation, extends_lineage
 from . import markers, rules
 from .actions import GenerationActions
 
 _OTHER_GENERATIONS: Final = (Relation.OLDER, Relation.NEWER, Relation.FORK, Relation.HOST)
 
 
-def ask_rivals(generations: GenerationActions, now_s: float) -> bool:
+def requery_conflicting_nodes(generations: GenerationActions, now_s: float) -> bool:
     """Query all nodes again if a conflicting node is known, and return whether one was."""
-    if rules.rival_of(generations.situation(now_s)) is None:
+    if rules.find_conflicting_node(generations.collect_rule_inputs(now_s)) is None:
         return False
-    generations.neighbours.ask_rivals(generations.addresses())
-    generations.host.hang_up()  # This redials every address immediately.
+    generations.neighbours.requery_conflicting_nodes(generations.get_peer_addresses())
+    generations.host.disconnect_all()  # This redials every address immediately.
     return True
 
 
-def rivals_answered(generations: GenerationActions, now_s: float) -> bool:
+def is_conflict_check_complete(generations: GenerationActions, now_s: float) -> bool:
     """Check whether a conflicting node has reappeared or every query has finished."""
-    has_rival = rules.rival_of(generations.situation(now_s)) is not None
-    return has_rival or not generations.neighbours.questions_open
+    has_rival = rules.find_conflicting_node(generations.collect_rule_inputs(now_s)) is not None
+    return has_rival or not generations.neighbours.has_unanswered_queries
 
 
-def resume(generations: GenerationActions, now_s: float, *, others_destroyed: bool) -> None:
+def resume_generation(
+    generations: GenerationActions, now_s: float, *, others_destroyed: bool
+) -> None:
     """Reopen a contested generation so that the conflict is evaluated again.
 
     With `others_destroyed`, the generation is also confirmed permanently.
@@ -39,14 +41,14 @@ def resume(generations: GenerationActions, now_s: float, *, others_destroyed: bo
     Raises:
         RecoveryError: A conflicting node is still running, or there is nothing to resume.
     """
-    situation = generations.situation(now_s)
-    if generations.folder.header is None:
+    situation = generations.collect_rule_inputs(now_s)
+    if generations.directory.header is None:
         raise RecoveryError(
             "this node has not joined a cluster yet",
             hint="an empty node joins automatically; heroctl status shows which peers are "
             "reachable",
         )
-    if rival := rules.rival_of(situation):
+    if rival := rules.find_conflicting_node(situation):
         number, restore_id = rival.lineage[-1]
         raise RecoveryError(
             f"node {rival.name} ({rival.address}) is still running: generation {number}, restore "
@@ -55,8 +57,10 @@ def resume(generations: GenerationActions, now_s: float, *, others_destroyed: bo
         )
     contested = generations.contested is not None or generations.was_contested
     if others_destroyed and not generations.confirmed:
-        markers.confirm(generations.folder, "an operator declared the other nodes destroyed")
-        generations.folder.clear_mark("contested")
+        markers.confirm_generation(
+            generations.directory, "an operator declared the other nodes destroyed"
+        )
+        generations.directory.clear_marker("contested")
     elif not contested:
         raise RecoveryError(
             "this node is not contested: there is nothing to resume",
@@ -67,10 +71,10 @@ def resume(generations: GenerationActions, now_s: float, *, others_destroyed: bo
     if contested:
         generations.host.reopen()
     else:
-        generations.host.hang_up()  # The next handshake informs the peers.
+        generations.host.disconnect_all()  # The next handshake informs the peers.
 
 
-def yield_to(generations: GenerationActions, now_s: float, name: str) -> str:
+def yield_to_generation(generations: GenerationActions, now_s: float, name: str) -> str:
     """Quarantine this generation and join the one identified by `name`.
 
     `name` is a node name, address or restore id. Returns a summary for the operator.
@@ -83,15 +87,17 @@ def yield_to(generations: GenerationActions, now_s: float, name: str) -> str:
     if node is None:
         # An old member id that was counted toward one restore must not be counted toward another.
         marker = {"generation": number, "restore_id": restore_id, "member_id": ""}
-        generations.folder.set_mark("left", marker)
+        generations.directory.write_marker("left", marker)
         return f"this node is empty: it will join generation {number} of node {peer.name}"
     if generations.confirmed and not peer.confirmed and node.may_vote and node.has_quorum():
         raise RecoveryError(
             "this node serves a confirmed generation with a quorum, so it cannot yield",
             hint=f"to discard the generation of node {peer.name} instead, stop that node",
         )
-    own_lineage = generations.hello().lineage
-    return generations.leave(node, peer, yielded=not contains(peer.lineage, own_lineage))
+    own_lineage = generations.build_hello().lineage
+    return generations.leave_generation(
+        node, peer, yielded=not extends_lineage(peer.lineage, own_lineage)
+    )
 
 
 def _find_generation_by_name(generations: GenerationActions, now_s: float, name: str) -> Hello:
@@ -99,7 +105,7 @@ def _find_generation_by_name(generations: GenerationActions, now_s: float, name:
 
     `name` is a node name, address or restore id.
     """
-    seen = generations.neighbours.seen(now_s)
+    seen = generations.neighbours.list_observations(now_s)
     others = [
         m.hello for m in seen if m.relation in _OTHER_GENERATIONS and m.age_s <= rules.HELLO_VALID_S
     ]

@@ -14,7 +14,7 @@ from enum import Enum
 from typing import Final
 
 from ..members.membership import Configuration
-from ..network.handshake import Hello, Relation, contains
+from ..network.handshake import Hello, Relation, extends_lineage
 
 PEERS_WAIT_S: Final = 5.0
 PARENT_VOTERS_WAIT_S: Final = 2.0
@@ -24,7 +24,7 @@ HELLO_VALID_S: Final = 3.0
 
 
 @dataclass(frozen=True, slots=True)
-class Met:
+class PeerObservation:
     """Another node's last hello, its relation to this node and its age in seconds."""
 
     hello: Hello
@@ -32,7 +32,7 @@ class Met:
     age_s: float
 
 
-class Do(Enum):
+class StepKind(Enum):
     """The action that a node should take next."""
 
     WAIT = "wait"
@@ -47,16 +47,16 @@ class Do(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class GenerationStep:
     """An action and the peer that caused it."""
 
-    do: Do
-    of: Hello | None = None
+    kind: StepKind
+    peer: Hello | None = None
     others: tuple[Hello, ...] = ()  # The other founding members of a new cluster.
 
 
 @dataclass(frozen=True, slots=True)
-class Left:
+class DepartureRecord:
     """An empty node's record of the generation that it left and the one that it must join.
 
     `restore_id` identifies the former and `followed` the latter. `yielded` is true if an operator
@@ -67,7 +67,7 @@ class Left:
     followed: str
     yielded: bool = False
 
-    def allows(self, hello: Hello) -> bool:
+    def allows_joining(self, hello: Hello) -> bool:
         """Check whether this node may join the generation described by `hello`."""
         restore_ids = {restore_id for _, restore_id in hello.lineage}
         return self.followed in restore_ids and not (
@@ -76,60 +76,64 @@ class Left:
 
 
 @dataclass(frozen=True, slots=True)
-class Situation:
+class RuleInputs:
     """The inputs of `decide_next_step`. Times are in seconds."""
 
-    mine: Hello
-    met: tuple[Met, ...]
-    open_questions: bool  # Some known address has neither responded nor refused yet.
-    since_asked_s: float
+    local: Hello
+    observations: tuple[PeerObservation, ...]
+    has_unanswered_queries: bool  # Some known address has neither responded nor refused yet.
+    since_queried_s: float
     voting: bool
     suspended: bool
     since_quorum_s: float  # Time since this process was last in a quorum; infinite if never.
     configuration: Configuration
-    momentary_s: float = 5.0  # A shorter loss of quorum counts as a leader change.
+    leader_change_grace_s: float = 5.0  # A shorter loss of quorum counts as a leader change.
     parent_voters: frozenset[str] = frozenset()  # Set for a restored generation, if known.
     confirmed: bool = True  # No older generation can commit any more.
     was_contested: bool = False  # The node was contested before this start.
-    left: Left | None = None  # Set only for an empty node.
+    left: DepartureRecord | None = None  # Set only for an empty node.
 
 
-WAIT: Final = Step(Do.WAIT)
+WAIT: Final = GenerationStep(StepKind.WAIT)
 
 
-def decide(situation: Situation) -> Step:
+def decide_next_step(situation: RuleInputs) -> GenerationStep:
     """Return the step that a node in `situation` should take next."""
-    if not situation.mine.cluster_id:
+    if not situation.local.cluster_id:
         return _decide_for_empty_node(situation)
     if removed := _get_recent_hellos(situation, Relation.REMOVED):
-        return Step(Do.REMOVED, removed[0])
+        return GenerationStep(StepKind.REMOVED, removed[0])
     newer = _find_newer_generation(situation)
     if newer and situation.suspended and not _has_quorum_without_this_node(situation):
         return _decide_leaving(situation, newer)
-    if situation.mine.contested:
+    if situation.local.contested:
         return WAIT  # Only an operator can end a conflict.
-    if newer and not situation.suspended and situation.since_quorum_s >= situation.momentary_s:
+    if (
+        newer
+        and not situation.suspended
+        and situation.since_quorum_s >= situation.leader_change_grace_s
+    ):
         # Wait for the remaining peers, because a quorum of this generation takes precedence (rule
         # 5).
         is_allowed = situation.voting or _is_peer_check_complete(situation)
-        return Step(Do.SUSPEND, newer) if is_allowed else WAIT
-    if rival := rival_of(situation):
-        return Step(Do.CONTEST, rival)
+        return GenerationStep(StepKind.SUSPEND, newer) if is_allowed else WAIT
+    if rival := find_conflicting_node(situation):
+        return GenerationStep(StepKind.CONTEST, rival)
     contested = _find_contested_peer(situation)
     if situation.suspended:
         stays_suspended = contested or (
             _saw_newer_generation_recently(situation)
             and not _has_quorum_without_this_node(situation)
         )
-        return WAIT if stays_suspended else Step(Do.TAKE_PART)
+        return WAIT if stays_suspended else GenerationStep(StepKind.TAKE_PART)
     if contested:
-        return Step(Do.SUSPEND, contested)
+        return GenerationStep(StepKind.SUSPEND, contested)
     if not situation.voting and _is_peer_check_complete(situation):
-        return Step(Do.VOTE)
+        return GenerationStep(StepKind.VOTE)
     return WAIT
 
 
-def rival_of(situation: Situation) -> Hello | None:
+def find_conflicting_node(situation: RuleInputs) -> Hello | None:
     """Return a node that conflicts with this unconfirmed generation, or None.
 
     That is a node in a live quorum of a generation that must be fenced, or in a fork (rules 3, 6
@@ -144,13 +148,13 @@ def rival_of(situation: Situation) -> Hello | None:
     return next((h for h in forks if h.contested or not h.suspended), None)
 
 
-def split_of(situation: Situation) -> Hello | None:
+def find_split_brain_node(situation: RuleInputs) -> Hello | None:
     """Return a node of another generation that also has a quorum, or None.
 
     No rule resolves such a split brain: either nodes that were declared destroyed are still alive,
     or neither generation yields.
     """
-    if not situation.mine.has_quorum:
+    if not situation.local.has_quorum:
         return None
     others = _get_recent_hellos(situation, Relation.NEWER, Relation.FORK)
     if situation.confirmed:
@@ -158,47 +162,49 @@ def split_of(situation: Situation) -> Hello | None:
     return next((h for h in others if h.has_quorum and not h.suspended), None)
 
 
-def _must_be_fenced(situation: Situation, older: Hello) -> bool:
+def _must_be_fenced(situation: RuleInputs, older: Hello) -> bool:
     """Check whether `older` belongs to a generation that must not keep running.
 
     That is the direct parent or any of the recorded parent voters. A restore into an empty
     directory has no such record, so it conflicts with every ancestor.
     """
     parents = situation.parent_voters
-    direct = older.lineage == situation.mine.lineage[:-1]
+    direct = older.lineage == situation.local.lineage[:-1]
     return direct or not parents or older.member_id in parents
 
 
 def _get_recent_hellos(
-    situation: Situation, *relations: Relation, within_s: float = HELLO_VALID_S
+    situation: RuleInputs, *relations: Relation, within_s: float = HELLO_VALID_S
 ) -> list[Hello]:
-    observations = [m for m in situation.met if m.relation in relations and m.age_s <= within_s]
+    observations = [
+        m for m in situation.observations if m.relation in relations and m.age_s <= within_s
+    ]
     return [
         m.hello for m in sorted(observations, key=lambda m: (m.hello.member_id, m.hello.lineage))
     ]
 
 
-def _decide_for_empty_node(situation: Situation) -> Step:
+def _decide_for_empty_node(situation: RuleInputs) -> GenerationStep:
     left = situation.left
     hosts = [h for h in _get_recent_hellos(situation, Relation.HOST) if not h.suspended]
     if left is not None:
-        hosts = [h for h in hosts if left.allows(h)]
+        hosts = [h for h in hosts if left.allows_joining(h)]
     if hosts:
         newest = max(hosts, key=lambda h: len(h.lineage))
         # If the generations have forked, join neither and let an operator decide (rule 7).
-        if all(contains(newest.lineage, h.lineage) for h in hosts):
-            return Step(Do.ADOPT, newest)
+        if all(extends_lineage(newest.lineage, h.lineage) for h in hosts):
+            return GenerationStep(StepKind.ADOPT, newest)
         return WAIT
     return _decide_bootstrap(situation)
 
 
-def _decide_bootstrap(situation: Situation) -> Step:
+def _decide_bootstrap(situation: RuleInputs) -> GenerationStep:
     """Bootstrap only if all expected nodes are present and none has ever held data.
 
     A node that left a generation proves that data exists. Open queries must finish first, because a
     node that has not responded yet may already have the cluster.
     """
-    local, empty = situation.mine, _get_recent_hellos(situation, Relation.BOTH_EMPTY)
+    local, empty = situation.local, _get_recent_hellos(situation, Relation.BOTH_EMPTY)
     alone = local.expect == 1
     # If several nodes would each bootstrap alone, one does and the others join it.
     rivals = [h for h in empty if h.expect == 1] if alone else empty
@@ -209,29 +215,31 @@ def _decide_bootstrap(situation: Situation) -> Step:
         and not any(h.left for h in [local, *empty])
         and all(h.expect == local.expect and local.member_id < h.member_id for h in rivals)
     )
-    return Step(Do.FOUND, others=() if alone else tuple(empty)) if is_allowed else WAIT
+    return (
+        GenerationStep(StepKind.FOUND, others=() if alone else tuple(empty)) if is_allowed else WAIT
+    )
 
 
-def _find_newer_generation(situation: Situation) -> Hello | None:
+def _find_newer_generation(situation: RuleInputs) -> Hello | None:
     """Return the active node with the longest lineage that extends this node's, or None."""
     active = [h for h in _get_recent_hellos(situation, Relation.NEWER) if not h.suspended]
     return max(active, key=lambda h: len(h.lineage), default=None)
 
 
-def _saw_newer_generation_recently(situation: Situation) -> bool:
+def _saw_newer_generation_recently(situation: RuleInputs) -> bool:
     """Check whether a newer generation was seen recently enough that it may return."""
     recent = _get_recent_hellos(situation, Relation.NEWER, within_s=NEWER_GONE_AFTER_S)
     return any(not h.suspended for h in recent)
 
 
-def _has_quorum_without_this_node(situation: Situation) -> bool:
+def _has_quorum_without_this_node(situation: RuleInputs) -> bool:
     """Check whether this node's generation has a quorum without it."""
     return any(
         h.has_quorum and not h.suspended for h in _get_recent_hellos(situation, *_SAME_GENERATION)
     )
 
 
-def _find_contested_peer(situation: Situation) -> Hello | None:
+def _find_contested_peer(situation: RuleInputs) -> Hello | None:
     """Return a contested node of this generation, whose conflict applies to all members."""
     if situation.confirmed:
         return None
@@ -241,11 +249,11 @@ def _find_contested_peer(situation: Situation) -> Hello | None:
 _SAME_GENERATION: Final = (Relation.PEER, Relation.ASIDE)
 
 
-def _decide_leaving(situation: Situation, newer: Hello) -> Step:
+def _decide_leaving(situation: RuleInputs, newer: Hello) -> GenerationStep:
     """Decide whether a suspended node should leave its generation (rule 4)."""
     if situation.since_quorum_s < LEAVE_AFTER_NO_QUORUM_S:
         return WAIT
-    if situation.open_questions and situation.since_asked_s < PEERS_WAIT_S:
+    if situation.has_unanswered_queries and situation.since_queried_s < PEERS_WAIT_S:
         return WAIT  # A node that has not responded yet may belong to a fork.
     if not _extends_all_lineages(newer, _get_recent_hellos(situation, Relation.NEWER)):
         return WAIT  # Follow neither side of a fork (rule 7).
@@ -253,20 +261,20 @@ def _decide_leaving(situation: Situation, newer: Hello) -> Step:
     same_generation = _get_recent_hellos(situation, *_SAME_GENERATION)
     if any(h.member_id in voters and not h.suspended for h in same_generation):
         return WAIT
-    removed = situation.mine.member_id in dict(newer.removed)
-    return Step(Do.REMOVED if removed else Do.LEAVE, newer)
+    removed = situation.local.member_id in dict(newer.removed)
+    return GenerationStep(StepKind.REMOVED if removed else StepKind.LEAVE, newer)
 
 
 def _extends_all_lineages(newest: Hello, others: Iterable[Hello]) -> bool:
-    return all(contains(newest.lineage, h.lineage) for h in others)
+    return all(extends_lineage(newest.lineage, h.lineage) for h in others)
 
 
-def _is_peer_check_complete(situation: Situation) -> bool:
-    if not situation.open_questions:
+def _is_peer_check_complete(situation: RuleInputs) -> bool:
+    if not situation.has_unanswered_queries:
         return True
     # Silence proves nothing if a live majority was seen before.
     if situation.was_contested and not situation.confirmed:
         return False
     restored = situation.parent_voters or not situation.confirmed
     limit = PARENT_VOTERS_WAIT_S if restored else PEERS_WAIT_S
-    return situation.since_asked_s >= limit
+    return situation.since_queried_s >= limit

@@ -49,7 +49,7 @@ class Disk:
     def unlink(self, path: Path) -> None:
         path.unlink(missing_ok=True)
 
-    def discard(self, path: Path) -> bool:
+    def delete_in_background(self, path: Path) -> bool:
         """Start deleting a file in the background, since freeing 16 MiB takes milliseconds.
 
         Returns False if the previous deletion is still running, and raises its error if it failed.
@@ -70,12 +70,12 @@ class Disk:
         except OSError as error:
             self._delete_error = error
 
-    def wait_discarded(self) -> None:
+    def wait_for_deletion(self) -> None:
         """Wait for the background deletion to finish."""
         if self._delete_thread is not None:
             self._delete_thread.join()
 
-    def sync_folder(self, path: Path) -> None:
+    def sync_directory(self, path: Path) -> None:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             os.fsync(fd)

@@ -19,10 +19,10 @@ from . import records, segments
 from .disk import Disk
 from .records import DumpRef
 from .replay import Entry, LogState
-from .scan import Scan, scan_log
+from .scan import LogScan, scan_log
 from .segments import Segment
 
-__all__ = ["DumpRef", "Entry", "Log"]
+__all__ = ["DumpRef", "Entry", "RaftLog"]
 
 SEGMENT_BYTES: Final = 16 * limits.MIB
 ZEROS_AHEAD: Final = 128 * limits.KIB
@@ -36,7 +36,7 @@ def describe_lost_file(path: Path) -> FileLost:
     return FileLost(f"{path} was deleted, moved or replaced while the node was running")
 
 
-class Log(LogState):
+class RaftLog(LogState):
     """The Raft log, current term and vote on disk.
 
     Methods raise these errors:
@@ -48,14 +48,14 @@ class Log(LogState):
     """
 
     def __init__(
-        self, directory: Path, scan: Scan, fd: int, *, segment_bytes: int, disk: Disk
+        self, directory: Path, scan: LogScan, fd: int, *, segment_bytes: int, disk: Disk
     ) -> None:
-        super().__init__(scan.replay.base(), scan.replay.entries())
+        super().__init__(scan.replay.build_checkpoint(), scan.replay.entries())
         self._directory = directory
         self._disk = disk
         self._segment_bytes = segment_bytes
         self._log_id = scan.log_id
-        self._salt = segments.salt_of(scan.log_id)
+        self._salt = segments.derive_crc_salt(scan.log_id)
         self._segments: list[Segment] = scan.segments
         self._frame_number, self._frame_crc = scan.frame_number, scan.frame_crc
         self._fd = fd
@@ -66,7 +66,7 @@ class Log(LogState):
             scan.end
         )  # How far a write that ran out of space may have reached.
         self._pending: list[bytes] = []
-        self._synced_checkpoint = scan.replay.base()
+        self._synced_checkpoint = scan.replay.build_checkpoint()
         self._failed: HeroctlError | None = None
 
     @classmethod
@@ -89,10 +89,10 @@ class Log(LogState):
             not path.name.endswith(".new") for path in directory.iterdir()
         ):
             raise UsageError(f"cannot create a log in {directory}: the directory is not empty")
-        base = records.first_base(anchor_index, anchor_term, dump)
+        base = records.make_initial_checkpoint(anchor_index, anchor_term, dump)
         try:
             directory.mkdir(mode=0o700, exist_ok=True)
-            segments.make_segment(disk, directory, os.urandom(16), 1, segment_bytes, (1, 0), base)
+            segments.create_segment(disk, directory, os.urandom(16), 1, segment_bytes, (1, 0), base)
         except OSError as error:
             kind = LogFull if error.errno in _NO_SPACE else LogFault
             text = (error.strerror or str(error)).lower()
@@ -122,7 +122,7 @@ class Log(LogState):
             raise LogFault(f"cannot open the log in {directory}: {text}") from error
         log = cls(directory, scan, fd, segment_bytes=segment_bytes, disk=disk)
         while log._delete_oldest_segment():
-            disk.wait_discarded()
+            disk.wait_for_deletion()
         return log
 
     @property
@@ -155,7 +155,7 @@ class Log(LogState):
             self._raise_stored_error()
         self._check_append(index, term)
         self.entries.append((data, index, term))
-        self._pending += (records.entry_head(index, term, len(data)), data)
+        self._pending += (records.encode_entry_head(index, term, len(data)), data)
 
     def truncate_from(self, index: int) -> None:
         """Delete the entries from `index` onward, never the anchor. Durable after `sync`."""
@@ -165,7 +165,7 @@ class Log(LogState):
             return
         self._truncate_entries(index)
         self._cap_segment_indexes(index - 1)
-        self._pending.append(records.truncate_record(index, self.entries[-1][2]))
+        self._pending.append(records.encode_truncate(index, self.entries[-1][2]))
 
     def set_term(self, term: int, vote: str | None) -> None:
         """Durably store the term and vote, along with all pending changes."""
@@ -175,7 +175,7 @@ class Log(LogState):
             if self._failed is not None:
                 self._raise_stored_error()
             return
-        self._sync_with_record(records.term_record(term, vote))
+        self._sync_with_record(records.encode_term(term, vote))
         self.term, self.vote = term, vote
         self._synced_checkpoint = self._build_checkpoint(self._synced_checkpoint.commit_index)
 
@@ -192,7 +192,7 @@ class Log(LogState):
 
         The snapshot becomes the anchor. Its file must already be durable.
         """
-        self._sync_with_record(records.install_record(dump))
+        self._sync_with_record(records.encode_install(dump))
         self._reset_to_dump(dump)
         self._cap_segment_indexes(0)
         self._synced_checkpoint = self._build_checkpoint(dump.index)
@@ -205,7 +205,7 @@ class Log(LogState):
         must already be durable.
         """
         self._check_compact(dump, keep_from)
-        self._sync_with_record(records.compact_record(keep_from, self.term_at(keep_from), dump))
+        self._sync_with_record(records.encode_compact(keep_from, self.term_at(keep_from), dump))
         self._drop_entries_before(keep_from, dump)
         self._synced_checkpoint = self._build_checkpoint(
             max(self._synced_checkpoint.commit_index, dump.index)
@@ -220,7 +220,7 @@ class Log(LogState):
             return
         commit = min(self.commit_index, self.last_index)
         if commit > self._synced_checkpoint.commit_index:
-            self._write_frame([*self._pending, records.commit_record(commit)])
+            self._write_frame([*self._pending, records.encode_commit(commit)])
         else:
             commit = self._synced_checkpoint.commit_index
             self._write_frame(self._pending)
@@ -246,7 +246,7 @@ class Log(LogState):
         if self._fd >= 0:
             self._disk.close(self._fd)
             self._fd = -1
-            self._disk.wait_discarded()
+            self._disk.wait_for_deletion()
             self._failed = self._failed or UsageError("the log is closed")
 
     def _raise_stored_error(self) -> NoReturn:
@@ -318,9 +318,9 @@ class Log(LogState):
             self._disk.write(self._fd, bytes(self._partial_write_end - self._end), self._end)
             self._sync_data()
         number = self._segments[-1].number + 1
-        size = max(self._segment_bytes, segments.BASE_BYTES_MAX + frame_bytes)
+        size = max(self._segment_bytes, segments.CHECKPOINT_BYTES_MAX + frame_bytes)
         frame = (self._frame_number + 1, self._frame_crc)
-        path, end, crc = segments.make_segment(
+        path, end, crc = segments.create_segment(
             self._disk, self._directory, self._log_id, number, size, frame, self._synced_checkpoint
         )
         fd = self._disk.open(path)
@@ -363,7 +363,7 @@ class Log(LogState):
         if len(self._segments) == 1 or oldest.last_index > self.first_index:
             return False
         try:
-            if not self._disk.discard(oldest.path):
+            if not self._disk.delete_in_background(oldest.path):
                 return False
         except OSError as error:
             self._fail_permanently(error)
@@ -371,7 +371,7 @@ class Log(LogState):
         return True
 
 
-def _repair_after_crash(disk: Disk, directory: Path, scan: Scan, fd: int) -> None:
+def _repair_after_crash(disk: Disk, directory: Path, scan: LogScan, fd: int) -> None:
     """Erase a torn write and delete files left by interrupted operations."""
     if scan.torn_bytes:
         disk.write(fd, bytes(scan.torn_bytes), scan.end)
@@ -381,10 +381,10 @@ def _repair_after_crash(disk: Disk, directory: Path, scan: Scan, fd: int) -> Non
         disk.sync_data(fd)
     for path in scan.leftovers:
         disk.unlink(path)
-    disk.sync_folder(directory)
+    disk.sync_directory(directory)
 
 
-class FreeSpace:
+class DiskSpaceMonitor:
     """Watches for free disk space after the log has filled the disk.
 
     Times are monotonic seconds. This class is not thread-safe.
@@ -395,12 +395,12 @@ class FreeSpace:
         self._next_check_s = 0.0
         self.shortage: LogFull | None = None  # The log's error, until space is available again.
 
-    def ran_out(self, error: LogFull, now_s: float) -> None:
+    def record_disk_full(self, error: LogFull, now_s: float) -> None:
         """Record that the log ran out of disk space."""
         self.shortage = error
         self._next_check_s = now_s + _CHECK_EVERY_S
 
-    def is_back(self, now_s: float) -> bool:
+    def has_space_again(self, now_s: float) -> bool:
         """Check, at most once a second, whether a full disk has enough space again."""
         if self.shortage is None or now_s < self._next_check_s:
             return False

@@ -25,7 +25,7 @@ TERM: Final = 3
 COMMIT: Final = 4
 COMPACT: Final = 5
 INSTALL: Final = 6
-BASE: Final = 7
+CHECKPOINT: Final = 7
 
 _U64: Final = struct.Struct(">Q")
 _U64_PAIR: Final = struct.Struct(">QQ")
@@ -48,7 +48,7 @@ class DumpRef:
 
 
 # This is a named tuple because one is built for every sync.
-class Base(NamedTuple):
+class LogCheckpoint(NamedTuple):
     """The state of the log at one point, without its entries.
 
     Every segment starts with one, so that earlier segments can be deleted.
@@ -64,13 +64,15 @@ class Base(NamedTuple):
     dump: DumpRef | None
 
 
-def first_base(anchor_index: int, anchor_term: int, dump: DumpRef | None) -> Base:
+def make_initial_checkpoint(
+    anchor_index: int, anchor_term: int, dump: DumpRef | None
+) -> LogCheckpoint:
     """Return the checkpoint of an empty log, anchored at `dump` if one is given."""
     index, term = (anchor_index, anchor_term) if dump is None else (dump.index, dump.term)
-    return Base(index, term, index, term, term, None, index, dump)
+    return LogCheckpoint(index, term, index, term, term, None, index, dump)
 
 
-def split(data: bytes, start: int, stop: int) -> Iterator[tuple[int, bytes]]:
+def iter_records(data: bytes, start: int, stop: int) -> Iterator[tuple[int, bytes]]:
     """Yield the (kind, body) of each record in `data[start:stop]`.
 
     Raises:
@@ -88,7 +90,7 @@ def split(data: bytes, start: int, stop: int) -> Iterator[tuple[int, bytes]]:
         position += length
 
 
-def entry_head(index: int, term: int, size_bytes: int) -> bytes:
+def encode_entry_head(index: int, term: int, size_bytes: int) -> bytes:
     """Encode the part of an entry record that precedes the entry's data."""
     return _ENTRY.pack(ENTRY, size_bytes + _U64_PAIR.size, index, term)
 
@@ -105,7 +107,7 @@ def _encode_record(kind: int, body: bytes) -> bytes:
     return _RECORD.pack(kind, len(body)) + body
 
 
-def commit_record(index: int) -> bytes:
+def encode_commit(index: int) -> bytes:
     return _encode_record(COMMIT, _U64.pack(index))
 
 
@@ -115,7 +117,7 @@ def decode_commit(body: bytes) -> int:
     return int(_U64.unpack(body)[0])
 
 
-def truncate_record(index: int, term_before: int) -> bytes:
+def encode_truncate(index: int, term_before: int) -> bytes:
     """Encode a record that deletes the entries from `index` onward.
 
     `term_before` is the term of entry `index - 1`.
@@ -130,7 +132,7 @@ def decode_truncate(body: bytes) -> tuple[int, int]:
     return index, term_before
 
 
-def term_record(term: int, vote: str | None) -> bytes:
+def encode_term(term: int, vote: str | None) -> bytes:
     return _encode_record(TERM, codec.pack([term, vote]))
 
 
@@ -139,7 +141,7 @@ def decode_term(body: bytes) -> tuple[int, str | None]:
     return int(term), None if vote is None else str(vote)
 
 
-def compact_record(keep_from: int, term: int, dump: DumpRef) -> bytes:
+def encode_compact(keep_from: int, term: int, dump: DumpRef) -> bytes:
     return _encode_record(COMPACT, codec.pack([keep_from, term, _pack_dump_ref(dump)]))
 
 
@@ -148,7 +150,7 @@ def decode_compact(body: bytes) -> tuple[int, int, DumpRef]:
     return int(keep_from), int(term), _unpack_dump_ref(dump)
 
 
-def install_record(dump: DumpRef) -> bytes:
+def encode_install(dump: DumpRef) -> bytes:
     return _encode_record(INSTALL, codec.pack(_pack_dump_ref(dump)))
 
 
@@ -156,18 +158,18 @@ def decode_install(body: bytes) -> DumpRef:
     return _unpack_dump_ref(codec.unpack(body))
 
 
-def base_record(base: Base) -> bytes:
+def encode_checkpoint(base: LogCheckpoint) -> bytes:
     dump = None if base.dump is None else _pack_dump_ref(base.dump)
     numbers = [base.anchor_index, base.anchor_term, base.last_index, base.last_term]
     return _encode_record(
-        BASE, codec.pack([*numbers, base.term, base.vote, base.commit_index, dump])
+        CHECKPOINT, codec.pack([*numbers, base.term, base.vote, base.commit_index, dump])
     )
 
 
-def decode_base(body: bytes) -> Base:
+def decode_checkpoint(body: bytes) -> LogCheckpoint:
     *numbers, term, vote, commit, dump = codec.unpack(body)
     anchor_index, anchor_term, last_index, last_term = (int(number) for number in numbers)
-    return Base(
+    return LogCheckpoint(
         anchor_index,
         anchor_term,
         last_index,
@@ -191,7 +193,7 @@ def _unpack_dump_ref(value: object) -> DumpRef:
 
 
 @dataclass(frozen=True, slots=True)
-class Frame:
+class LogFrame:
     """A complete frame. Its payload is `data[start:stop]`; the next frame starts at `end`."""
 
     number: int
@@ -222,7 +224,7 @@ def _read_frame_head(data: bytes, offset: int, salt: int) -> tuple[int, int, int
     return length, number, previous, head_crc
 
 
-def read_frame(data: bytes, offset: int, salt: int) -> Frame | None:
+def read_frame(data: bytes, offset: int, salt: int) -> LogFrame | None:
     """Return the frame at `offset`, or None if there is no complete, valid frame."""
     head = _read_frame_head(data, offset, salt)
     if head is None:
@@ -235,10 +237,10 @@ def read_frame(data: bytes, offset: int, salt: int) -> Frame | None:
     crc = codec.crc32(memoryview(data)[start:stop], head_crc)
     if _U32.unpack_from(data, stop)[0] != crc:
         return None
-    return Frame(number, previous, crc, start, stop, stop + _U32.size)
+    return LogFrame(number, previous, crc, start, stop, stop + _U32.size)
 
 
-def find_successor(data: bytes, offset: int, number: int, salt: int) -> int | None:
+def find_later_frame(data: bytes, offset: int, number: int, salt: int) -> int | None:
     """Return the first position from `offset` of a frame numbered above `number`, or None.
 
     A valid frame head is enough, because it is written only after frame `number` is durable.

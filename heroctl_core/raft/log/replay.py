@@ -8,17 +8,17 @@ module is pure.
 from __future__ import annotations
 
 from . import records
-from .records import Base, DumpRef
+from .records import DumpRef, LogCheckpoint
 
 Entry = tuple[bytes, int, int]  # (data, index, term)
 
 ANCHOR_DATA = b"\x01"
 
 
-class Replay:
+class LogReplay:
     """Applies log records in order and raises ValueError for one that breaks a rule."""
 
-    def __init__(self, base: Base) -> None:
+    def __init__(self, base: LogCheckpoint) -> None:
         self.anchor = (base.anchor_index, base.anchor_term)
         self.last = (base.last_index, base.last_term)
         self.known: list[Entry] = []
@@ -28,11 +28,13 @@ class Replay:
         self.commit_index = base.commit_index
         self.dump = base.dump
 
-    def base(self) -> Base:
+    def build_checkpoint(self) -> LogCheckpoint:
         """Return the checkpoint that a segment starting at this point must contain."""
-        return Base(*self.anchor, *self.last, self.term, self.vote, self.commit_index, self.dump)
+        return LogCheckpoint(
+            *self.anchor, *self.last, self.term, self.vote, self.commit_index, self.dump
+        )
 
-    def missing(self) -> int | None:
+    def find_missing_index(self) -> int | None:
         """Return the first needed index that was not replayed, or None if none is missing."""
         first_needed = self.anchor[0] + 1
         return first_needed if first_needed < self.first_known else None
@@ -42,7 +44,7 @@ class Replay:
         skip = self.anchor[0] + 1 - self.first_known
         return [(ANCHOR_DATA, *self.anchor), *self.known[max(skip, 0) :]]
 
-    def feed(self, kind: int, body: bytes) -> None:
+    def apply_record(self, kind: int, body: bytes) -> None:
         """Apply one log record."""
         if kind == records.ENTRY:
             self._replay_append(*records.decode_entry(body))
@@ -108,7 +110,7 @@ class LogState:
     remains the same list object for the lifetime of the log.
     """
 
-    def __init__(self, base: Base, entries: list[Entry]) -> None:
+    def __init__(self, base: LogCheckpoint, entries: list[Entry]) -> None:
         self.entries: list[Entry] = entries
         self.term: int = base.term
         self.vote: str | None = base.vote
@@ -133,12 +135,12 @@ class LogState:
             raise ValueError(f"entry {index} is not in {self.first_index}..{self.last_index}")
         return self.entries[position][2]
 
-    def _build_checkpoint(self, commit_index: int) -> Base:
+    def _build_checkpoint(self, commit_index: int) -> LogCheckpoint:
         """Return the log's current state without its entries."""
         _, anchor_index, anchor_term = self.entries[0]
         _, last_index, last_term = self.entries[-1]
         positions = (anchor_index, anchor_term, last_index, last_term)
-        return Base(*positions, self.term, self.vote, commit_index, self.dump)
+        return LogCheckpoint(*positions, self.term, self.vote, commit_index, self.dump)
 
     def _check_append(self, index: int, term: int) -> None:
         _, last_index, last_term = self.entries[-1]

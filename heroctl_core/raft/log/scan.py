@@ -10,8 +10,8 @@ from typing import Final
 
 from ...errors import LogFault, NotAnArchive
 from . import records, segments
-from .records import Base, Frame
-from .replay import Replay
+from .records import LogCheckpoint, LogFrame
+from .replay import LogReplay
 from .segments import Segment
 
 _ZEROS: Final = bytes(64 * 1024)
@@ -19,10 +19,10 @@ _NAME: Final = re.compile(r"([0-9]{16})\.segment(\.new)?")
 
 
 @dataclass(slots=True)
-class Scan:
+class LogScan:
     """The result of reading a log directory."""
 
-    replay: Replay
+    replay: LogReplay
     log_id: bytes
     segments: list[Segment]
     leftovers: list[Path]  # Unused files left by interrupted operations.
@@ -32,7 +32,7 @@ class Scan:
     torn_bytes: int  # Length of an interrupted write that starts at `end`.
 
 
-def scan_log(directory: Path) -> Scan:
+def scan_log(directory: Path) -> LogScan:
     """Read and verify every segment of the log in `directory`.
 
     Raises:
@@ -49,9 +49,9 @@ def scan_log(directory: Path) -> Scan:
     except OSError as error:
         text = (error.strerror or str(error)).lower()
         raise LogFault(
-            f"cannot read the log in {directory}: {text}", hint=segments.WAYS_OUT
+            f"cannot read the log in {directory}: {text}", hint=segments.CORRUPTION_HINT
         ) from error
-    return reader.result(directory, leftovers)
+    return reader.build_result(directory, leftovers)
 
 
 def _find_latest_contiguous_segments(
@@ -76,7 +76,7 @@ def _find_latest_contiguous_segments(
         else:
             run.insert(0, Segment(number, directory / name))
     if not run:
-        raise segments.damaged(directory, 0, "there is no segment file")
+        raise segments.make_damaged_error(directory, 0, "there is no segment file")
     return run, leftovers
 
 
@@ -85,7 +85,7 @@ class _SegmentScanner:
 
     def __init__(self) -> None:
         # The first segment's checkpoint replaces this.
-        self._replay = Replay(Base(0, 0, 0, 0, 0, None, 0, None))
+        self._replay = LogReplay(LogCheckpoint(0, 0, 0, 0, 0, None, 0, None))
         self._log_id = b""
         self._salt = 0
         self._number = 0
@@ -98,18 +98,22 @@ class _SegmentScanner:
         data = segment.path.read_bytes()
         log_id, number = segments.decode_preamble(segment.path, data)
         if number != segment.number or (self._segments and log_id != self._log_id):
-            raise NotAnArchive(f"{segment.path} belongs to another log", hint=segments.WAYS_OUT)
-        self._log_id, self._salt = log_id, segments.salt_of(log_id)
+            raise NotAnArchive(
+                f"{segment.path} belongs to another log", hint=segments.CORRUPTION_HINT
+            )
+        self._log_id, self._salt = log_id, segments.derive_crc_salt(log_id)
         self._end = segments.PREAMBLE_BYTES
         if not self._read_frame(segment, data, self._read_checkpoint):
-            raise segments.damaged(segment.path, self._end, "the segment's first frame is invalid")
+            raise segments.make_damaged_error(
+                segment.path, self._end, "the segment's first frame is invalid"
+            )
         self._segments.append(segment)
         while self._read_frame(segment, data, self._read_records):
             pass
         self._torn_bytes = self._measure_torn_tail(segment, data, is_last=is_last)
 
     def _read_frame(
-        self, segment: Segment, data: bytes, read: Callable[[bytes, Frame], None]
+        self, segment: Segment, data: bytes, read: Callable[[bytes, LogFrame], None]
     ) -> bool:
         """Read the next frame, or return False if there is no complete one."""
         frame = records.read_frame(data, self._end, self._salt)
@@ -118,29 +122,29 @@ class _SegmentScanner:
         expected = (self._number + 1, self._crc)
         if self._segments and (frame.number, frame.previous) != expected:
             problem = f"frame {frame.number} is not the successor of frame {self._number}"
-            raise segments.damaged(segment.path, self._end, problem)
+            raise segments.make_damaged_error(segment.path, self._end, problem)
         try:
             read(data, frame)
         except (ValueError, TypeError) as error:
             problem = f"frame {frame.number}: {error}"
-            raise segments.damaged(segment.path, self._end, problem) from error
+            raise segments.make_damaged_error(segment.path, self._end, problem) from error
         segment.last_index = self._replay.last[0]
         self._number, self._crc, self._end = frame.number, frame.crc, frame.end
         return True
 
-    def _read_checkpoint(self, data: bytes, frame: Frame) -> None:
-        (kind, body), *more = records.split(data, frame.start, frame.stop)
-        if kind != records.BASE or more:
+    def _read_checkpoint(self, data: bytes, frame: LogFrame) -> None:
+        (kind, body), *more = records.iter_records(data, frame.start, frame.stop)
+        if kind != records.CHECKPOINT or more:
             raise ValueError("the first frame must contain only the checkpoint record")
-        base = records.decode_base(body)
+        base = records.decode_checkpoint(body)
         if not self._segments:
-            self._replay = Replay(base)
-        elif base != self._replay.base():
+            self._replay = LogReplay(base)
+        elif base != self._replay.build_checkpoint():
             raise ValueError("the checkpoint record does not match the previous segments")
 
-    def _read_records(self, data: bytes, frame: Frame) -> None:
-        for kind, body in records.split(data, frame.start, frame.stop):
-            self._replay.feed(kind, body)
+    def _read_records(self, data: bytes, frame: LogFrame) -> None:
+        for kind, body in records.iter_records(data, frame.start, frame.stop):
+            self._replay.apply_record(kind, body)
             if kind in (records.TRUNCATE, records.INSTALL):
                 bound = self._replay.last[0] if kind == records.TRUNCATE else 0
                 for segment in self._segments:
@@ -155,22 +159,22 @@ class _SegmentScanner:
         torn_bytes = _length_without_trailing_zeros(data, self._end)
         if not torn_bytes:
             return 0
-        later = records.find_successor(data, self._end, self._number + 1, self._salt)
+        later = records.find_later_frame(data, self._end, self._number + 1, self._salt)
         if not is_last or later is not None:
             where = "in a later segment" if later is None else f"at byte {later}"
             problem = f"frame {self._number + 1} is invalid, but a later frame follows {where}"
-            raise segments.damaged(segment.path, self._end, problem)
+            raise segments.make_damaged_error(segment.path, self._end, problem)
         return torn_bytes
 
-    def result(self, directory: Path, leftovers: list[Path]) -> Scan:
-        missing = self._replay.missing()
+    def build_result(self, directory: Path, leftovers: list[Path]) -> LogScan:
+        missing = self._replay.find_missing_index()
         if missing is not None:
-            before = segments.segment_name(self._segments[0].number - 1)
+            before = segments.make_segment_name(self._segments[0].number - 1)
             problem = (
                 f"segment {before} is missing; entry {missing} was in it or in an earlier segment"
             )
-            raise segments.damaged(directory, 0, problem)
-        return Scan(
+            raise segments.make_damaged_error(directory, 0, problem)
+        return LogScan(
             self._replay,
             self._log_id,
             self._segments,

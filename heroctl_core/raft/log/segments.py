@@ -21,7 +21,7 @@ from ...base import codec
 from ...errors import Damaged, NotAnArchive, UnsupportedVersion
 from . import records
 from .disk import Disk
-from .records import Base
+from .records import LogCheckpoint
 
 FORMAT: Final = 1
 _MAGIC: Final = b"heroctl log\n"
@@ -29,9 +29,9 @@ _PREAMBLE: Final = struct.Struct(">12sI16sQQ")
 _CRC: Final = struct.Struct(">I")
 PREAMBLE_BYTES: Final = _PREAMBLE.size + _CRC.size
 # An upper bound for the preamble plus the checkpoint frame.
-BASE_BYTES_MAX: Final = 4096
+CHECKPOINT_BYTES_MAX: Final = 4096
 
-WAYS_OUT: Final = (
+CORRUPTION_HINT: Final = (
     "let this node rejoin as a new member (move its data directory aside and start "
     "it with an empty one), or restore a snapshot: heroctl snapshot restore FILE"
 )
@@ -46,11 +46,11 @@ class Segment:
     last_index: int = 0
 
 
-def segment_name(number: int) -> str:
+def make_segment_name(number: int) -> str:
     return f"{number:016d}.segment"
 
 
-def salt_of(log_id: bytes) -> int:
+def derive_crc_salt(log_id: bytes) -> int:
     return codec.crc32(log_id)
 
 
@@ -62,11 +62,11 @@ def encode_preamble(log_id: bytes, number: int, size_bytes: int) -> bytes:
 def decode_preamble(path: Path, data: bytes) -> tuple[bytes, int]:
     """Validate a segment's preamble and return (log id, segment number)."""
     if data[: len(_MAGIC)] != _MAGIC:
-        raise NotAnArchive(f"{path} is not a log segment", hint=WAYS_OUT)
+        raise NotAnArchive(f"{path} is not a log segment", hint=CORRUPTION_HINT)
     if len(data) < PREAMBLE_BYTES:
-        raise damaged(path, len(data), "the file is truncated inside its preamble")
+        raise make_damaged_error(path, len(data), "the file is truncated inside its preamble")
     if codec.crc32(data[: _PREAMBLE.size]) != _CRC.unpack_from(data, _PREAMBLE.size)[0]:
-        raise damaged(path, 0, "the preamble's checksum does not match")
+        raise make_damaged_error(path, 0, "the preamble's checksum does not match")
     _, version, log_id, number, size_bytes = _PREAMBLE.unpack_from(data)
     if version > FORMAT:
         raise UnsupportedVersion(
@@ -74,32 +74,34 @@ def decode_preamble(path: Path, data: bytes) -> tuple[bytes, int]:
             hint="start this node with the newer HeroCtl that wrote it",
         )
     if len(data) != size_bytes:
-        raise damaged(path, len(data), f"the file has {len(data)} of {size_bytes} bytes")
+        raise make_damaged_error(path, len(data), f"the file has {len(data)} of {size_bytes} bytes")
     return log_id, number
 
 
-def damaged(path: Path, offset: int, problem: str) -> Damaged:
+def make_damaged_error(path: Path, offset: int, problem: str) -> Damaged:
     """Return the error for a corrupt log, with the file, offset and recovery options."""
-    return Damaged(f"{path} at byte {offset}: {problem}", hint=WAYS_OUT)
+    return Damaged(f"{path} at byte {offset}: {problem}", hint=CORRUPTION_HINT)
 
 
-def make_segment(
+def create_segment(
     disk: Disk,
     directory: Path,
     log_id: bytes,
     number: int,
     size_bytes: int,
     frame: tuple[int, int],
-    base: Base,
+    base: LogCheckpoint,
 ) -> tuple[Path, int, int]:
     """Durably create a segment. Return (path, next frame's offset, first frame's CRC).
 
     `frame` is (number of the first frame, CRC of the previous frame). If an OSError reports a full
     disk, no segment was created.
     """
-    path = directory / segment_name(number)
+    path = directory / make_segment_name(number)
     new = directory / (path.name + ".new")
-    first, crc = records.encode_frame(*frame, [records.base_record(base)], salt_of(log_id))
+    first, crc = records.encode_frame(
+        *frame, [records.encode_checkpoint(base)], derive_crc_salt(log_id)
+    )
     data = encode_preamble(log_id, number, size_bytes) + first
     try:
         fd = disk.create(new, size_bytes)
@@ -116,7 +118,7 @@ def make_segment(
             pass  # `RaftLog.open` deletes it later; the first error is the one to report.
         raise
     try:
-        disk.sync_folder(directory)
+        disk.sync_directory(directory)
     except OSError as error:
         # Never report a full disk here: the segment exists, so the call did have an effect.
         raise OSError(errno.EIO, f"sync of {directory} failed: {error.strerror}") from error

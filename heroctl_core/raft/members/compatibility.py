@@ -15,7 +15,7 @@ from typing import Final
 from ...errors import FileFault, NotApplied
 from ...state import envelope
 from ...state.extensions import PREFIX
-from ..datadir.directory import DataFolder
+from ..datadir.directory import DataDirectory
 from .membership import Configuration
 
 Extensions = Mapping[str, int]  # name → version
@@ -24,7 +24,7 @@ Schemas = dict[str, int]  # member id → newest supported command schema
 Registered = dict[str, dict[str, int]]  # member id → name → version
 
 
-def refusal_of(
+def find_compatibility_error(
     command: bytes,
     configuration: Configuration,
     schemas: Mapping[str, int],
@@ -90,23 +90,25 @@ def _find_extension_error(
     return None
 
 
-def recall(directory: DataFolder, schemas: Schemas, extensions: Registered) -> None:
+def load_member_capabilities(
+    directory: DataDirectory, schemas: Schemas, extensions: Registered
+) -> None:
     """Fill in missing member capabilities from disk after a node is opened."""
-    known = directory.mark(_MARKER) or {"members": {}}
+    known = directory.read_marker(_MARKER) or {"members": {}}
     for member_id, (schema, versions) in known["members"].items():
         schemas.setdefault(member_id, schema)
         extensions.setdefault(member_id, versions)
 
 
-def keep(
-    directory: DataFolder, others: Iterable[str], schemas: Schemas, extensions: Registered
+def save_member_capabilities(
+    directory: DataDirectory, others: Iterable[str], schemas: Schemas, extensions: Registered
 ) -> None:
     """Save the capabilities of `others` if they have changed.
 
     A full disk does not stop the node; the next call tries again.
     """
     members = {m: [schemas[m], extensions.get(m, {})] for m in sorted(others) if m in schemas}
-    known = directory.mark(_MARKER)
+    known = directory.read_marker(_MARKER)
     if members != (known["members"] if known else {}):
         with suppress(FileFault):
-            directory.set_mark(_MARKER, {"members": members})
+            directory.write_marker(_MARKER, {"members": members})

@@ -18,7 +18,7 @@ KEPT_REMOVED: Final = 64  # How many removed members, and how many revocations, 
 _REMOVED: Final = "removed"  # Stored next to the member ids, which are hex and cannot clash.
 # This prefix plus a node name denotes all of that node's certificates. Revocations are stored with
 # the removed members, where older releases preserve them without interpreting them.
-CERTIFICATE: Final = "certificate/"
+CERTIFICATE_PREFIX: Final = "certificate/"
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,9 @@ class Configuration:
     def with_member(self, member_id: str, spec: MemberSpec) -> Configuration:
         return replace(self, members={**self.members, member_id: spec})
 
-    def without(self, member_id: str, index: int, *, revoked_s: int | None = None) -> Configuration:
+    def without_member(
+        self, member_id: str, index: int, *, revoked_s: int | None = None
+    ) -> Configuration:
         """Return a copy with a member removed by the log entry at `index`.
 
         If `revoked_s` is given, the member's certificates issued up to that time are revoked too.
@@ -70,23 +72,25 @@ class Configuration:
         members = {m: s for m, s in self.members.items() if m != member_id}
         all_removed = {**self.removed, member_id: index}
         if revoked_s is not None:
-            all_removed[CERTIFICATE + self.members[member_id].name] = revoked_s
+            all_removed[CERTIFICATE_PREFIX + self.members[member_id].name] = revoked_s
         removed = sorted(all_removed.items(), key=lambda item: item[1])
         # Trim the two lists separately, because a revocation's timestamp would outrank every index.
-        certificates = [item for item in removed if item[0].startswith(CERTIFICATE)]
-        former = [item for item in removed if not item[0].startswith(CERTIFICATE)]
+        certificates = [item for item in removed if item[0].startswith(CERTIFICATE_PREFIX)]
+        former = [item for item in removed if not item[0].startswith(CERTIFICATE_PREFIX)]
         return Configuration(members, dict(former[-KEPT_REMOVED:] + certificates[-KEPT_REMOVED:]))
 
-    def restored(self, member_id: str, spec: MemberSpec) -> Configuration:
+    def for_restored_member(self, member_id: str, spec: MemberSpec) -> Configuration:
         """Return the single-member configuration with which a restored generation starts.
 
         Removed members stay removed. Otherwise their old data directories would join the restored
         cluster as those of current members do.
         """
-        removed = {m: at if m.startswith(CERTIFICATE) else 0 for m, at in self.removed.items()}
+        removed = {
+            m: at if m.startswith(CERTIFICATE_PREFIX) else 0 for m, at in self.removed.items()
+        }
         return Configuration({member_id: spec}, {m: removed[m] for m in removed if m != member_id})
 
-    def find(self, name_or_id: str) -> str | None:
+    def find_member_id(self, name_or_id: str) -> str | None:
         """Return the id of the member with this name or id, or None."""
         if name_or_id in self.members:
             return name_or_id
@@ -149,7 +153,7 @@ class Candidate:
     version: str = ""
 
 
-def next_change(
+def plan_next_membership_change(
     current: Configuration,
     candidates: Mapping[str, Candidate],
     caught_up: frozenset[str],
@@ -206,7 +210,7 @@ def _iter_desired_changes(
             spec = MemberSpec(candidate.name, candidate.address, voter=False)
             yield current.with_member(member_id, spec)
         elif old in missing:
-            yield current.without(old, index)
+            yield current.without_member(old, index)
 
 
 class ConfigurationLog:
@@ -225,16 +229,16 @@ class ConfigurationLog:
     def newest_index(self) -> int:
         return self._entries[-1][0]
 
-    def at(self, index: int) -> Configuration:
+    def get_at_index(self, index: int) -> Configuration:
         """Return the configuration in effect at log index `index`."""
         return [c for at, c in self._entries if at <= index][-1]
 
-    def appended(self, index: int, data: bytes) -> None:
+    def record_append(self, index: int, data: bytes) -> None:
         """Record a membership entry that was appended at `index`."""
         self.newest = decode(data)
         self._entries.append((index, self.newest))
 
-    def truncated(self, index: int) -> bool:
+    def truncate_from(self, index: int) -> bool:
         """Drop the configurations from `index` onward and return whether there were any."""
         before = len(self._entries)
         while len(self._entries) > 1 and self._entries[-1][0] >= index:
@@ -242,7 +246,7 @@ class ConfigurationLog:
         self.newest = self._entries[-1][1]
         return len(self._entries) != before
 
-    def forget_below(self, index: int) -> None:
+    def compact_to(self, index: int) -> None:
         """Drop the configurations that were superseded by the snapshot at `index`."""
         older = [entry for entry in self._entries if entry[0] <= index]
         self._entries = [older[-1], *(e for e in self._entries if e[0] > index)]

@@ -40,7 +40,7 @@ class _DialFailure:
     """
 
     reason: str
-    found_s: float
+    reason_seen_s: float
     since_s: float
     at_s: float
 
@@ -58,47 +58,51 @@ class Reachability:
         self.reaches_itself = False  # Dialing the advertised address reached this process.
         self.warnings: tuple[str, ...] = ()
 
-    def begin(self, now_s: float) -> None:
+    def restart_grace_period(self, now_s: float) -> None:
         """Restart the grace period in which peers are expected to connect."""
         self._reached_s = now_s
 
     # -- Transport events
 
-    def failed(self, address: str, reason: str, now_s: float) -> None:
+    def record_dial_failure(self, address: str, reason: str, now_s: float) -> None:
         """Record a failed dial. If causes alternate, the first one is kept."""
         failure = self._failures.get(address) or _DialFailure(reason, now_s, now_s, now_s)
-        if reason == failure.reason or now_s - failure.found_s >= _GRACE_S:
-            failure = replace(failure, reason=reason, found_s=now_s)
+        if reason == failure.reason or now_s - failure.reason_seen_s >= _GRACE_S:
+            failure = replace(failure, reason=reason, reason_seen_s=now_s)
         self._failures[address] = replace(failure, at_s=now_s)
 
-    def met(self, address: str | None, remote: Hello, now_s: float, *, is_itself: bool) -> None:
+    def record_hello(
+        self, address: str | None, remote: Hello, now_s: float, *, is_itself: bool
+    ) -> None:
         """Record a hello from the dialed `address`, or from an incoming connection if None."""
         if address is None:
             self._reached_s = self._reached_s if is_itself else now_s
         elif address == self._address and not is_itself:
             self._failures.pop(address, None)
-            self.failed(
+            self.record_dial_failure(
                 address, f"a different process ({remote.name}) responds at that address", now_s
             )
         else:
             self._failures.pop(address, None)
             self.reaches_itself |= is_itself and address == self._address
 
-    def incoming_opened(self, member_id: str) -> None:
+    def on_incoming_opened(self, member_id: str) -> None:
         """Record that a peer has connected to this node."""
         self._incoming[member_id] += 1
 
-    def incoming_closed(self, member_id: str) -> None:
+    def on_incoming_closed(self, member_id: str) -> None:
         """Record that a peer's connection to this node has closed."""
         self._incoming[member_id] -= 1
 
     # -- Warnings
 
-    def is_reached(self, now_s: float) -> bool:
+    def is_reachable_by_peers(self, now_s: float) -> bool:
         """Check whether a peer has connected, or the grace period is still running."""
         return now_s - self._reached_s < _GRACE_S or any(n > 0 for n in self._incoming.values())
 
-    def update(self, node: RaftNode | None, peers: Mapping[str, Hello], now_s: float) -> None:
+    def update_warnings(
+        self, node: RaftNode | None, peers: Mapping[str, Hello], now_s: float
+    ) -> None:
         """Recompute `warnings` and log each new one.
 
         `peers` holds the nodes of the same generation by member id.
@@ -111,7 +115,7 @@ class Reachability:
             *self._iter_own_address_warnings(node, now_s),
         ]
         if node is not None:
-            warnings += namesakes(node, self._settings.node_name, peers, now_s)
+            warnings += iter_duplicate_name_warnings(node, self._settings.node_name, peers, now_s)
         for warning in warnings:
             if warning not in self.warnings:
                 log.warning("%s", warning)
@@ -132,7 +136,7 @@ class Reachability:
 
     def _iter_own_address_warnings(self, node: RaftNode | None, now_s: float) -> Iterator[str]:
         """Yield a warning if no peer can reach this node."""
-        if not self._address or self.is_reached(now_s):
+        if not self._address or self.is_reachable_by_peers(now_s):
             return
         if failure := self._failures.get(self._address):
             reason = failure.reason
@@ -157,13 +161,15 @@ def _get_names_by_address(node: RaftNode | None, peers: Mapping[str, Hello]) -> 
     return {h.address: h.name for h in peers.values()} | {m.address: m.name for m in members}
 
 
-def namesakes(
+def iter_duplicate_name_warnings(
     node: RaftNode, own_name: str, peers: Mapping[str, Hello], now_s: float
 ) -> Iterator[str]:
     """Yield warnings about nodes that share a name or are waiting to replace a member."""
     members = node.configuration.members
     by_name = {spec.name: m for m, spec in members.items()}
-    alive = node.connected | {m for m, at_s in node.heard.items() if now_s - at_s < _GRACE_S}
+    alive = node.connected | {
+        m for m, at_s in node.last_contact_s.items() if now_s - at_s < _GRACE_S
+    }
     running = {m: remote.name for m, remote in peers.items() if m in alive} | {
         node.member_id: own_name
     }

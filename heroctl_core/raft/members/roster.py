@@ -12,33 +12,39 @@ if TYPE_CHECKING:
     from ..node import RaftNode
 
 
-def alive(node: RaftNode) -> frozenset[str]:
+def get_live_members(node: RaftNode) -> frozenset[str]:
     """Return the ids of this node and of the members that responded recently.
 
     An open connection is not enough, because the process may be paused or the host may hang. A
     leader counts only responses in its own term.
     """
     now, within_s = node.clock.monotonic_s(), node.timing.election_timeout_s
-    responsive = {m for m in node.connected if now - node.heard.get(m, -math.inf) < within_s}
+    responsive = {
+        m for m in node.connected if now - node.last_contact_s.get(m, -math.inf) < within_s
+    }
     if node.leading:
-        responsive &= node.replication.recently(now, within_s)
+        responsive &= node.replication.get_recently_active(now, within_s)
     return frozenset(responsive | {node.member_id})
 
 
 def has_quorum(node: RaftNode) -> bool:
     """Check whether `node` is in contact with a majority; see `RaftNode.has_quorum`."""
     if not node.leading:
-        if node.elections.silent_s() < node.timing.election_timeout_s:
+        if node.elections.seconds_since_leader_contact() < node.timing.election_timeout_s:
             return True
-        return node.elections.may_find_leader() and node.configuration.is_quorum(alive(node))
+        return node.elections.may_find_leader() and node.configuration.is_quorum(
+            get_live_members(node)
+        )
     # A newly elected leader gives every follower one election timeout to respond.
-    responsive = node.replication.recently(node.clock.monotonic_s(), node.timing.election_timeout_s)
+    responsive = node.replication.get_recently_active(
+        node.clock.monotonic_s(), node.timing.election_timeout_s
+    )
     return node.configuration.is_quorum(responsive | {node.member_id})
 
 
-def members(node: RaftNode) -> tuple[Member, ...]:
+def list_members(node: RaftNode) -> tuple[Member, ...]:
     """Return the status of each member, sorted by id. Only the leader knows match indexes."""
-    live = alive(node)
+    live = get_live_members(node)
     return tuple(
         Member(
             member_id,
@@ -50,7 +56,7 @@ def members(node: RaftNode) -> tuple[Member, ...]:
             heard_s=_get_seconds_since_contact(node, member_id),
             version=_get_member_version(node, member_id),
             leads=member_id == node.leader_id,
-            clock_ahead_s=node.clocks.ahead_s(member_id) if member_id in live else None,
+            clock_ahead_s=node.clocks.get_clock_skew_s(member_id) if member_id in live else None,
         )
         for member_id, spec in sorted(node.configuration.members.items())
     )
@@ -67,7 +73,7 @@ def _get_match_index(node: RaftNode, member_id: str) -> int | None:
 def _get_seconds_since_contact(node: RaftNode, member_id: str) -> float | None:
     if member_id == node.member_id:
         return 0.0
-    at_s = node.heard.get(member_id)
+    at_s = node.last_contact_s.get(member_id)
     return None if at_s is None else max(0.0, node.clock.monotonic_s() - at_s)
 
 

@@ -18,7 +18,7 @@ from typing import Any, Final
 from ...base.file_limit import EXHAUSTED, accept_failures
 from ...config.model import split_address
 from ...errors import Busy, ConfigError
-from .channel import Channel
+from .channel import PeerChannel
 
 Target = tuple[int, Any]  # (address family, socket address)
 
@@ -96,7 +96,7 @@ def resolve(address: str) -> list[Target]:
     return [(family, target) for family, _, _, _, target in results]
 
 
-def listen(address: str, *, anywhere: bool) -> socket.socket:
+def bind_listener(address: str, *, anywhere: bool) -> socket.socket:
     """Return a socket bound to `address`, which must be loopback unless `anywhere` is set.
 
     Other addresses are allowed only if members authenticate with certificates.
@@ -145,7 +145,7 @@ class ListeningSocket:
 
     def __init__(self, address: str, epoll: select.epoll, *, anywhere: bool) -> None:
         """Bind to `address`, or raise ConfigError if that is not possible."""
-        self._server = listen(address, anywhere=anywhere)
+        self._server = bind_listener(address, anywhere=anywhere)
         self._epoll = epoll
         self.address = f"{address.rpartition(':')[0]}:{self._server.getsockname()[1]}"
         self._is_open = self._accepting = False
@@ -192,17 +192,17 @@ class ListeningSocket:
 
 
 @dataclass(slots=True)
-class Dial:
+class DialState:
     """The connection and retry state of one outgoing address."""
 
     next_s: float = 0.0
     tried_s: float = 0.0
     tries: int = 0
-    channel: Channel | None = None
+    channel: PeerChannel | None = None
     parked_at: str | None = None  # The member that was already reached at another address.
     resolving: bool = False  # A DNS lookup is in progress.
 
-    def try_again(self, now_s: float) -> int:
+    def record_attempt(self, now_s: float) -> int:
         """Record an attempt, schedule the next, and return the number of earlier attempts."""
         self.tried_s = now_s
         self.next_s = now_s + _RETRY_S[min(self.tries, len(_RETRY_S) - 1)]
@@ -211,62 +211,64 @@ class Dial:
         return self.tries - 1
 
 
-class Dials:
+class DialScheduler:
     """The retry schedule for all outgoing connections."""
 
     def __init__(self) -> None:
-        self._dials: dict[str, Dial] = {}
+        self._dials: dict[str, DialState] = {}
 
     @property
     def any_resolving(self) -> bool:
         """Whether a DNS lookup is in progress for any address."""
         return any(map(_RESOLVING, self._dials.values()))
 
-    def want(self, addresses: set[str]) -> list[Channel]:
+    def set_addresses(self, addresses: set[str]) -> list[PeerChannel]:
         """Set the addresses to dial and return the connections that are no longer needed."""
         for address in addresses - self._dials.keys():
-            self._dials[address] = Dial()
+            self._dials[address] = DialState()
         removed = [self._dials.pop(address) for address in self._dials.keys() - addresses]
         return [dial.channel for dial in removed if dial.channel is not None]
 
-    def due(self, now_s: float) -> Iterator[tuple[str, Dial]]:
+    def iter_due_dials(self, now_s: float) -> Iterator[tuple[str, DialState]]:
         """Yield the addresses that should be dialed now."""
         for address, dial in list(self._dials.items()):
             if dial.channel is None and dial.next_s <= now_s:
                 yield address, dial
 
-    def wait_s(self, now_s: float) -> float:
+    def seconds_until_next_dial(self, now_s: float) -> float:
         """Return the seconds until the next dial. DNS lookups wake the loop themselves."""
         dials = self._dials.values()
         waits = [d.next_s - now_s for d in dials if d.channel is None and not d.resolving]
         return max(0.001, min(waits, default=_LONGEST_S))
 
-    def all_due(self) -> None:
+    def reset_all_backoff(self) -> None:
         """Clear all backoff, so that every address is dialed immediately."""
         for dial in self._dials.values():
             dial.next_s, dial.tries = 0.0, 0
 
-    def heard(self, address: str) -> None:
+    def redial_soon(self, address: str) -> None:
         """Dial `address` soon, because its node has just connected to this one."""
         if dial := self._dials.get(address):
             dial.next_s = min(dial.next_s, dial.tried_s + _RETRY_S[0])
 
-    def reached(self, channel: Channel) -> None:
+    def reset_backoff(self, channel: PeerChannel) -> None:
         """Reset the backoff of an address after a successful handshake."""
         if dial := self._dials.get(channel.address or ""):
             dial.tries = 0
 
-    def park(self, channel: Channel, member_id: str, now_s: float) -> None:
+    def postpone_redundant_address(
+        self, channel: PeerChannel, member_id: str, now_s: float
+    ) -> None:
         """Postpone an address that leads to this node or to an already connected peer."""
         if dial := self._dials.get(channel.address or ""):
             dial.next_s, dial.parked_at = now_s + _PARKED_S, member_id
 
-    def closed(self, channel: Channel) -> None:
+    def on_connection_closed(self, channel: PeerChannel) -> None:
         """Record that an outgoing connection has closed."""
         if (dial := self._dials.get(channel.address or "")) and dial.channel is channel:
             dial.channel = None
 
-    def lost(self, member_id: str) -> None:
+    def on_member_disconnected(self, member_id: str) -> None:
         """Redial the postponed addresses of a member whose connection was lost."""
         for dial in self._dials.values():
             if dial.parked_at == member_id:

@@ -21,8 +21,15 @@ from typing import Any, Final
 from ...base import codec
 from ...base.clock import rfc3339
 from ...base.formatting import in_command
-from ..members.membership import CERTIFICATE
-from .handshake import OLDEST_PROTOCOL, PROTOCOL, Hello, another_key, hello_from, spoken
+from ..members.membership import CERTIFICATE_PREFIX
+from .handshake import (
+    OLDEST_PROTOCOL,
+    PROTOCOL,
+    Hello,
+    describe_key_mismatch,
+    parse_hello,
+    require_compatible_protocol,
+)
 
 NONCE_BYTES: Final = 32
 PROOF_LABEL: Final = "heroctl raft handshake v1"  # The HKDF info for the proof key.
@@ -58,7 +65,7 @@ class Greeting:
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
+class HandshakeResult:
     """The result of processing one handshake frame.
 
     At most one of `hello` and `refusal` is set.
@@ -76,7 +83,7 @@ class Taken:
     other_key: Greeting | None = None
 
 
-class Introduction:
+class PeerHandshake:
     """One side of the mutual authentication handshake on a connection."""
 
     def __init__(
@@ -109,7 +116,7 @@ class Introduction:
         """The name that the peer claims, or None before its greeting."""
         return self._remote_greeting.name if self._remote_greeting else None
 
-    def greet(self) -> list[object]:
+    def build_greeting_frame(self) -> list[object]:
         """Return this node's greeting frame."""
         local = self._get_local_hello()
         return Greeting(
@@ -122,38 +129,40 @@ class Introduction:
             local.oldest_protocol,
         ).to_frame()
 
-    def take(self, frame: list[Any]) -> Taken:
+    def handle_frame(self, frame: list[Any]) -> HandshakeResult:
         """Process a handshake frame from the peer. Raise ValueError if it is invalid."""
         kind = frame[0]
         if len(frame) == 2 and kind == "greet" and self._remote_greeting is None:
-            return self._handle_greeting(greeting_from(frame[1]))
+            return self._handle_greeting(parse_greeting(frame[1]))
         if len(frame) == 2 and kind == "refused":
             return self._handle_refusal(frame[1])
         if len(frame) == 3 and kind == "hello" and self._remote_greeting is not None:
             hello = self._verify_hello(self._remote_greeting, frame[1], frame[2])
-            if reason := revoked(self._get_local_hello(), hello.member_id, self._certificate):
-                return Taken((["refused", reason],), refusal=reason)
-            return Taken(() if self._dialed else (self._build_hello_frame(),), hello)
+            if reason := find_revocation_refusal(
+                self._get_local_hello(), hello.member_id, self._certificate
+            ):
+                return HandshakeResult((["refused", reason],), refusal=reason)
+            return HandshakeResult(() if self._dialed else (self._build_hello_frame(),), hello)
         raise ValueError(
             "expected a greeting frame"
             if self._remote_greeting is None
             else "expected a hello frame"
         )
 
-    def _handle_greeting(self, remote: Greeting) -> Taken:
+    def _handle_greeting(self, remote: Greeting) -> HandshakeResult:
         self._remote_greeting = remote
         local = self._get_local_hello()
-        greeting: tuple[list[object], ...] = () if self._dialed else (self.greet(),)
-        reason = refusal_of(local, remote, self._certificate)
+        greeting: tuple[list[object], ...] = () if self._dialed else (self.build_greeting_frame(),)
+        reason = find_greeting_refusal(local, remote, self._certificate)
         other_key = remote if not reason and remote.key_id != local.key_id else None
         if other_key is not None:
-            reason = another_key(remote.key_id, local.key_id)
+            reason = describe_key_mismatch(remote.key_id, local.key_id)
         if reason:
             refused: list[object] = ["refused", reason[:_REASON_LENGTH]]
-            return Taken((*greeting, refused), refusal=reason, other_key=other_key)
-        return Taken((self._build_hello_frame(),) if self._dialed else greeting)
+            return HandshakeResult((*greeting, refused), refusal=reason, other_key=other_key)
+        return HandshakeResult((self._build_hello_frame(),) if self._dialed else greeting)
 
-    def _handle_refusal(self, reason: object) -> Taken:
+    def _handle_refusal(self, reason: object) -> HandshakeResult:
         """Process the peer's reason for refusing the connection.
 
         Only a peer that this node dialed, or that presented a certificate, may put text in the log.
@@ -161,18 +170,18 @@ class Introduction:
         if not isinstance(reason, str) or not (self._dialed or self._certificate):
             raise ValueError("expected a greeting frame")
         sanitized = "".join(c if c.isprintable() else "?" for c in reason[:_REASON_LENGTH])
-        return Taken(refusal=f"it refused this node: {sanitized}")
+        return HandshakeResult(refusal=f"it refused this node: {sanitized}")
 
     def _build_hello_frame(self) -> list[object]:
         body = codec.pack_frame(self._get_local_hello().to_value())
-        return ["hello", body, self.proof_of(body)]
+        return ["hello", body, self.compute_proof(body)]
 
-    def proof_of(self, body: bytes) -> bytes:
+    def compute_proof(self, body: bytes) -> bytes:
         """Return this node's proof for an encoded hello. The peer must have greeted first."""
         assert self._remote_greeting is not None
         return self._compute_role_proof(self._remote_greeting, body, by_dialer=self._dialed)
 
-    def frame_key(self, remote: Hello) -> bytes | None:
+    def derive_frame_key(self, remote: Hello) -> bytes | None:
         """Return the key that encrypts this connection's frames after the handshake.
 
         Returns None if TLS is in use, or if either node's release does not encrypt frames.
@@ -189,7 +198,7 @@ class Introduction:
             proof, self._compute_role_proof(remote, body, by_dialer=not self._dialed)
         ):
             raise ValueError(f"it does not have the secrets key {remote.key_id}")
-        hello = hello_from(codec.unpack(body))
+        hello = parse_hello(codec.unpack(body))
         claimed = (hello.cluster_name, hello.name, hello.key_id)
         if claimed != (remote.cluster_name, remote.name, remote.key_id):
             raise ValueError("malformed hello: it does not match the greeting")
@@ -204,9 +213,9 @@ class Introduction:
         return hmac.digest(self._key, message, "sha256")
 
 
-def greeting_from(value: object) -> Greeting:
+def parse_greeting(value: object) -> Greeting:
     """Parse a greeting from a frame's value. Raise ValueError if it is malformed."""
-    value = spoken(value)
+    value = require_compatible_protocol(value)
     texts = [value.get(name) for name in ("cluster_name", "name", "key_id")]
     if not all(isinstance(text, str) and len(text) <= _TEXT_LENGTH for text in texts):
         raise ValueError("malformed greeting: invalid cluster name, node name or key id")
@@ -217,7 +226,7 @@ def greeting_from(value: object) -> Greeting:
     return Greeting(sanitized[0], sanitized[1], sanitized[2], nonce, has_cluster)
 
 
-def refusal_of(local: Hello, remote: Greeting, certificate: Certificate | None) -> str:
+def find_greeting_refusal(local: Hello, remote: Greeting, certificate: Certificate | None) -> str:
     """Return the reason to refuse the sender of a greeting, or "" to accept it."""
     if certificate is not None and certificate.cluster != local.cluster_name:
         return f"its certificate is for cluster {certificate.cluster!r}, not {local.cluster_name!r}"
@@ -229,10 +238,10 @@ def refusal_of(local: Hello, remote: Greeting, certificate: Certificate | None) 
         return f"it belongs to cluster {remote.cluster_name!r}, not {local.cluster_name!r}"
     # An empty node is not a member, removed or otherwise. It must not receive this node's hello, or
     # it would join.
-    return "" if remote.has_cluster else revoked(local, "", certificate)
+    return "" if remote.has_cluster else find_revocation_refusal(local, "", certificate)
 
 
-def revoked(local: Hello, member_id: str, certificate: Certificate | None) -> str:
+def find_revocation_refusal(local: Hello, member_id: str, certificate: Certificate | None) -> str:
     """Return a refusal with advice if `certificate` is revoked, or "" otherwise.
 
     The removed member itself may finish the handshake, which tells it to stop.
@@ -240,7 +249,7 @@ def revoked(local: Hello, member_id: str, certificate: Certificate | None) -> st
     removed = dict(local.removed)
     if certificate is None or member_id in removed:
         return ""
-    until_s = removed.get(CERTIFICATE + certificate.node, -1)
+    until_s = removed.get(CERTIFICATE_PREFIX + certificate.node, -1)
     if certificate.issued_s > until_s:
         return ""
     return (

@@ -19,12 +19,12 @@ from typing import Any, Final
 from ... import limits
 from ...base.clock import SystemClock, is_by_date, rfc3339
 from ...crypto.stream import FrameCipher
-from .authentication import Certificate, Introduction
-from .credentials import certificate_of
-from .handshake import Hello, frame_tag
+from .authentication import Certificate, PeerHandshake
+from .credentials import parse_certificate_subject
+from .handshake import Hello, compute_frame_tag
 
 FRAME_HEAD: Final = struct.Struct(">I8s")
-SPEAKS_HTTP: Final = "it sent an HTTP request to the Raft port: the API is at api.listen"
+HTTP_ON_RAFT_PORT: Final = "it sent an HTTP request to the Raft port: the API is at api.listen"
 _HTTP: Final = (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE")  # Prefixes of HTTP requests.
 NO_TAG: Final = bytes(8)
 _HELLO_BYTES: Final = 64 * limits.KIB  # Limits the memory that an unauthenticated peer can use.
@@ -47,7 +47,7 @@ _ALERTS: Final = {  # TLS alerts with which the peer rejects this node's certifi
 }
 
 
-class Stream:
+class SocketStream:
     """A non-blocking byte stream over a socket.
 
     A ValueError from `continue_tls_handshake` or `receive` is a reason to disconnect the peer.
@@ -62,7 +62,7 @@ class Stream:
             sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _UNSENT_BYTES)
         self._sock = sock
 
-    def take_socket(self) -> socket.socket:
+    def detach_socket(self) -> socket.socket:
         """Detach and return the socket for use by another stream, closing this one."""
         sock, self._sock = self._sock, socket.socket()
         self._sock.close()
@@ -76,11 +76,11 @@ class Stream:
         """Start connecting. Return 0 or EINPROGRESS if it may succeed, or another errno."""
         return self._sock.connect_ex(target)
 
-    def error(self) -> int:
+    def get_connect_error(self) -> int:
         """Return the result of `connect`: 0 or an errno value."""
         return self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
 
-    def secure(self) -> int:
+    def continue_tls_handshake(self) -> int:
         """Advance the TLS handshake. Return 0 when done, or the epoll event to wait for.
 
         A plain stream returns 0 immediately.
@@ -108,7 +108,7 @@ class Stream:
         except OSError:
             return None
 
-    def end(self) -> None:
+    def shutdown_write(self) -> None:
         """Shut down the sending side. A full close could discard data the peer has not read."""
         try:
             self._sock.shutdown(socket.SHUT_WR)
@@ -120,18 +120,18 @@ class Stream:
 
 
 @dataclass(slots=True, eq=False)
-class Channel:
+class PeerChannel:
     """A connection to another node.
 
     `address` is set only if this node dialed. `remote_label` describes the other end in messages.
     """
 
-    stream: Stream
+    stream: SocketStream
     address: str | None
     opened_s: float
-    where: str
+    remote_label: str
     connecting: bool = False
-    introduction: Introduction | None = None  # Set once the TLS handshake, if any, is done.
+    handshake: PeerHandshake | None = None  # Set once the TLS handshake, if any, is done.
     member_id: str | None = None  # Set once both sides are peers.
     boot_nonce: str = ""  # Identifies the remote process.
     tag: bytes = NO_TAG  # The lineage tag that its frames must carry.
@@ -150,16 +150,16 @@ class Channel:
         return self.address is None and self.member_id is None
 
     @property
-    def is_introduced(self) -> bool:
+    def has_remote_name(self) -> bool:
         """Whether the other end has sent its name."""
-        return self.introduction is not None and bool(self.introduction.name)
+        return self.handshake is not None and bool(self.handshake.name)
 
-    def become_peer(self, remote: Hello) -> None:
+    def bind_to_peer(self, remote: Hello) -> None:
         """Bind the connection to a member and its lineage; encrypt frames if TLS does not."""
-        assert self.introduction is not None
+        assert self.handshake is not None
         self.member_id, self.boot_nonce = remote.member_id, remote.boot_nonce
-        self.tag = frame_tag(remote.cluster_id, remote.lineage)
-        if (key := self.introduction.frame_key(remote)) is not None:
+        self.tag = compute_frame_tag(remote.cluster_id, remote.lineage)
+        if (key := self.handshake.derive_frame_key(remote)) is not None:
             self._cipher = FrameCipher(key, dialed=self.address is not None)
 
     def close(self) -> None:
@@ -171,7 +171,7 @@ class Channel:
     def has_output(self) -> bool:
         return bool(self._outbox or self._bulk)
 
-    def fill(self) -> bool:
+    def fill_read_buffer(self) -> bool:
         """Read the available bytes into the buffer. Return False if the connection closed."""
         data = self.stream.receive()
         if data:
@@ -195,10 +195,10 @@ class Channel:
         length, tag = FRAME_HEAD.unpack_from(inbox)
         limit = limits.FRAME_BYTES if self.member_id is not None else _HELLO_BYTES
         if length > limit:
-            if self.introduction is not None and inbox[:2] == b"\x16\x03":
+            if self.handshake is not None and inbox[:2] == b"\x16\x03":
                 raise ValueError("it uses TLS, but this node does not: see tls in server.yaml")
             if self.member_id is None and bytes(inbox[:4]) in _HTTP:
-                raise ValueError(SPEAKS_HTTP)
+                raise ValueError(HTTP_ON_RAFT_PORT)
             raise ValueError(f"a frame of {length} bytes exceeds the limit of {limit}")
         end = FRAME_HEAD.size + length
         if len(inbox) < end:
@@ -207,7 +207,7 @@ class Channel:
         del inbox[:end]  # This moves the start offset without copying.
         return tag, body if self._cipher is None else self._cipher.open(body, tag)
 
-    def queue(self, body: bytes, *, bulk: bool = False) -> bool:
+    def queue_frame(self, body: bytes, *, bulk: bool = False) -> bool:
         """Queue a frame for sending. Return False if the peer is reading too slowly.
 
         A `bulk` frame has the lowest priority, so that a snapshot does not delay heartbeats.
@@ -244,17 +244,17 @@ class Channel:
         self._outbox += body
 
 
-class TlsStream(Stream):
+class TlsStream(SocketStream):
     """A TLS stream that takes ownership of a connected socket."""
 
-    def __init__(self, stream: Stream, context: ssl.SSLContext, *, server_side: bool) -> None:
+    def __init__(self, stream: SocketStream, context: ssl.SSLContext, *, server_side: bool) -> None:
         """Wrap the socket of `stream`, or raise OSError if it is already disconnected."""
         self._tls = context.wrap_socket(
-            stream.take_socket(), server_side=server_side, do_handshake_on_connect=False
+            stream.detach_socket(), server_side=server_side, do_handshake_on_connect=False
         )
         self._sock: socket.socket = self._tls
 
-    def secure(self) -> int:
+    def continue_tls_handshake(self) -> int:
         """Advance the TLS handshake. Return 0 when done, or the epoll event to wait for."""
         try:
             self._tls.do_handshake()
@@ -264,7 +264,7 @@ class TlsStream(Stream):
             return select.EPOLLOUT
         except ssl.SSLError as error:
             raise _translate_tls_error(error) from error
-        self.certificate = certificate_of(self._tls.getpeercert() or {})
+        self.certificate = parse_certificate_subject(self._tls.getpeercert() or {})
         return 0
 
     def receive(self) -> bytes | None:
@@ -312,7 +312,7 @@ def _translate_tls_error(error: ssl.SSLError) -> Exception:
     if reason in _ALERTS:
         return ValueError(f"it refused this node's certificate: {_ALERTS[reason]}")
     if reason == "HTTP_REQUEST":
-        return ValueError(SPEAKS_HTTP)
+        return ValueError(HTTP_ON_RAFT_PORT)
     if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):
         return ConnectionError("the connection was closed")
     return ValueError(f"the TLS 1.3 connection failed: {reason.lower().replace('_', ' ')}")

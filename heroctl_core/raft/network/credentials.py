@@ -44,7 +44,7 @@ class TlsFiles:
 
 
 @dataclass(frozen=True, slots=True)
-class Contexts:
+class TlsContexts:
     """A node's SSL contexts and their expiry in Unix seconds.
 
     `api` is for API clients, which present a token instead of a certificate.
@@ -54,10 +54,10 @@ class Contexts:
     client: ssl.SSLContext
     api: ssl.SSLContext
     node_expires_s: float
-    authority_expires_s: float  # Expiry of the CA that expires first.
+    ca_expires_s: float  # Expiry of the CA that expires first.
 
 
-class Credentials:
+class TlsCredentials:
     """The TLS certificates currently in use.
 
     Call `refresh` from only one thread. Everything else is thread-safe.
@@ -71,7 +71,7 @@ class Credentials:
         self._loaded_signature = _stat_tls_files(files)
         self.contexts = _load_ssl_contexts(files)
 
-    def use(self, files: TlsFiles) -> None:
+    def switch_files(self, files: TlsFiles) -> None:
         """Switch to other TLS files.
 
         If a concurrent `refresh` overwrites the change, the next one corrects it.
@@ -112,7 +112,7 @@ class Credentials:
         warnings = [f"the new TLS files are not used: {self._problem}"] if self._problem else []
         for path, end_s in (
             (self._files.cert_file, contexts.node_expires_s),
-            (self._files.ca_file, contexts.authority_expires_s),
+            (self._files.ca_file, contexts.ca_expires_s),
         ):
             days = (end_s - now_s) / _DAY_S
             if days < 0:
@@ -128,7 +128,7 @@ class Credentials:
 
 
 @dataclass(frozen=True, slots=True)
-class Trust:
+class PeerCredentials:
     """The secrets with which members authenticate each other.
 
     `key` is derived from the secrets key, and both ends of a connection prove that they have it.
@@ -136,10 +136,10 @@ class Trust:
     """
 
     key: bytes = field(repr=False)
-    credentials: Credentials | None = None
+    credentials: TlsCredentials | None = None
 
 
-def certificate_of(fields: Mapping[str, Any]) -> Certificate:
+def parse_certificate_subject(fields: Mapping[str, Any]) -> Certificate:
     """Extract the cluster and node from the fields of a verified certificate.
 
     Raises:
@@ -171,13 +171,13 @@ def _stat_tls_files(files: TlsFiles) -> tuple[object, ...]:
     return tuple(metadata)
 
 
-def _load_ssl_contexts(files: TlsFiles) -> Contexts:
+def _load_ssl_contexts(files: TlsFiles) -> TlsContexts:
     """Build and verify the SSL contexts, or raise ConfigError."""
     server = _create_ssl_context(files, ssl.PROTOCOL_TLS_SERVER)
     server.num_tickets = 0  # Disable resumption, so that every connection presents a certificate.
     client = _create_ssl_context(files, ssl.PROTOCOL_TLS_CLIENT)
     own = _verify_with_self_handshake(files, server, client)
-    owner = certificate_of_own(files, own)
+    owner = parse_own_certificate_subject(files, own)
     if owner != files.owner:
         raise ConfigError(
             f"tls.cert_file {files.cert_file} is for node {owner.node} of cluster {owner.cluster}, "
@@ -189,13 +189,13 @@ def _load_ssl_contexts(files: TlsFiles) -> Contexts:
     api = _create_ssl_context(files, ssl.PROTOCOL_TLS_SERVER)
     api.verify_mode = ssl.CERT_NONE
     node_expiry = ssl.cert_time_to_seconds(str(own["notAfter"]))
-    return Contexts(server, client, api, node_expiry, min(ca_expiries))
+    return TlsContexts(server, client, api, node_expiry, min(ca_expiries))
 
 
-def certificate_of_own(files: TlsFiles, own: Mapping[str, Any]) -> Certificate:
+def parse_own_certificate_subject(files: TlsFiles, own: Mapping[str, Any]) -> Certificate:
     """Extract the cluster and node from this node's certificate, or raise ConfigError."""
     try:
-        return certificate_of(own)
+        return parse_certificate_subject(own)
     except ValueError as error:
         text = str(error).removeprefix("its certificate ")
         raise ConfigError(

@@ -10,70 +10,74 @@ from typing import TYPE_CHECKING, Any
 
 from ...base.clock import Clock
 from .authentication import Greeting
-from .handshake import ITSELF, Hello, Judgement, Relation
+from .handshake import ITSELF, Hello, PeerClassification, Relation
 
 if TYPE_CHECKING:
     from ..runtime import Runtime
 
 
-class Dispatcher:
+class TransportDispatcher:
     """Receives the events of `Transport.poll` for one runtime."""
 
     def __init__(self, target: Runtime, clock: Clock) -> None:
         self._runtime = target
         self._clock = clock
 
-    def my_hello(self) -> Hello:
-        return self._runtime.generations.hello()
+    def build_local_hello(self) -> Hello:
+        return self._runtime.generations.build_hello()
 
-    def met(self, address: str | None, remote: Hello, judgement: Judgement) -> Judgement:
+    def on_hello(
+        self, address: str | None, remote: Hello, judgement: PeerClassification
+    ) -> PeerClassification:
         """Process another node's hello. Return `judgement`, or a refusal that overrides it.
 
         `address` is the dialed address, or None for an incoming connection.
         """
         now = self._clock.monotonic_s()
         reachability = self._runtime.generations.reachability
-        reachability.met(address, remote, now, is_itself=judgement.reason == ITSELF)
-        judgement = self._runtime.generations.met(address, remote, judgement, now)
+        reachability.record_hello(address, remote, now, is_itself=judgement.reason == ITSELF)
+        judgement = self._runtime.generations.handle_hello(address, remote, judgement, now)
         if judgement.relation is Relation.PEER and address is None:
-            reachability.incoming_opened(remote.member_id)
+            reachability.on_incoming_opened(remote.member_id)
         if judgement.relation is Relation.PEER and self._runtime.node is not None:
-            self._runtime.node.clocks.met(remote.member_id, remote.protocol)
+            self._runtime.node.clocks.record_protocol(remote.member_id, remote.protocol)
         if judgement.relation not in (Relation.PEER, Relation.ASIDE, Relation.REFUSED):
-            self._runtime.act_soon()
+            self._runtime.schedule_generation_check()
         return judgement
 
-    def unreachable(self, address: str, problem: OSError) -> None:
+    def on_dial_failed(self, address: str, problem: OSError) -> None:
         """Record a failed dial. ConnectionRefusedError means the host is up, but not the node."""
         generations, reason = self._runtime.generations, (problem.strerror or str(problem)).lower()
         refused = isinstance(problem, ConnectionRefusedError)
-        generations.neighbours.unreachable(address, refused=refused)
-        generations.reachability.failed(address, reason, self._clock.monotonic_s())
+        generations.neighbours.record_unreachable(address, refused=refused)
+        generations.reachability.record_dial_failure(address, reason, self._clock.monotonic_s())
 
-    def opened(self, member_id: str) -> None:
+    def on_outgoing_opened(self, member_id: str) -> None:
         if (node := self._runtime.node) is not None:
             node.set_connected(member_id, connected=True)
 
-    def closed(self, member_id: str) -> None:
+    def on_outgoing_closed(self, member_id: str) -> None:
         if (node := self._runtime.node) is not None:
             node.set_connected(member_id, connected=False)
 
-    def peer_gone(self, member_id: str) -> None:
-        self._runtime.generations.reachability.incoming_closed(member_id)
+    def on_incoming_closed(self, member_id: str) -> None:
+        self._runtime.generations.reachability.on_incoming_closed(member_id)
         if (node := self._runtime.node) is not None:
-            node.peer_closed(member_id)
+            node.on_peer_disconnected(member_id)
 
-    def received(self, member_id: str, frame: list[Any]) -> str | None:
+    def on_frame_received(self, member_id: str, frame: list[Any]) -> str | None:
         node = self._runtime.node
         return node.receive(member_id, frame) if node is not None else None
 
-    def refused(self, source: str, reason: str) -> None:
-        self._runtime.generations.neighbours.refused(source, reason, self._clock.monotonic_s())
+    def on_peer_refused(self, source: str, reason: str) -> None:
+        self._runtime.generations.neighbours.record_refusal(
+            source, reason, self._clock.monotonic_s()
+        )
 
-    def accepted(self, source: str) -> None:
+    def on_peer_accepted(self, source: str) -> None:
         """Record a successful handshake from `source`, which may have been refused before."""
-        self._runtime.generations.neighbours.accepted(source, self._clock.monotonic_s())
+        self._runtime.generations.neighbours.record_accepted(source, self._clock.monotonic_s())
 
-    def met_other_key(self, remote: Greeting) -> None:
+    def on_key_mismatch(self, remote: Greeting) -> None:
         """Handle a dialed node's unauthenticated claim to use a different secrets key."""
-        self._runtime.generations.met_other_key(remote)
+        self._runtime.generations.handle_key_mismatch(remote)

@@ -73,13 +73,13 @@ class Hello:
         return asdict(self)
 
 
-def hello_from(value: object) -> Hello:
+def parse_hello(value: object) -> Hello:
     """Parse and fully validate a hello, ignoring fields added by newer releases.
 
     Raises:
         ValueError: The hello is malformed.
     """
-    value = spoken(value)
+    value = require_compatible_protocol(value)
     try:
         fields = {
             name: value[name]
@@ -102,7 +102,7 @@ def hello_from(value: object) -> Hello:
     return hello
 
 
-def spoken(value: object) -> dict[str, Any]:
+def require_compatible_protocol(value: object) -> dict[str, Any]:
     """Return a greeting or hello if its sender shares a protocol version with this node.
 
     Raises:
@@ -173,36 +173,38 @@ class Relation(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Judgement:
+class PeerClassification:
     """Another node's relation to this one, with a readable reason for a refusal or fork."""
 
     relation: Relation
     reason: str = ""
 
 
-def judge(local: Hello, remote: Hello) -> Judgement:
+def classify_peer(local: Hello, remote: Hello) -> PeerClassification:
     """Determine the relation of the `remote` node to the `local` one from their hellos."""
     if reason := _find_refusal_reason(local, remote):
-        return Judgement(Relation.REFUSED, reason)
+        return PeerClassification(Relation.REFUSED, reason)
     if not local.cluster_id or not remote.cluster_id:
         relations = {
             (False, False): Relation.BOTH_EMPTY,
             (True, False): Relation.JOINER,
             (False, True): Relation.HOST,
         }
-        return Judgement(relations[bool(local.cluster_id), bool(remote.cluster_id)])
+        return PeerClassification(relations[bool(local.cluster_id), bool(remote.cluster_id)])
     if local.lineage == remote.lineage:
         if (index := dict(local.removed).get(remote.member_id)) is not None:
-            return Judgement(Relation.REFUSED, f"it was removed from the cluster at index {index}")
+            return PeerClassification(
+                Relation.REFUSED, f"it was removed from the cluster at index {index}"
+            )
         if local.member_id in dict(remote.removed):
-            return Judgement(Relation.REMOVED)
+            return PeerClassification(Relation.REMOVED)
         is_suspended = local.suspended or remote.suspended
-        return Judgement(Relation.ASIDE if is_suspended else Relation.PEER)
-    if contains(remote.lineage, local.lineage):
-        return Judgement(Relation.NEWER)
-    if contains(local.lineage, remote.lineage):
-        return Judgement(Relation.OLDER)
-    return Judgement(
+        return PeerClassification(Relation.ASIDE if is_suspended else Relation.PEER)
+    if extends_lineage(remote.lineage, local.lineage):
+        return PeerClassification(Relation.NEWER)
+    if extends_lineage(local.lineage, remote.lineage):
+        return PeerClassification(Relation.OLDER)
+    return PeerClassification(
         Relation.FORK,
         f"fork: {remote.name} has restore {remote.lineage[-1][1][:8]} of generation "
         f"{remote.lineage[-1][0]}, this node has {local.lineage[-1][1][:8]} of generation "
@@ -210,7 +212,7 @@ def judge(local: Hello, remote: Hello) -> Judgement:
     )
 
 
-def contains(longer: Lineage, shorter: Lineage) -> bool:
+def extends_lineage(longer: Lineage, shorter: Lineage) -> bool:
     """Check whether lineage `longer` starts with lineage `shorter`."""
     return longer[: len(shorter)] == shorter
 
@@ -230,11 +232,11 @@ def _find_refusal_reason(local: Hello, remote: Hello) -> str:
             "with the other node's address"
         )
     if remote.key_id != local.key_id:
-        return another_key(remote.key_id, local.key_id)
+        return describe_key_mismatch(remote.key_id, local.key_id)
     return ""
 
 
-def another_key(remote_key_id: str, local_key_id: str) -> str:
+def describe_key_mismatch(remote_key_id: str, local_key_id: str) -> str:
     """Return the reason for refusing a node that has a different secrets key."""
     return (
         f"its secrets key is {remote_key_id}, but this node's is {local_key_id}: all nodes need "
@@ -242,7 +244,7 @@ def another_key(remote_key_id: str, local_key_id: str) -> str:
     )
 
 
-def frame_tag(cluster_id: str, lineage: Lineage) -> bytes:
+def compute_frame_tag(cluster_id: str, lineage: Lineage) -> bytes:
     """Return the eight-byte tag that identifies a cluster and its latest generation."""
     number, restore_id = lineage[-1]
     return hashlib.sha256(f"{cluster_id} {number} {restore_id}".encode()).digest()[:8]

@@ -19,9 +19,9 @@ from typing import Any, Final
 from ... import limits
 from ...base import codec
 from ...errors import WrongKey
-from .authentication import NONCE_BYTES, Greeting, Introduction, Taken
+from .authentication import NONCE_BYTES, Greeting, HandshakeResult, PeerHandshake
 from .channel import FRAME_HEAD, NO_TAG
-from .credentials import Credentials, certificate_of
+from .credentials import TlsCredentials, parse_certificate_subject
 from .handshake import Hello
 
 _TIMEOUT_S: Final = 2.0
@@ -31,7 +31,7 @@ log = logging.getLogger("heroctl.raft")
 
 
 @dataclass(frozen=True, slots=True)
-class Asker:
+class ProbeIdentity:
     """The identity and credentials with which a probe connects.
 
     `proof_keys` maps key ids to handshake keys, most likely key first.
@@ -40,10 +40,10 @@ class Asker:
     cluster_name: str
     node_name: str
     proof_keys: Mapping[str, bytes]
-    credentials: Credentials | None = None
+    credentials: TlsCredentials | None = None
 
 
-def probe(addresses: Sequence[str], identity: Asker) -> list[tuple[str, Hello]]:
+def probe_addresses(addresses: Sequence[str], identity: ProbeIdentity) -> list[tuple[str, Hello]]:
     """Return (address, hello) for each node that responds within two seconds, in order.
 
     Raises:
@@ -56,7 +56,7 @@ def probe(addresses: Sequence[str], identity: Asker) -> list[tuple[str, Hello]]:
         return [(a, h) for a, h in zip(addresses, hellos, strict=True) if h is not None]
 
 
-def _probe_address(address: str, identity: Asker) -> Hello | None:
+def _probe_address(address: str, identity: ProbeIdentity) -> Hello | None:
     try:
         result = _connect_and_handshake(address, identity, next(iter(identity.proof_keys)))
         if result.other_key is not None and result.other_key.key_id in identity.proof_keys:
@@ -83,7 +83,7 @@ def _make_wrong_key_error(address: str, remote: Greeting) -> WrongKey:
     )
 
 
-def _connect_and_handshake(address: str, identity: Asker, key_id: str) -> Taken:
+def _connect_and_handshake(address: str, identity: ProbeIdentity, key_id: str) -> HandshakeResult:
     """Connect to `address` and return the result of the handshake.
 
     Raises:
@@ -98,7 +98,7 @@ def _connect_and_handshake(address: str, identity: Asker, key_id: str) -> Taken:
             return _run_handshake(sock, identity, key_id)
 
 
-def _run_handshake(sock: socket.socket, identity: Asker, key_id: str) -> Taken:
+def _run_handshake(sock: socket.socket, identity: ProbeIdentity, key_id: str) -> HandshakeResult:
     local = Hello(
         cluster_name=identity.cluster_name,
         cluster_id="",
@@ -111,18 +111,20 @@ def _run_handshake(sock: socket.socket, identity: Asker, key_id: str) -> Taken:
         expect=0,
     )
     certificate = (
-        certificate_of(sock.getpeercert() or {}) if isinstance(sock, ssl.SSLSocket) else None
+        parse_certificate_subject(sock.getpeercert() or {})
+        if isinstance(sock, ssl.SSLSocket)
+        else None
     )
-    handshake = Introduction(
+    handshake = PeerHandshake(
         lambda: local,
         identity.proof_keys[key_id],
         dialed=True,
         certificate=certificate,
         nonce=secrets.token_bytes(NONCE_BYTES),
     )
-    _send_frame(sock, handshake.greet())
+    _send_frame(sock, handshake.build_greeting_frame())
     while True:
-        result = handshake.take(_receive_frame(sock))
+        result = handshake.handle_frame(_receive_frame(sock))
         if result.hello is not None or result.refusal:
             return result
         for reply in result.replies:

@@ -21,15 +21,15 @@ from typing import TYPE_CHECKING, Any, Final
 from ...base import codec
 from ...base.clock import Clock
 from ..calls import Wakeup
-from ..datadir.header import check_hello
-from .addresses import Dial, Dials, ListeningSocket, Resolver
-from .authentication import NONCE_BYTES, Introduction
-from .channel import Channel, Stream, TlsStream
-from .credentials import Trust
-from .handshake import Hello, Relation, judge
+from ..datadir.header import validate_hello_header
+from .addresses import DialScheduler, DialState, ListeningSocket, Resolver
+from .authentication import NONCE_BYTES, PeerHandshake
+from .channel import PeerChannel, SocketStream, TlsStream
+from .credentials import PeerCredentials
+from .handshake import Hello, Relation, classify_peer
 
 if TYPE_CHECKING:
-    from .dispatch import Dispatcher
+    from .dispatch import TransportDispatcher
 
 _HANDSHAKE_TIMEOUT_S: Final = 5.0
 _MAINTENANCE_INTERVAL_S: Final = 1.0
@@ -43,7 +43,11 @@ class Transport:
     """The peer connections of one node. Any thread may call `wake` to interrupt `poll`."""
 
     def __init__(
-        self, listen: str | None, listener: Dispatcher, clock: Clock, trust: Trust
+        self,
+        listen: str | None,
+        listener: TransportDispatcher,
+        clock: Clock,
+        trust: PeerCredentials,
     ) -> None:
         """Bind to `listen` immediately, or accept no connections if it is None.
 
@@ -62,10 +66,10 @@ class Transport:
         self._wakeup = Wakeup()
         self.wake = self._wakeup.set
         self._resolver = Resolver(self.wake)
-        self._channels: dict[int, Channel] = {}
-        self._outgoing: dict[str, Channel] = {}
-        self._dials = Dials()
-        self._unflushed: set[Channel] = set()
+        self._channels: dict[int, PeerChannel] = {}
+        self._outgoing: dict[str, PeerChannel] = {}
+        self._dials = DialScheduler()
+        self._unflushed: set[PeerChannel] = set()
         self._next_maintenance_s = 0.0  # When dials and timeouts must be processed next.
         self.cut_off = 0  # Number of connections closed because of invalid input.
         self._epoll.register(self._wakeup.fileno, select.EPOLLIN)
@@ -75,9 +79,9 @@ class Transport:
         if self._listening is not None:
             self._listening.open()
 
-    def dial(self, addresses: set[str]) -> None:
+    def set_dial_addresses(self, addresses: set[str]) -> None:
         """Set the addresses that this node keeps connections to."""
-        for channel in self._dials.want(addresses):
+        for channel in self._dials.set_addresses(addresses):
             self._close_channel(channel)
         self._next_maintenance_s = 0.0
 
@@ -126,10 +130,10 @@ class Transport:
         """Close every connection and drop queued frames, after a generation or state change."""
         for channel in list(self._channels.values()):
             self._close_channel(channel)
-        self._dials.all_due()
+        self._dials.reset_all_backoff()
         self._next_maintenance_s = 0.0
 
-    def drop(self, member_id: str) -> None:
+    def disconnect_member(self, member_id: str) -> None:
         """Close the connections to one member. It may reconnect with a new handshake."""
         for channel in [c for c in self._channels.values() if c.member_id == member_id]:
             self._close_channel(channel)
@@ -155,11 +159,11 @@ class Transport:
 
     def _run_maintenance(self, now: float) -> float:
         """Start due dials, time out slow handshakes, and return when to run again."""
-        for address, dial in self._dials.due(now):
+        for address, dial in self._dials.iter_due_dials(now):
             self._start_connecting(address, dial, now)
         if self._listening is not None:
             self._listening.resume(now)
-        next_s = now + min(self._dials.wait_s(now), _MAINTENANCE_INTERVAL_S)
+        next_s = now + min(self._dials.seconds_until_next_dial(now), _MAINTENANCE_INTERVAL_S)
         for channel in [c for c in self._channels.values() if c.member_id is None]:
             # The peer connected but never identified itself.
             if channel.opened_s < now - _HANDSHAKE_TIMEOUT_S:
@@ -170,28 +174,28 @@ class Transport:
                 next_s = min(next_s, channel.opened_s + _HANDSHAKE_TIMEOUT_S)
         return max(next_s, now + 0.001)
 
-    def _start_connecting(self, address: str, dial: Dial, now: float) -> None:
+    def _start_connecting(self, address: str, dial: DialState, now: float) -> None:
         try:
             targets = self._resolver.look_up(address)
             dial.resolving = targets is None
             if targets is None:
-                self._listener.unreachable(
+                self._listener.on_dial_failed(
                     address, TimeoutError("the name server has not responded yet")
                 )
                 return
-            family, target = targets[dial.try_again(now) % len(targets)]
-            stream = Stream(socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC))
+            family, target = targets[dial.record_attempt(now) % len(targets)]
+            stream = SocketStream(socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC))
         except OSError as error:
             dial.resolving = False
-            dial.try_again(now)
-            self._listener.unreachable(address, error)
+            dial.record_attempt(now)
+            self._listener.on_dial_failed(address, error)
             return
         problem = stream.connect(target)
         if problem not in (0, errno.EINPROGRESS):
             stream.close()
-            self._listener.unreachable(address, OSError(problem, os.strerror(problem)))
+            self._listener.on_dial_failed(address, OSError(problem, os.strerror(problem)))
             return
-        channel = Channel(stream, address, now, address, connecting=True, wants_write=True)
+        channel = PeerChannel(stream, address, now, address, connecting=True, wants_write=True)
         dial.channel = channel
         self._channels[stream.fileno()] = channel
         self._epoll.register(stream.fileno(), select.EPOLLIN | select.EPOLLOUT)
@@ -203,7 +207,7 @@ class Transport:
                 return
             sock, host = accepted
             self._evict_oldest_unauthenticated()
-            channel = Channel(Stream(sock), None, now, f"a peer at {host}")
+            channel = PeerChannel(SocketStream(sock), None, now, f"a peer at {host}")
             self._channels[sock.fileno()] = channel
             self._epoll.register(sock.fileno(), select.EPOLLIN)
             self._next_maintenance_s = min(self._next_maintenance_s, now + _HANDSHAKE_TIMEOUT_S)
@@ -217,19 +221,19 @@ class Transport:
 
     # -- Handling one connection
 
-    def _handle_socket_event(self, channel: Channel, event: int) -> None:
+    def _handle_socket_event(self, channel: PeerChannel, event: int) -> None:
         if event == select.EPOLLIN and channel.member_id is not None:  # This is the common case.
             self._receive_frames(channel)
             return  # Responses to a member are sent on the outgoing connection.
         if channel.connecting and event & (select.EPOLLOUT | select.EPOLLERR | select.EPOLLHUP):
-            if problem := channel.stream.error():
+            if problem := channel.stream.get_connect_error():
                 self._close_failed_connection(channel, OSError(problem, os.strerror(problem)))
                 return
             channel.connecting = False
             self._begin_tls(channel)
-        if channel.introduction is None and channel.is_open and not channel.connecting:
+        if channel.handshake is None and channel.is_open and not channel.connecting:
             self._continue_tls_handshake(channel)
-        if channel.introduction is None or not channel.is_open:
+        if channel.handshake is None or not channel.is_open:
             return
         if event & select.EPOLLOUT:
             self._flush_channel(channel)
@@ -237,7 +241,7 @@ class Transport:
             self._receive_frames(channel)
             self._flush_channel(channel)
 
-    def _begin_tls(self, channel: Channel) -> None:
+    def _begin_tls(self, channel: PeerChannel) -> None:
         if self._trust.credentials is None:
             return
         contexts, server_side = self._trust.credentials.contexts, channel.address is None
@@ -249,10 +253,10 @@ class Transport:
             channel.close()
             self._remove_channel(channel, fd)
 
-    def _continue_tls_handshake(self, channel: Channel) -> None:
+    def _continue_tls_handshake(self, channel: PeerChannel) -> None:
         """Advance the TLS handshake, and start the authentication handshake once it is done."""
         try:
-            wait_event = channel.stream.secure()
+            wait_event = channel.stream.continue_tls_handshake()
         except ValueError as error:
             self._disconnect_for_invalid_input(channel, str(error))
             return
@@ -265,21 +269,21 @@ class Transport:
             channel.wants_write = bool(wait_event & select.EPOLLOUT)
             self._epoll.modify(channel.stream.fileno(), select.EPOLLIN | wait_event)
             return
-        channel.introduction = Introduction(
-            self._listener.my_hello,
+        channel.handshake = PeerHandshake(
+            self._listener.build_local_hello,
             self._trust.key,
             dialed=channel.address is not None,
             certificate=channel.stream.certificate,
             nonce=os.urandom(NONCE_BYTES),
         )
         if channel.address is not None:
-            self._queue_frame(channel, channel.introduction.greet())
+            self._queue_frame(channel, channel.handshake.build_greeting_frame())
         self._flush_channel(channel)
 
-    def _receive_frames(self, channel: Channel) -> None:
+    def _receive_frames(self, channel: PeerChannel) -> None:
         """Process all complete frames. Invalid input closes only this connection."""
         try:
-            if not channel.fill():
+            if not channel.fill_read_buffer():
                 self._close_failed_connection(
                     channel, ConnectionError("it closed the connection without responding")
                 )
@@ -294,7 +298,7 @@ class Transport:
         except ValueError as error:
             self._disconnect_for_invalid_input(channel, str(error))
 
-    def _handle_frame(self, channel: Channel, tag: bytes, frame: object) -> str | None:
+    def _handle_frame(self, channel: PeerChannel, tag: bytes, frame: object) -> str | None:
         """Process one frame. Return a reason to disconnect the peer, or None."""
         if not isinstance(frame, list) or not frame:
             return "a frame is not a list"
@@ -307,30 +311,34 @@ class Transport:
             return "received a frame on a send-only connection"
         if tag != channel.tag:
             return "received a frame from another lineage"
-        return self._listener.received(channel.member_id, frame)
+        return self._listener.on_frame_received(channel.member_id, frame)
 
-    def _handle_handshake_frame(self, channel: Channel, frame: list[Any]) -> None:
+    def _handle_handshake_frame(self, channel: PeerChannel, frame: list[Any]) -> None:
         """Process a handshake frame. Raise ValueError if the peer must be disconnected."""
-        assert channel.introduction is not None
-        local = self._listener.my_hello()
-        result = channel.introduction.take(frame)
+        assert channel.handshake is not None
+        local = self._listener.build_local_hello()
+        result = channel.handshake.handle_frame(frame)
         for reply in result.replies:
             self._queue_frame(channel, reply)
         if result.refusal:
             if result.other_key is not None and channel.address is not None:
-                self._listener.met_other_key(result.other_key)
-            self._listener.refused(channel.introduction.name or channel.where, result.refusal)
+                self._listener.on_key_mismatch(result.other_key)
+            self._listener.on_peer_refused(
+                channel.handshake.name or channel.remote_label, result.refusal
+            )
             channel.closing = True  # The refusal must be sent before closing.
         elif result.hello is not None:
             self._handle_authenticated_hello(channel, local, result.hello)
 
-    def _handle_authenticated_hello(self, channel: Channel, local: Hello, remote: Hello) -> None:
+    def _handle_authenticated_hello(
+        self, channel: PeerChannel, local: Hello, remote: Hello
+    ) -> None:
         """Determine the relation to an authenticated node, and keep or close the connection."""
-        check_hello(remote)
-        initial_judgement = judge(local, remote)
-        judgement = self._listener.met(channel.address, remote, initial_judgement)
+        validate_hello_header(remote)
+        initial_judgement = classify_peer(local, remote)
+        judgement = self._listener.on_hello(channel.address, remote, initial_judgement)
         if judgement.relation is not Relation.REFUSED:
-            self._listener.accepted(channel.where)
+            self._listener.on_peer_accepted(channel.remote_label)
         if initial_judgement.relation is Relation.PEER:
             is_peer = judgement.relation is Relation.PEER
             self._disconnect_other_processes(remote, remote.boot_nonce if is_peer else None)
@@ -349,57 +357,57 @@ class Transport:
             if other.member_id == remote.member_id and other.boot_nonce != nonce:
                 self._close_channel(other)
 
-    def _register_peer(self, channel: Channel, remote: Hello) -> None:
+    def _register_peer(self, channel: PeerChannel, remote: Hello) -> None:
         if channel.address is not None:
             old = self._outgoing.get(remote.member_id)
             if old is not None and old is not channel:
                 self._close_redundant_connection(channel, remote.member_id)
                 return
-        channel.become_peer(remote)
+        channel.bind_to_peer(remote)
         if channel.address is None:
             if remote.member_id not in self._outgoing:  # The member is back and needs to catch up.
-                self._dials.heard(remote.address)
+                self._dials.redial_soon(remote.address)
                 self._next_maintenance_s = 0.0
             return
         self._outgoing[remote.member_id] = channel
-        self._dials.reached(channel)
-        self._listener.opened(remote.member_id)
+        self._dials.reset_backoff(channel)
+        self._listener.on_outgoing_opened(remote.member_id)
 
-    def _close_redundant_connection(self, channel: Channel, member_id: str) -> None:
+    def _close_redundant_connection(self, channel: PeerChannel, member_id: str) -> None:
         """Close a connection that leads to this node or to an already connected peer."""
-        self._dials.park(channel, member_id, self._clock.monotonic_s())
+        self._dials.postpone_redundant_address(channel, member_id, self._clock.monotonic_s())
         self._close_channel(channel)
 
-    def _queue_frame(self, channel: Channel, frame: list[object]) -> None:
+    def _queue_frame(self, channel: PeerChannel, frame: list[object]) -> None:
         self._unflushed.add(channel)
-        if not channel.queue(codec.pack_frame(frame), bulk=frame[0] in _BULK):
+        if not channel.queue_frame(codec.pack_frame(frame), bulk=frame[0] in _BULK):
             self._close_channel(channel)
 
-    def _flush_channel(self, channel: Channel) -> None:
+    def _flush_channel(self, channel: PeerChannel) -> None:
         self._unflushed.discard(channel)
         if channel.connecting or not channel.is_open:
             return
         if not channel.flush():
             self._close_channel(channel)
         elif channel.closing and not channel.has_output:
-            channel.stream.end()  # The peer closes after reading everything.
+            channel.stream.shutdown_write()  # The peer closes after reading everything.
         elif channel.has_output != channel.wants_write:
             channel.wants_write = channel.has_output
             interest = select.EPOLLIN | (select.EPOLLOUT if channel.wants_write else 0)
             self._epoll.modify(channel.stream.fileno(), interest)
 
-    def _close_failed_connection(self, channel: Channel, problem: OSError) -> None:
+    def _close_failed_connection(self, channel: PeerChannel, problem: OSError) -> None:
         """Close a connection, and report `problem` if a dialed node never identified itself."""
-        if channel.address is not None and not channel.is_introduced:
-            self._listener.unreachable(channel.address, problem)
+        if channel.address is not None and not channel.has_remote_name:
+            self._listener.on_dial_failed(channel.address, problem)
         self._close_channel(channel)
 
-    def _disconnect_for_invalid_input(self, channel: Channel, reason: str) -> None:
+    def _disconnect_for_invalid_input(self, channel: PeerChannel, reason: str) -> None:
         self.cut_off += 1
-        self._listener.refused(channel.member_id or channel.where, reason)
+        self._listener.on_peer_refused(channel.member_id or channel.remote_label, reason)
         self._close_channel(channel)
 
-    def _close_channel(self, channel: Channel) -> None:
+    def _close_channel(self, channel: PeerChannel) -> None:
         if not channel.is_open:
             return
         fd = channel.stream.fileno()
@@ -407,18 +415,18 @@ class Transport:
         channel.close()
         self._remove_channel(channel, fd)
 
-    def _remove_channel(self, channel: Channel, fd: int) -> None:
+    def _remove_channel(self, channel: PeerChannel, fd: int) -> None:
         """Remove all state of a connection whose socket is closed."""
         self._channels.pop(fd, None)
         self._unflushed.discard(channel)
         member_id = channel.member_id
         if channel.address is None:
             if member_id is not None:
-                self._listener.peer_gone(member_id)
+                self._listener.on_incoming_closed(member_id)
             return
-        self._dials.closed(channel)
+        self._dials.on_connection_closed(channel)
         self._next_maintenance_s = 0.0
         if member_id is not None and self._outgoing.get(member_id) is channel:
             del self._outgoing[member_id]
-            self._dials.lost(member_id)
-            self._listener.closed(member_id)
+            self._dials.on_member_disconnected(member_id)
+            self._listener.on_outgoing_closed(member_id)

@@ -15,7 +15,7 @@ from heroctl_core.config.load import load
 from heroctl_core.config.model import Config
 from heroctl_core.node.backup_threads import open_scheduler
 from heroctl_core.node.destinations import open_stored
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from tests.harness.clock import ManualClock
 from tests.harness.memory_node import KEY, MemoryNode
 from tests.harness.polling import wait
@@ -36,7 +36,9 @@ def first_run(folder: Path, block: str, now_ms: int) -> int:
     """The time of the schedule that a new cluster makes up for."""
     config, clock = configured(folder, f"enabled: true, {block}"), ManualClock(now_ms)
     node = MemoryNode(folder, clock=clock)
-    with closing(DataFolder.open(folder / "data", node_name="n1", cluster_name="heroctl")) as data:
+    with closing(
+        DataDirectory.open(folder / "data", node_name="n1", cluster_name="heroctl")
+    ) as data:
         scheduler = open_scheduler(
             config, node.replicator, node.backups, node.snapshot, [KEY], data, clock, lambda _: None
         )
@@ -74,7 +76,7 @@ def test_retention_keeps_what_keep_says(tmp_path: Path) -> None:
     config, shop = configured(tmp_path, block), Shop(tmp_path)
     storage = open_storage(config.backup.storage[0])
     *_, last_of_october, old = shop.fill(storage, [0, 1, 2, 16, 46, 47])
-    with closing(DataFolder.open(tmp_path / "data", node_name="n1", cluster_name="c")) as data:
+    with closing(DataDirectory.open(tmp_path / "data", node_name="n1", cluster_name="c")) as data:
         plan = open_stored(config, shop.replicator, shop.backups, data).plans()["usb"]
     reasons = {verdict.name: verdict.reason for verdict in plan.verdicts}
     assert reasons[last_of_october] == "monthly: the last one of 2026-10"

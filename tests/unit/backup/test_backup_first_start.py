@@ -19,7 +19,7 @@ from heroctl_core.config.yaml_text import dump
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import UsageError
 from heroctl_core.node.first_start import check_first_start
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.recovery.facts import RestoreOptions
 from tests.harness.polling import wait
 
@@ -44,7 +44,7 @@ def store(tmp_path: Path, cluster: str, revision: int) -> str:
 
 
 def checked(config: Config, *, bootstrap: bool = True) -> str:
-    folder = DataFolder.open(config.node.data_dir, node_name="node-1", cluster_name="prod")
+    folder = DataDirectory.open(config.node.data_dir, node_name="node-1", cluster_name="prod")
     try:
         return check_first_start(config, folder, alone=False, bootstrap=bootstrap)
     finally:

@@ -18,7 +18,7 @@ from heroctl_core.crypto import pki
 from heroctl_core.errors import ConfigError, FileFault, HeroctlError, UsageError
 from heroctl_core.raft.network import credentials as credentials_module
 from heroctl_core.raft.network.authentication import Certificate
-from heroctl_core.raft.network.credentials import Contexts, Credentials, TlsFiles
+from heroctl_core.raft.network.credentials import TlsContexts, TlsCredentials, TlsFiles
 from tests.harness.clock import ManualClock
 
 NOW = datetime.now(UTC)
@@ -39,8 +39,8 @@ def files(folder: Path, node: str = "node-1", ca: Path | None = None) -> TlsFile
     )
 
 
-def credentials(found: TlsFiles, clock: Clock | None = None) -> Credentials:
-    return Credentials(found, clock or SystemClock())
+def credentials(found: TlsFiles, clock: Clock | None = None) -> TlsCredentials:
+    return TlsCredentials(found, clock or SystemClock())
 
 
 def test_a_certificate_names_cluster_and_node_and_lasts_a_year(authority: Path) -> None:
@@ -49,7 +49,7 @@ def test_a_certificate_names_cluster_and_node_and_lasts_a_year(authority: Path) 
     found = credentials(files(authority))
     now = datetime.now(UTC)
     assert abs(found.contexts.node_expires_s - (now + timedelta(days=365)).timestamp()) < 60
-    assert abs(found.contexts.authority_expires_s - (now + timedelta(days=3650)).timestamp()) < 60
+    assert abs(found.contexts.ca_expires_s - (now + timedelta(days=3650)).timestamp()) < 60
     assert found.warnings == []
     for key in (made.key_file, authority / "ca.key"):
         assert key.stat().st_mode & 0o777 == 0o600
@@ -282,7 +282,7 @@ def test_files_that_are_replaced_while_they_are_read_wait(
     found = credentials(files(authority))
     first, load = found.contexts, credentials_module._load_ssl_contexts
 
-    def replaced(of: TlsFiles) -> Contexts:
+    def replaced(of: TlsFiles) -> TlsContexts:
         loaded = load(of)
         os.utime(of.cert_file, (1, 1))
         return loaded

@@ -6,7 +6,7 @@ import random
 import sys
 from pathlib import Path
 
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
 
 
@@ -16,7 +16,7 @@ def data_of(index: int) -> bytes:
 
 def main(folder: Path, seed: int) -> None:
     chance = random.Random(seed)
-    log = Log.open(folder, segment_bytes=256 * 1024)
+    log = RaftLog.open(folder, segment_bytes=256 * 1024)
     log.set_term(log.term + 1, f"{seed:032x}")
     print("open", log.last_index, log.term, flush=True)
     while True:

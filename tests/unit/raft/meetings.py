@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 from dataclasses import replace
 
-from heroctl_core.raft.generations.rules import Met, Situation
+from heroctl_core.raft.generations.rules import PeerObservation, RuleInputs
 from heroctl_core.raft.members.membership import EMPTY, Configuration, MemberSpec
-from heroctl_core.raft.network.handshake import Hello, Relation, judge
+from heroctl_core.raft.network.handshake import Hello, Relation, classify_peer
 
 CLUSTER = "c" * 32
 
@@ -36,14 +36,14 @@ def hello(member_id: str, lineage: tuple[tuple[int, str], ...] = (), **fields: o
     return replace(said, **fields)  # type: ignore[arg-type]
 
 
-def situation(mine: Hello, *others: Hello, age_s: float = 0.0, **fields: object) -> Situation:
+def situation(mine: Hello, *others: Hello, age_s: float = 0.0, **fields: object) -> RuleInputs:
     """`mine` has met `others`; their relations are what the handshake says."""
-    met = [Met(h, judge(mine, h).relation, age_s) for h in others]
-    seen = Situation(
-        mine=mine,
-        met=tuple(each for each in met if each.relation is not Relation.REFUSED),
-        open_questions=False,
-        since_asked_s=60.0,
+    met = [PeerObservation(h, classify_peer(mine, h).relation, age_s) for h in others]
+    seen = RuleInputs(
+        local=mine,
+        observations=tuple(each for each in met if each.relation is not Relation.REFUSED),
+        has_unanswered_queries=False,
+        since_queried_s=60.0,
         voting=bool(mine.lineage),
         suspended=mine.suspended,
         since_quorum_s=math.inf,

@@ -9,15 +9,15 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.errors import WrongKey
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.generations.actions import GenerationActions
 from heroctl_core.raft.generations.neighbours import RaftSettings
-from heroctl_core.raft.generations.rules import Do, Situation, Step
-from heroctl_core.raft.interface import Generation, Order
-from heroctl_core.raft.members.membership import CERTIFICATE, Configuration, MemberSpec
+from heroctl_core.raft.generations.rules import GenerationStep, RuleInputs, StepKind
+from heroctl_core.raft.interface import AdminOperation, Generation
+from heroctl_core.raft.members.membership import CERTIFICATE_PREFIX, Configuration, MemberSpec
 from heroctl_core.raft.network.authentication import Greeting
-from heroctl_core.raft.network.handshake import judge
+from heroctl_core.raft.network.handshake import classify_peer
 from heroctl_core.raft.node import RaftNode
 from tests.harness.raft_bench import RaftBench
 
@@ -40,14 +40,14 @@ class NoNode:
 
     def close_generation(self) -> None: ...
     def reopen(self) -> None: ...
-    def hang_up(self) -> None: ...
+    def disconnect_all(self) -> None: ...
 
 
 @pytest.fixture
 def generations(tmp_path: Path) -> Iterator[GenerationActions]:
     """A node that joined the restored generation."""
-    folder = DataFolder.open(tmp_path / "node", node_name="n4", cluster_name="prod")
-    folder.adopt(HEADER.to_value())
+    folder = DataDirectory.open(tmp_path / "node", node_name="n4", cluster_name="prod")
+    folder.adopt_generation(HEADER.to_value())
     settings = RaftSettings("n4", "prod", "key", listen="n4:1")
     yield GenerationActions(NoNode(), folder, settings, "n4:1")
     folder.close()
@@ -55,10 +55,10 @@ def generations(tmp_path: Path) -> Iterator[GenerationActions]:
 
 def meet(generations: GenerationActions, **fields: object) -> None:
     """Another node of the same generation says hello."""
-    mine = generations.hello()
+    mine = generations.build_hello()
     fields = {"member_id": "f" * 32, "boot_nonce": "other", "name": "n5", **fields}
     said = replace(mine, **fields)  # type: ignore[arg-type]
-    generations.met(None, said, judge(mine, said), 0.0)
+    generations.handle_hello(None, said, classify_peer(mine, said), 0.0)
 
 
 @pytest.mark.parametrize("suspended", [False, True])
@@ -67,12 +67,12 @@ def test_what_one_node_knows_to_be_confirmed_is_so_for_all(
 ) -> None:
     """It is noted durably, and said to the next one; so an operator says it once. One that stands
     aside may be the only one that knows."""
-    assert not generations.confirmed and not generations.hello().confirmed
+    assert not generations.confirmed and not generations.build_hello().confirmed
     meet(generations, confirmed=False)
     assert not generations.confirmed
     meet(generations, confirmed=True, suspended=suspended)
-    assert generations.confirmed and generations.hello().confirmed
-    assert generations.folder.mark("confirmed") is not None
+    assert generations.confirmed and generations.build_hello().confirmed
+    assert generations.directory.read_marker("confirmed") is not None
 
 
 def test_a_node_of_another_generation_confirms_nothing(generations: GenerationActions) -> None:
@@ -84,9 +84,9 @@ def test_a_node_of_another_generation_confirms_nothing(generations: GenerationAc
 
 def test_a_contested_node_says_so(generations: GenerationActions) -> None:
     """Or the others of its generation would go on without it."""
-    assert not generations.hello().contested
+    assert not generations.build_hello().contested
     generations.contested = "a rival"
-    assert generations.hello().contested
+    assert generations.build_hello().contested
     assert generations.warnings[0] == "CONTESTED: a rival"
 
 
@@ -106,54 +106,60 @@ def test_a_node_that_takes_part_again_has_a_moment_to_hear_its_leader(
 
     class Opening(NoNode):
         def reopen(self) -> None:
-            again.begin(7.0)
+            again.start_peer_check(7.0)
 
-    def decide(_: Situation) -> Step:
-        return Step(Do.TAKE_PART)
+    def decide(_: RuleInputs) -> GenerationStep:
+        return GenerationStep(StepKind.TAKE_PART)
 
-    again = GenerationActions(Opening(), generations.folder, generations.settings, "n4:1", decide)
-    again.act(7.0)
-    assert again.situation(7.0).since_quorum_s == 0.0
+    again = GenerationActions(
+        Opening(), generations.directory, generations.settings, "n4:1", decide
+    )
+    again.apply_rules(7.0)
+    assert again.collect_rule_inputs(7.0).since_quorum_s == 0.0
 
 
 def test_an_empty_node_with_another_key_stops(tmp_path: Path) -> None:
     """When a cluster that it asked says so, and none that it can join is there."""
-    folder = DataFolder.open(tmp_path / "empty", node_name="n4", cluster_name="prod")
+    folder = DataDirectory.open(tmp_path / "empty", node_name="n4", cluster_name="prod")
     settings = RaftSettings("n4", "prod", "key", listen="n4:1", peers={"n1": "n1:1"})
     empty = GenerationActions(NoNode(), folder, settings, "n4:1")
     theirs = Greeting("prod", "n1", "other", bytes(32), has_cluster=True)
-    empty.met_other_key(replace(theirs, has_cluster=False))
+    empty.handle_key_mismatch(replace(theirs, has_cluster=False))
     with pytest.raises(WrongKey, match="uses the secrets key other, this node has key"):
-        empty.met_other_key(theirs)
+        empty.handle_key_mismatch(theirs)
     meet(empty, cluster_id="c" * 32, lineage=((1, "first"),))
-    empty.met_other_key(theirs)
+    empty.handle_key_mismatch(theirs)
     folder.close()
 
 
 def test_a_node_without_space_for_its_log_does_nothing(generations: GenerationActions) -> None:
     """It is closed then, and would vote as soon as it is asked."""
-    assert generations.folder.header is not None and generations.host.node is None
-    folder, settings = generations.folder, generations.settings
-    closed = GenerationActions(NoNode(), folder, settings, "n4:1", lambda _: Step(Do.VOTE))
-    closed.act(7.0)
-    assert not closed.has_decided
+    assert generations.directory.header is not None and generations.host.node is None
+    folder, settings = generations.directory, generations.settings
+    closed = GenerationActions(
+        NoNode(), folder, settings, "n4:1", lambda _: GenerationStep(StepKind.VOTE)
+    )
+    closed.apply_rules(7.0)
+    assert not closed.is_startup_check_complete
 
 
 def test_a_step_that_cannot_be_done_is_no_silence(tmp_path: Path) -> None:
     """An empty folder has no node that could vote: the rules have told something impossible."""
-    folder = DataFolder.open(tmp_path / "empty", node_name="n4", cluster_name="prod")
+    folder = DataDirectory.open(tmp_path / "empty", node_name="n4", cluster_name="prod")
     settings = RaftSettings("n4", "prod", "key")
-    wrong = GenerationActions(NoNode(), folder, settings, "n4:1", lambda _: Step(Do.VOTE))
+    wrong = GenerationActions(
+        NoNode(), folder, settings, "n4:1", lambda _: GenerationStep(StepKind.VOTE)
+    )
     with pytest.raises(AssertionError, match="cannot be executed"):
-        wrong.act(7.0)
+        wrong.apply_rules(7.0)
     folder.close()
 
 
 def test_a_member_with_another_key_goes_on(generations: GenerationActions) -> None:
     """It has data, and others to talk to: the same greeting stops only an empty node."""
-    before = generations.hello()
-    generations.met_other_key(Greeting("prod", "n1", "other", bytes(32), has_cluster=True))
-    assert generations.hello() == before
+    before = generations.build_hello()
+    generations.handle_key_mismatch(Greeting("prod", "n1", "other", bytes(32), has_cluster=True))
+    assert generations.build_hello() == before
     assert generations.contested is None
 
 
@@ -172,32 +178,32 @@ def test_whoever_came_in_by_a_revoked_certificate_is_hung_up_on(
 
     generations.host = Serving()
     meet(generations, name="node-d")
-    generations.note_changes(0.0)
+    generations.refresh_peer_state(0.0)
     assert dropped == []
-    bench.nodes["a"].orders.submit(Order.REMOVE, CERTIFICATE + "node-d")
+    bench.nodes["a"].admin_requests.submit(AdminOperation.REMOVE, CERTIFICATE_PREFIX + "node-d")
     bench.run(0.3)
     bench.stop("d")
-    generations.note_changes(0.0)
-    generations.note_changes(0.0)
+    generations.refresh_peer_state(0.0)
+    generations.refresh_peer_state(0.0)
     assert dropped == ["f" * 32]
 
 
 def test_a_node_that_nobody_can_reach_is_fenced_from_nobody(generations: GenerationActions) -> None:
     """An embedded one without a listener."""
     settings = replace(generations.settings, listen=None)
-    assert GenerationActions(NoNode(), generations.folder, settings, "").confirmed
+    assert GenerationActions(NoNode(), generations.directory, settings, "").confirmed
 
 
 @pytest.mark.parametrize("why", ["join", "left"])
 def test_an_empty_folder_that_knows_of_data_founds_nothing(tmp_path: Path, why: str) -> None:
     """Also where one node is enough: its service may always be started with --bootstrap."""
-    folder = DataFolder.open(tmp_path / "node", node_name="n4", cluster_name="prod")
+    folder = DataDirectory.open(tmp_path / "node", node_name="n4", cluster_name="prod")
     settings = RaftSettings("n4", "prod", "key", listen="n4:1", expect=1)
-    assert GenerationActions(NoNode(), folder, settings, "n4:1").founds_alone
+    assert GenerationActions(NoNode(), folder, settings, "n4:1").bootstraps_alone
     if why == "join":
-        folder.join("n1:1")
+        folder.set_join_address("n1:1")
     else:
-        folder.set_mark("left", {"member_id": "1" * 32, "restore_id": "second"})
+        folder.write_marker("left", {"member_id": "1" * 32, "restore_id": "second"})
     actions = GenerationActions(NoNode(), folder, settings, "n4:1")
     folder.close()
-    assert not actions.founds_alone and actions.hello().expect == 0
+    assert not actions.bootstraps_alone and actions.build_hello().expect == 0

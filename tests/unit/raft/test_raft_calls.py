@@ -8,34 +8,34 @@ import pytest
 
 from heroctl_core.base import files
 from heroctl_core.errors import NodeFault
-from heroctl_core.raft.calls import Calls
+from heroctl_core.raft.calls import EngineCallQueue
 
 
 def test_a_call_gets_what_its_function_gives_or_raises() -> None:
     """In order, and only when the engine comes to it."""
     woken: list[None] = []
-    calls = Calls(lambda: woken.append(None))
+    calls = EngineCallQueue(lambda: woken.append(None))
     given, raised = calls.submit(lambda: 7), calls.submit(lambda: 1 // 0)
     assert len(woken) == 2 and not given.done()
-    calls.run()
+    calls.run_pending()
     assert given.result(0) == 7
     assert isinstance(raised.exception(0), ZeroDivisionError)
 
 
 def test_a_call_that_was_given_up_is_not_run() -> None:
     """Whoever waited was told that nothing was changed."""
-    calls, ran = Calls(lambda: None), list[int]()
+    calls, ran = EngineCallQueue(lambda: None), list[int]()
     given_up = calls.submit(lambda: ran.append(1))
     assert given_up.cancel()
-    calls.run()
+    calls.run_pending()
     assert ran == []
 
 
 def test_every_call_ends_with_the_engine() -> None:
     """Also one that comes later: nothing runs any more."""
-    calls = Calls(lambda: None)
+    calls = EngineCallQueue(lambda: None)
     waits = calls.submit(lambda: 7)
-    calls.end(lambda: NodeFault("stopped"))
+    calls.close(lambda: NodeFault("stopped"))
     late = calls.submit(lambda: 7)
     for call in (waits, late):
         with pytest.raises(NodeFault, match="stopped"):

@@ -14,16 +14,16 @@ from heroctl_core.errors import (
     ReadOnly,
     RecoveryError,
 )
-from heroctl_core.raft.admin_requests import decode, encode
-from heroctl_core.raft.interface import Member, Order
-from heroctl_core.raft.members.membership import CERTIFICATE, Candidate, MemberSpec
+from heroctl_core.raft.admin_requests import decode_response, encode_response
+from heroctl_core.raft.interface import AdminOperation, Member
+from heroctl_core.raft.members.membership import CERTIFICATE_PREFIX, Candidate, MemberSpec
 from heroctl_core.version import __version__
 from tests.harness.raft_bench import RaftBench
 
 
 def remove(bench: RaftBench, through: str, member: str) -> HeroctlError | None:
     """Removes a member; what went wrong, or None."""
-    asked = bench.nodes[through].orders.submit(Order.REMOVE, member)
+    asked = bench.nodes[through].admin_requests.submit(AdminOperation.REMOVE, member)
     bench.run(0.3)
     error = asked.exception(0)
     assert error is None or isinstance(error, HeroctlError)
@@ -74,7 +74,7 @@ def test_a_voter_that_is_connected_but_silent_does_not_count() -> None:
     leader = bench.cluster()
     bench.run(1.1, cut="c")
     assert "c" in leader.connected
-    asked = leader.orders.submit(Order.REMOVE, "b")
+    asked = leader.admin_requests.submit(AdminOperation.REMOVE, "b")
     bench.run(0.1, cut="c")
     assert "no response from node-c" in str(asked.exception(0))
 
@@ -83,7 +83,7 @@ def test_members_are_removed_one_at_a_time() -> None:
     """The second change waits until the first is committed, and so do both callers (row 1)."""
     bench = RaftBench()
     leader = bench.cluster("abcde")
-    asked = [leader.orders.submit(Order.REMOVE, member) for member in "de"]
+    asked = [leader.admin_requests.submit(AdminOperation.REMOVE, member) for member in "de"]
     bench.run(0.1, cut="bcde")
     assert len(leader.configuration.members) == 4
     assert not any(each.done() for each in asked)
@@ -97,8 +97,8 @@ def test_more_orders_than_may_wait_are_refused_at_once() -> None:
     bench = RaftBench()
     bench.cluster()
     node = bench.nodes["b"]
-    node.elections.lost_leader()
-    asked = [node.orders.submit(Order.MEMBERS, "") for _ in range(65)]
+    node.elections.on_leader_disconnected()
+    asked = [node.admin_requests.submit(AdminOperation.MEMBERS, "") for _ in range(65)]
     bench.turn("b")
     assert [each.done() for each in asked] == [False] * 64 + [True]
     assert isinstance(asked[-1].exception(0), Overloaded)
@@ -108,7 +108,7 @@ def test_an_order_is_repeated_for_the_same_member() -> None:
     """A name may be another node's when the next leader is asked."""
     bench = RaftBench()
     bench.cluster("abcd")
-    bench.nodes["b"].orders.submit(Order.REMOVE, "node-d")
+    bench.nodes["b"].admin_requests.submit(AdminOperation.REMOVE, "node-d")
     bench.turn("b")
     assert [sent.frame[3] for sent in bench.sent if sent.frame[0] == "ask"] == ["d"]
 
@@ -120,7 +120,7 @@ def test_a_leader_that_is_not_reached_is_not_asked_yet() -> None:
     node = bench.nodes["b"]
     node.set_connected("a", connected=False)
     assert node.leader_id == "a"
-    asked = node.orders.submit(Order.MEMBERS, "")
+    asked = node.admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.turn("b")
     assert not [sent for sent in bench.sent if sent.frame[0] == "ask"]
     node.set_connected("a", connected=True)
@@ -132,12 +132,12 @@ def test_only_the_leader_that_was_asked_can_answer() -> None:
     """Another member that says the same number is not believed."""
     bench = RaftBench()
     bench.cluster()
-    asked = bench.nodes["b"].orders.submit(Order.REMOVE, "node-c")
+    asked = bench.nodes["b"].admin_requests.submit(AdminOperation.REMOVE, "node-c")
     bench.turn("b")
     [number] = [sent.frame[1] for sent in bench.sent if sent.frame[0] == "ask"]
-    bench.receive("b", "c", ["told", number, encode(())])
+    bench.receive("b", "c", ["told", number, encode_response(())])
     assert not asked.done()
-    bench.receive("b", "a", ["told", number, encode(())])
+    bench.receive("b", "a", ["told", number, encode_response(())])
     assert asked.result(0) == ()
 
 
@@ -156,16 +156,16 @@ def test_certificates_are_revoked_with_their_member() -> None:
     bench = RaftBench()
     leader = bench.cluster("abcde")
     now_s = bench.clock.time_ms() // 1000
-    assert remove(bench, "b", CERTIFICATE + "node-d") is None
+    assert remove(bench, "b", CERTIFICATE_PREFIX + "node-d") is None
     assert leader.configuration.members.keys() == set("abce")
-    assert 0 <= leader.configuration.removed[CERTIFICATE + "node-d"] - now_s <= 1
+    assert 0 <= leader.configuration.removed[CERTIFICATE_PREFIX + "node-d"] - now_s <= 1
     before = leader.configuration
-    assert remove(bench, "c", CERTIFICATE + "node-d") is None
+    assert remove(bench, "c", CERTIFICATE_PREFIX + "node-d") is None
     assert leader.configuration.members == before.members
     leader.leadership.append_configuration(
         before.with_member("f", MemberSpec("node-d", "f:1", voter=False))
     )
-    assert remove(bench, "c", CERTIFICATE + "node-d") is None
+    assert remove(bench, "c", CERTIFICATE_PREFIX + "node-d") is None
     assert leader.configuration.members.keys() == set("abce")
 
 
@@ -173,14 +173,14 @@ def test_certificates_are_revoked_again() -> None:
     """The node came back with another one, and was removed without that: it is good until now."""
     bench = RaftBench()
     leader = bench.cluster("abcde")
-    assert remove(bench, "b", CERTIFICATE + "node-d") is None
-    first_s = leader.configuration.removed[CERTIFICATE + "node-d"]
+    assert remove(bench, "b", CERTIFICATE_PREFIX + "node-d") is None
+    first_s = leader.configuration.removed[CERTIFICATE_PREFIX + "node-d"]
     back = leader.configuration.with_member("f", MemberSpec("node-d", "f:1", voter=False))
     leader.leadership.append_configuration(back)
     bench.run(2.0)
     assert remove(bench, "c", "node-d") is None
-    assert remove(bench, "c", CERTIFICATE + "node-d") is None
-    assert leader.configuration.removed[CERTIFICATE + "node-d"] > first_s
+    assert remove(bench, "c", CERTIFICATE_PREFIX + "node-d") is None
+    assert leader.configuration.removed[CERTIFICATE_PREFIX + "node-d"] > first_s
 
 
 @pytest.mark.parametrize("name", ["d", "node-d"])
@@ -189,7 +189,7 @@ def test_nobody_believes_that_a_certificate_was_revoked(name: str) -> None:
     bench = RaftBench()
     bench.cluster("abcde")
     assert remove(bench, "b", "d") is None
-    error = remove(bench, "b", CERTIFICATE + name)
+    error = remove(bench, "b", CERTIFICATE_PREFIX + name)
     assert isinstance(error, CommandRejected)
     assert error.reason == "not_found"
 
@@ -206,7 +206,7 @@ def test_an_order_outlives_the_leader_that_had_it() -> None:
     """Its leader is cut off before anything is committed: the next one is asked."""
     bench = RaftBench()
     bench.cluster("abcde")
-    asked = bench.nodes["b"].orders.submit(Order.REMOVE, "node-e")
+    asked = bench.nodes["b"].admin_requests.submit(AdminOperation.REMOVE, "node-e")
     bench.turn("b")
     bench.deliver(cut="cd")
     bench.sent.clear()
@@ -223,7 +223,7 @@ def test_without_a_quorum_an_order_ends_at_once() -> None:
     for letter in "ac":
         bench.stop(letter)
     bench.run(1.1)
-    asked = bench.nodes["b"].orders.submit(Order.MEMBERS, "")
+    asked = bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.run(0.2)
     assert isinstance(asked.exception(0), ReadOnly)
 
@@ -234,24 +234,24 @@ def test_every_order_ends() -> None:
     bench = RaftBench()
     bench.cluster()
     node = bench.nodes["b"]
-    node.elections.lost_leader()
-    alone = node.orders.submit(Order.MEMBERS, "")
+    node.elections.on_leader_disconnected()
+    alone = node.admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.turn("b")
     bench.clock.advance(9.99)
-    node.orders.expire()
+    node.admin_requests.fail_expired()
     assert not alone.done()
     bench.clock.advance(0.01)
-    node.orders.expire()
+    node.admin_requests.fail_expired()
     assert isinstance(alone.exception(0), NoLeader)
     bench = RaftBench()
     bench.cluster()
-    asked = bench.nodes["b"].orders.submit(Order.MEMBERS, "")
+    asked = bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.turn("b")
-    bench.nodes["b"].orders.fail(lambda: NoLeader("gone"))
+    bench.nodes["b"].admin_requests.fail_pending(lambda: NoLeader("gone"))
     assert isinstance(asked.exception(0), OutcomeUnknown)
-    waits = bench.nodes["b"].orders.submit(Order.MEMBERS, "")
-    bench.nodes["b"].orders.end(lambda: NodeFault("stopped"))
-    late = bench.nodes["b"].orders.submit(Order.MEMBERS, "")
+    waits = bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
+    bench.nodes["b"].admin_requests.close(lambda: NodeFault("stopped"))
+    late = bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
     assert isinstance(waits.exception(0), NodeFault)
     assert isinstance(late.exception(0), NodeFault)
 
@@ -261,7 +261,7 @@ def test_every_node_tells_what_the_leader_sees() -> None:
     bench = RaftBench()
     leader = bench.cluster()
     last = leader.log.entries[-1][1]
-    asked = bench.nodes["c"].orders.submit(Order.MEMBERS, "")
+    asked = bench.nodes["c"].admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.run(0.2)
     told = {member.name: member for member in asked.result(0)}
     assert {name: member.match_index for name, member in told.items()} == {
@@ -300,7 +300,7 @@ def test_a_node_tells_of_members_what_it_knows_itself() -> None:
 )
 def test_an_answer_survives_the_wire(outcome: object) -> None:
     """Values, and errors with kind, message and hint."""
-    again = decode(encode(outcome))  # type: ignore[arg-type]
+    again = decode_response(encode_response(outcome))  # type: ignore[arg-type]
     if isinstance(outcome, HeroctlError):
         assert type(again) is type(outcome)
         assert (str(again), again.hint) == (str(outcome), outcome.hint)  # type: ignore[union-attr]
@@ -313,7 +313,7 @@ def test_an_answer_that_is_none_cuts_the_peer_off(rubbish: bytes) -> None:
     """Nothing of it is used."""
     bench = RaftBench()
     bench.cluster()
-    bench.nodes["b"].orders.submit(Order.MEMBERS, "")
+    bench.nodes["b"].admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.turn("b")
     [number] = [sent.frame[1] for sent in bench.sent if sent.frame[0] == "ask"]
     with pytest.raises(ConnectionError):

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from heroctl_core.raft.clocks import agreed_ms
+from heroctl_core.raft.clocks import estimate_real_time_ms
 from heroctl_core.raft.network.handshake import PROTOCOL
 from tests.harness.clock import ManualClock
 from tests.harness.raft_bench import RaftBench, members
@@ -49,7 +49,10 @@ def test_the_real_time_is_what_most_clocks_say(
     own: int, others: list[int], members: int, agreed: int
 ) -> None:
     """This node's own clock, unless it is far from the middle one."""
-    assert agreed_ms(NOW_MS + own, [NOW_MS + o for o in others], members) == NOW_MS + agreed
+    assert (
+        estimate_real_time_ms(NOW_MS + own, [NOW_MS + o for o in others], members)
+        == NOW_MS + agreed
+    )
 
 
 @pytest.mark.parametrize("ahead_ms", [YEAR_MS, -YEAR_MS])
@@ -66,7 +69,7 @@ def test_a_leader_whose_clock_is_wrong_counts_by_the_others(ahead_ms: int) -> No
     bench.run(0.1)
     for node in bench.nodes.values():
         assert abs(node.machine.time_ms - bench.clock.time_ms()) < 1000
-        assert abs(node.clocks.real_ms() - bench.clock.time_ms()) < 1000
+        assert abs(node.clocks.get_real_time_ms() - bench.clock.time_ms()) < 1000
         told = {member.name: member.clock_ahead_s for member in node.members()}
         assert told["node-a"] == pytest.approx(ahead_ms / 1000, abs=1)
         assert told["node-b"] == told["node-c"] == pytest.approx(0, abs=1)
@@ -90,7 +93,7 @@ def test_a_node_of_an_older_release_is_told_no_clock() -> None:
     """It would hang up: it does not know the frame."""
     bench = RaftBench()
     bench.cluster()
-    bench.nodes["a"].clocks.met("b", PROTOCOL - 1)
+    bench.nodes["a"].clocks.record_protocol("b", PROTOCOL - 1)
     bench.run(9)
     bench.sent.clear()
     told = set()

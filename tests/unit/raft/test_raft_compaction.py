@@ -17,13 +17,13 @@ def test_a_dump_that_does_not_fit_is_tried_again_after_a_while(
 ) -> None:
     """Not in each turn, which would keep the disk full; and also when nobody writes any more."""
     begun: list[object] = []
-    begin = SimulatedDumps.begin
+    begin = SimulatedDumps.start_write
 
     def counted(dumps: SimulatedDumps, *given: Any) -> None:
         begun.append(given)
         begin(dumps, *given)
 
-    monkeypatch.setattr(SimulatedDumps, "begin", counted)
+    monkeypatch.setattr(SimulatedDumps, "start_write", counted)
     monkeypatch.setattr(compaction, "DUMP_AFTER_ENTRIES", 3)
     bench = RaftBench()
     node = bench.start("a", members("a"))
@@ -68,7 +68,7 @@ def test_what_takes_long_to_apply_is_soon_in_a_dump(
     bench = RaftBench()
     node = bench.start("a", members("a"))
     bench.elect("a")
-    apply, begin = node.machine.apply, SimulatedDumps.begin
+    apply, begin = node.machine.apply, SimulatedDumps.start_write
 
     def slow(command: bytes, stamp: Stamp) -> Outcome:
         bench.clock.advance(0.3)
@@ -79,7 +79,7 @@ def test_what_takes_long_to_apply_is_soon_in_a_dump(
         bench.clock.advance(dump_s)
 
     node.machine.apply = slow  # type: ignore[method-assign]
-    monkeypatch.setattr(SimulatedDumps, "begin", dump)
+    monkeypatch.setattr(SimulatedDumps, "start_write", dump)
     dumped = []
     for number in range(14):
         bench.write("a", number)
@@ -109,7 +109,7 @@ def test_a_follower_gets_the_log_behind_the_snapshot_that_it_loads(
         return apply(command, stamp)
 
     leader.machine.apply = slow  # type: ignore[method-assign]
-    monkeypatch.setattr(SimulatedDumps, "load", load)
+    monkeypatch.setattr(SimulatedDumps, "start_load", load)
     for number in range(8):
         bench.write("a", number)
         bench.run(0.05, cut="c")

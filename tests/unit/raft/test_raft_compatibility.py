@@ -8,8 +8,8 @@ import pytest
 
 from heroctl_core.base import codec
 from heroctl_core.errors import NotApplied, OutcomeUnknown
-from heroctl_core.raft.admin_requests import WRITE, encode_refusal
-from heroctl_core.raft.members.compatibility import refusal_of
+from heroctl_core.raft.admin_requests import FORWARDED_WRITE, encode_rejection
+from heroctl_core.raft.members.compatibility import find_compatibility_error
 from heroctl_core.recovery.online_target import staging_commands
 from heroctl_core.state import command_kinds, envelope
 from heroctl_core.state.acl_commands import PutPolicy, PutToken
@@ -77,8 +77,8 @@ def test_every_voter_must_know_a_command(
     newer: None, schemas: dict[str, int], words: str | None
 ) -> None:
     """The refusal names the node, both schemas, and what to do."""
-    assert refusal_of(OLD, ABC, {}, {}) is None
-    refusal = refusal_of(NEW, ABC, schemas, {})
+    assert find_compatibility_error(OLD, ABC, {}, {}) is None
+    refusal = find_compatibility_error(NEW, ABC, schemas, {})
     assert (refusal and refusal.message) == words
     assert refusal is None or "upgrade node" in str(refusal.hint)
 
@@ -100,7 +100,7 @@ RULE = {"resource": "setting", "name": "*", "actions": ["read"], "effect": "allo
 def test_what_is_inside_a_command_counts(command: Command, is_new: bool) -> None:
     """A node of schema 7 would refuse it where ours apply it, so it must not meet it."""
     envelope = encode(Envelope(REQUEST_ID, 1, "a", "b", command))
-    refusal = refusal_of(envelope, ABC, {"a": 8, "b": 7, "c": 8}, {})
+    refusal = find_compatibility_error(envelope, ABC, {"a": 8, "b": 7, "c": 8}, {})
     words = "this write needs command schema 8, node node-b supports only schema 7"
     assert (refusal and refusal.message) == (words if is_new else None)
 
@@ -108,7 +108,9 @@ def test_what_is_inside_a_command_counts(command: Command, is_new: bool) -> None
 def test_only_empty_rows_make_a_restore_wait_for_schema_9() -> None:
     commands = staging_commands("r", "ext-members", [("ann", b"1"), ("bob", b"")])
     envelopes = [encode(Envelope(REQUEST_ID, 1, "a", "b", command)) for command in commands]
-    filled, empty = (refusal_of(each, ABC, {"a": 9, "b": 8, "c": 9}, {}) for each in envelopes)
+    filled, empty = (
+        find_compatibility_error(each, ABC, {"a": 9, "b": 8, "c": 9}, {}) for each in envelopes
+    )
     assert filled is None
     assert str(empty) == "this write needs command schema 9, node node-b supports only schema 8"
 
@@ -131,7 +133,7 @@ def test_every_voter_must_have_the_extension(
 ) -> None:
     """In that version or a newer one; the refusal names the node and says what to do."""
     schemas = dict.fromkeys("abcd", envelope.SCHEMA)
-    refusal = refusal_of(CALL, ABC, schemas, extensions)
+    refusal = find_compatibility_error(CALL, ABC, schemas, extensions)
     expected = words and f"this write needs extension flags version 2, {words}"
     assert (refusal and refusal.message) == expected
     assert refusal is None or "with that extension" in str(refusal.hint)
@@ -148,7 +150,7 @@ def test_no_voter_may_get_rows_that_it_misreads(
     command = CommitRestore("r", 1, 1, {}, versions={"ext-flags": 2})
     restore = encode(Envelope(REQUEST_ID, 1_700_000_000_000, "a", "b", command))
     schemas, others = dict.fromkeys("abcd", envelope.SCHEMA), {"a": HAS, "c": {}, "d": {"flags": 1}}
-    refusal = refusal_of(restore, ABC, schemas, {**others, "b": registered})
+    refusal = find_compatibility_error(restore, ABC, schemas, {**others, "b": registered})
     words = "this write needs extension flags version 2, node node-b has version 1"
     assert (refusal and refusal.message) == (words if is_refused else None)
 
@@ -157,7 +159,10 @@ def test_versions_that_are_none_do_not_stop_the_leader() -> None:
     """The state refuses them."""
     odd: Any = ["ext-flags"]
     restore = Envelope(REQUEST_ID, 1, "a", "b", CommitRestore("r", 1, 1, {}, versions=odd))
-    assert refusal_of(encode(restore), ABC, dict.fromkeys("abcd", envelope.SCHEMA), {}) is None
+    assert (
+        find_compatibility_error(encode(restore), ABC, dict.fromkeys("abcd", envelope.SCHEMA), {})
+        is None
+    )
 
 
 def submit(bench: RaftBench, letter: str) -> Any:
@@ -223,8 +228,8 @@ def test_a_refusal_of_somebody_else_counts_for_nothing(newer: None) -> None:
         node.schemas.update(a=NEWER, b=NEWER, c=NEWER)
     sent = submit(bench, "b")
     bench.turn("b")
-    told = encode_refusal(REQUEST_ID, NotApplied("no"))
-    assert bench.nodes["b"].receive("c", ["told", WRITE, told]) is None
+    told = encode_rejection(REQUEST_ID, NotApplied("no"))
+    assert bench.nodes["b"].receive("c", ["told", FORWARDED_WRITE, told]) is None
     bench.run(0.1)
     assert sent.exception(0) is None
 

@@ -18,7 +18,7 @@ SOON_S = 1.0
 @pytest.fixture(autouse=True)
 def soon(monkeypatch: pytest.MonkeyPatch) -> None:
     """States are compared every second."""
-    monkeypatch.setattr(divergence, "EVERY_S", SOON_S)
+    monkeypatch.setattr(divergence, "CHECK_INTERVAL_S", SOON_S)
 
 
 class Watched(RaftBench):

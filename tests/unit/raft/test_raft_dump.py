@@ -13,9 +13,9 @@ from heroctl_core import limits
 from heroctl_core.errors import Damaged, FileFault, UnsupportedVersion
 from heroctl_core.raft.dumps import format as dump_format
 from heroctl_core.raft.dumps.writer import (
-    dump_name,
     is_dump_name,
     load_dump,
+    make_dump_name,
     write_dump,
 )
 from heroctl_core.raft.interface import Generation
@@ -62,7 +62,7 @@ def written(folder: Path, machine: StateMachine, *, index: int = 9, term: int = 
 
 def test_name_of_a_dump() -> None:
     """The name says generation, restore id, index and term, and is told from any other."""
-    name = dump_name(LINEAGE, 9, 3)
+    name = make_dump_name(LINEAGE, 9, 3)
     assert name == "2-12345678-9-3.dump"
     assert is_dump_name(name)
     for wrong in ("../2-12345678-9-3.dump", "2-12345678-9-3.dump.partial", "", "a/b", "x.dump"):
@@ -101,9 +101,9 @@ def test_big_dump_is_in_short_frames(tmp_path: Path) -> None:
             return file.read(length)
 
         reader = dump_format.DumpReader(read, "x", no_pause)
-        reader.requests()
-        reader.audit()
-        assert sum(1 for _ in reader.rows()) == 701
+        reader.read_request_table()
+        reader.read_audit_log()
+        assert sum(1 for _ in reader.iter_rows()) == 701
     assert sum(longest) > limits.MIB
     assert max(longest) < limits.MIB + limits.ROW_BYTES
 

@@ -13,8 +13,8 @@ import pytest
 
 from heroctl_core.errors import FileFault
 from heroctl_core.raft.dumps import store
-from heroctl_core.raft.dumps.install import Loaded, LoadFailed
-from heroctl_core.raft.dumps.store import DiskDumps
+from heroctl_core.raft.dumps.install import InstallableDump, LoadFailed
+from heroctl_core.raft.dumps.store import DiskDumpStore
 from heroctl_core.raft.dumps.writer import load_dump
 from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.log.records import DumpRef
@@ -46,11 +46,11 @@ class Node:
         folder.mkdir(exist_ok=True)
         self.folder = folder
         self.woken = threading.Event()
-        self.dumps = DiskDumps(folder, lineage, self.woken.set)
+        self.dumps = DiskDumpStore(folder, lineage, self.woken.set)
 
     def begin(self, index: int, jobs: int = 3) -> None:
         self.woken.clear()
-        self.dumps.begin(index, 1, MEMBERS, machine_with(jobs))
+        self.dumps.start_write(index, 1, MEMBERS, machine_with(jobs))
 
     def written(self, index: int, jobs: int = 3) -> DumpRef:
         self.begin(index, jobs)
@@ -59,12 +59,12 @@ class Node:
         assert ref is not None
         return ref
 
-    def load(self, ref: DumpRef, data: bytes) -> Loaded | LoadFailed:
-        sink = self.dumps.sink(ref, len(data))
+    def load(self, ref: DumpRef, data: bytes) -> InstallableDump | LoadFailed:
+        sink = self.dumps.open_sink(ref, len(data))
         for at in range(0, len(data), 100):
             sink.write(data[at : at + 100])
         self.woken.clear()
-        self.dumps.load(ref, sink)
+        self.dumps.start_load(ref, sink)
         assert self.woken.wait(DEADLINE_S)
         loaded = self.dumps.poll_loaded()
         assert loaded is not None
@@ -90,7 +90,7 @@ def other(tmp_path: Path) -> Iterator[Node]:
 
 
 def bytes_of(node: Node, ref: DumpRef) -> bytes:
-    source = node.dumps.source(ref)
+    source = node.dumps.open_source(ref)
     pieces = [source.read(at, 64) for at in range(0, source.size, 64)]
     source.close()
     source.close()
@@ -99,14 +99,14 @@ def bytes_of(node: Node, ref: DumpRef) -> bytes:
 
 def test_written_beside_the_loop(node: Node) -> None:
     """A dump is begun, is busy, wakes the loop and is handed out once."""
-    assert not node.dumps.busy
+    assert not node.dumps.is_writing
     node.begin(7)
-    assert node.dumps.busy
+    assert node.dumps.is_writing
     assert node.woken.wait(DEADLINE_S)
     ref = node.dumps.poll_written()
     assert ref is not None
     assert ref.index == 7
-    assert (node.dumps.busy, node.dumps.poll_written()) == (False, None)
+    assert (node.dumps.is_writing, node.dumps.poll_written()) == (False, None)
     loaded = node.dumps.read(ref)
     assert loaded.configuration == MEMBERS
     assert loaded.machine.count("jobs") == 3
@@ -123,7 +123,7 @@ def test_full_disk_is_told_and_passes(node: Node, monkeypatch: pytest.MonkeyPatc
         node.begin(7)
         assert node.woken.wait(DEADLINE_S)
         assert node.dumps.poll_written() is None
-    assert (node.dumps.busy, node.dumps.write_error) == (False, "no space left on device")
+    assert (node.dumps.is_writing, node.dumps.write_error) == (False, "no space left on device")
     node.written(8)
     assert node.dumps.write_error is None
 
@@ -145,7 +145,7 @@ def test_transfer(node: Node, other: Node) -> None:
     """A dump that travels in pieces is verified, loaded and then under its own name."""
     ref = node.written(7, jobs=20)
     loaded = other.load(ref, bytes_of(node, ref))
-    assert isinstance(loaded, Loaded)
+    assert isinstance(loaded, InstallableDump)
     assert (loaded.ref, loaded.configuration) == (ref, MEMBERS)
     assert loaded.machine.fingerprint("jobs") == machine_with(20).fingerprint("jobs")
     assert other.names() == [ref.name]
@@ -170,14 +170,14 @@ def test_received_dump_is_durable_before_it_has_its_name(
 
     monkeypatch.setattr(os, "fsync", noted_fsync)
     monkeypatch.setattr(os, "rename", noted_rename)
-    assert isinstance(other.load(ref, (node.folder / ref.name).read_bytes()), Loaded)
+    assert isinstance(other.load(ref, (node.folder / ref.name).read_bytes()), InstallableDump)
     assert done == [ref.name + ".incoming", "rename", "other"]
 
 
 def test_source_outlives_its_file(node: Node) -> None:
     """A dump that is forgotten while it is being sent can be sent to its end."""
     ref = node.written(7)
-    source = node.dumps.source(ref)
+    source = node.dumps.open_source(ref)
     whole = (node.folder / ref.name).read_bytes()
     (node.folder / ref.name).unlink()
     assert source.read(0, source.size) == whole
@@ -215,20 +215,20 @@ def test_no_space_for_a_transfer(node: Node, other: Node, monkeypatch: pytest.Mo
     assert isinstance(loaded, LoadFailed)
     assert "no space left" in loaded.reason
     assert other.names() == []
-    assert isinstance(other.load(ref, data), Loaded)
+    assert isinstance(other.load(ref, data), InstallableDump)
 
 
 @pytest.mark.parametrize("name", ["../../CURRENT", "1-abc-7-1.dump/x", "/etc/passwd", ""])
 def test_name_that_leaves_the_folder(node: Node, name: str) -> None:
     """The name comes from another node: only names of dumps are taken."""
     with pytest.raises(ValueError, match="is not a valid Raft snapshot name"):
-        node.dumps.sink(DumpRef(7, 1, "0" * 64, name), 10)
+        node.dumps.open_sink(DumpRef(7, 1, "0" * 64, name), 10)
 
 
 def test_abandoned_transfer_leaves_nothing(node: Node, other: Node) -> None:
     """A transfer that is given up removes what had arrived."""
     ref = node.written(7)
-    sink = other.dumps.sink(ref, 1000)
+    sink = other.dumps.open_sink(ref, 1000)
     sink.write(b"half")
     assert other.names() == [ref.name + ".incoming"]
     sink.abort()
@@ -238,8 +238,8 @@ def test_abandoned_transfer_leaves_nothing(node: Node, other: Node) -> None:
 def test_older_dumps_are_forgotten(node: Node, other: Node) -> None:
     """Only the named dump stays, and what is still being received or loaded."""
     refs = [node.written(index) for index in (5, 6, 7)]
-    sink = node.dumps.sink(DumpRef(9, 1, "0" * 64, "1-abcdefgh-9-1.dump"), 10)
-    node.dumps.forget_but(refs[1])
+    sink = node.dumps.open_sink(DumpRef(9, 1, "0" * 64, "1-abcdefgh-9-1.dump"), 10)
+    node.dumps.delete_all_except(refs[1])
     node.dumps.close()
     assert node.names() == [refs[1].name, "1-abcdefgh-9-1.dump.incoming"]
     sink.abort()
@@ -261,15 +261,15 @@ def test_a_dump_that_is_being_loaded_is_not_forgotten(
 
     monkeypatch.setattr(store, "load_dump", slow)
     data = bytes_of(node, ref)
-    sink = other.dumps.sink(ref, len(data))
+    sink = other.dumps.open_sink(ref, len(data))
     sink.write(data)
     other.woken.clear()
-    other.dumps.load(ref, sink)
+    other.dumps.start_load(ref, sink)
     assert arrived.wait(DEADLINE_S)
-    other.dumps.forget_but(own)
+    other.dumps.delete_all_except(own)
     gate.set()
     assert other.woken.wait(DEADLINE_S)
-    assert isinstance(other.dumps.poll_loaded(), Loaded)
+    assert isinstance(other.dumps.poll_loaded(), InstallableDump)
     other.dumps.close()
     assert other.names() == [own.name, ref.name]
 
@@ -312,7 +312,7 @@ def test_files_of_others_stay(tmp_path: Path) -> None:
     for name in others:
         (tmp_path / name).write_text("precious")
     node = Node(tmp_path)
-    node.dumps.forget_but(node.written(5))
-    node.dumps.forget_but(node.written(6))
+    node.dumps.delete_all_except(node.written(5))
+    node.dumps.delete_all_except(node.written(6))
     node.dumps.close()
     assert set(others) < set(node.names())

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from heroctl_core.errors import OutcomeUnknown, ReadOnly
-from heroctl_core.raft.elections import Elections, up_to_date
+from heroctl_core.raft.elections import Elections, is_log_up_to_date
 from tests.harness.clock import ManualClock
 from tests.harness.raft_bench import RaftBench, append_entries, entries, members
 
@@ -24,9 +24,9 @@ def test_a_lone_voter_campaigns_at_once() -> None:
     """Nobody else could be asked."""
     clock = ManualClock()
     alone = Elections(clock, random.Random(1), 1.0)
-    assert not alone.due()
+    assert not alone.has_timed_out()
     alone.start(alone=True)
-    assert alone.due()
+    assert alone.has_timed_out()
 
 
 def test_hearing_the_leader_pushes_the_deadline_by_one_to_two_timeouts() -> None:
@@ -34,49 +34,49 @@ def test_hearing_the_leader_pushes_the_deadline_by_one_to_two_timeouts() -> None
     made, clock = elections()
     deadlines = set()
     for _ in range(50):
-        made.heard_leader()
+        made.record_leader_contact()
         deadlines.add(made.deadline_s)
     assert 1.0 <= min(deadlines) < 1.1
     assert 1.9 < max(deadlines) <= 2.0
     clock.advance(0.999)
-    assert made.hears_leader()
-    assert not made.due()
+    assert made.has_recent_leader_contact()
+    assert not made.has_timed_out()
     clock.advance(0.001)
-    assert not made.hears_leader()
+    assert not made.has_recent_leader_contact()
 
 
 def test_a_leader_that_closed_its_connection_is_not_waited_for() -> None:
     """The deadline is near, and others may have our pre-vote."""
     made, clock = elections()
-    made.heard_leader()
-    made.lost_leader()
-    assert not made.hears_leader()
+    made.record_leader_contact()
+    made.on_leader_disconnected()
+    assert not made.has_recent_leader_contact()
     clock.advance(0.31)
-    assert made.due()
+    assert made.has_timed_out()
 
 
 def test_a_majority_of_distinct_voters_wins() -> None:
     """The same voter twice is one."""
     made, _ = elections()
-    _, nonce = made.ask("a", 3)
+    _, nonce = made.start_pre_vote("a", 3)
     voters = members("abcde")
-    assert not made.won(voters, "b", 3, nonce)
-    assert not made.won(voters, "b", 3, nonce)
-    assert made.won(voters, "c", 3, nonce)
-    assert not made.won(voters, "d", 3, nonce)  # it campaigns once
+    assert not made.count_pre_vote(voters, "b", 3, nonce)
+    assert not made.count_pre_vote(voters, "b", 3, nonce)
+    assert made.count_pre_vote(voters, "c", 3, nonce)
+    assert not made.count_pre_vote(voters, "d", 3, nonce)  # it campaigns once
 
 
 @pytest.mark.parametrize("wrong", ["nonce", "term", "leader"])
 def test_grants_do_not_count_when_things_have_changed(wrong: str) -> None:
     """Another question, another term, or a leader that was heard since."""
     made, _ = elections()
-    proposed, nonce = made.ask("a", 3)
+    proposed, nonce = made.start_pre_vote("a", 3)
     assert proposed == 4
     if wrong == "leader":
-        made.heard_leader()
+        made.record_leader_contact()
     term = 4 if wrong == "term" else 3
     nonce += wrong == "nonce"
-    assert not made.won(members("abc"), "b", term, nonce)
+    assert not made.count_pre_vote(members("abc"), "b", term, nonce)
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,7 @@ def test_grants_do_not_count_when_things_have_changed(wrong: str) -> None:
 )
 def test_up_to_date(theirs: tuple[int, int], good: bool) -> None:
     """The last term first, then the index (paper, 5.4.1); ours is term 2, index 9."""
-    assert up_to_date(theirs, (2, 9)) is good
+    assert is_log_up_to_date(theirs, (2, 9)) is good
 
 
 def pre_vote(bench: RaftBench, letter: str, *, term: int, last: tuple[int, int]) -> bool:
@@ -211,7 +211,7 @@ def test_a_false_suspicion_ends_with_what_a_leader_has_committed() -> None:
     leader = bench.cluster()
     node = bench.nodes["b"]
     bench.receive("b", "c", ["held", 1, 2**40])
-    assert not node.takes_part
+    assert not node.participates_in_elections
     [warning] = node.warnings
     assert (
         f"this node had acknowledged index {2**40}: its data directory is an older copy" in warning
@@ -219,7 +219,7 @@ def test_a_false_suspicion_ends_with_what_a_leader_has_committed() -> None:
     bench.write("a", 1)
     bench.run(0.2)
     assert leader.core.commit_index == node.core.commit_index
-    assert node.takes_part and not node.warnings
+    assert node.participates_in_elections and not node.warnings
 
 
 def test_a_stranger_puts_nobody_under_suspicion() -> None:
@@ -227,7 +227,7 @@ def test_a_stranger_puts_nobody_under_suspicion() -> None:
     bench = RaftBench()
     bench.cluster()
     bench.receive("b", "f", ["held", 1, 2**40])
-    assert bench.nodes["b"].takes_part
+    assert bench.nodes["b"].participates_in_elections
 
 
 def test_a_leader_of_an_earlier_term_does_not_end_a_suspicion() -> None:
@@ -239,7 +239,7 @@ def test_a_leader_of_an_earlier_term_does_not_end_a_suspicion() -> None:
     bench.receive("b", "c", ["held", 5, 2**40])
     assert node.core.term == 5
     bench.receive("b", "a", append_entries(1, previous=(2, 1), commit=2, seq=99))
-    assert not node.takes_part
+    assert not node.participates_in_elections
 
 
 def test_a_suspicion_stays_while_the_leader_has_committed_nothing_of_its_own() -> None:
@@ -248,7 +248,7 @@ def test_a_suspicion_stays_while_the_leader_has_committed_nothing_of_its_own() -
     node = bench.start("b", members("abc"))
     bench.receive("b", "c", ["held", 2, 3])
     bench.receive("b", "a", append_entries(2, entries(2, 2), previous=(1, 0), commit=2))
-    assert not node.takes_part
+    assert not node.participates_in_elections
 
 
 def test_voters_that_answer_and_elect_nobody_are_no_quorum() -> None:

@@ -7,7 +7,7 @@ from concurrent.futures import Future
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.raft.clocks import EntryTime, StateTime
+from heroctl_core.raft.clocks import EntryClock, StateTime
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.outcome import Applied, Outcome
@@ -21,22 +21,22 @@ SLACK_MS = limits.LEADER_TIME_SLACK_MS
 def test_a_clock_that_jumps_takes_the_state_along_by_the_slack_only() -> None:
     """However many entries follow, and however long the leader has led: 60 s, and then at most
     double speed."""
-    entries = EntryTime()
-    entries.next_ms(0, 0.0, 0)
+    entries = EntryClock()
+    entries.next_timestamp_ms(0, 0.0, 0)
     led_s = 10 * 3600
-    before_ms = entries.next_ms(led_s * 1000, led_s, 0)
+    before_ms = entries.next_timestamp_ms(led_s * 1000, led_s, 0)
     assert before_ms == led_s * 1000
     for tenth in range(1, 1000):
         true_ms = before_ms + tenth * 100
-        time_ms = entries.next_ms(true_ms + HOUR_MS, true_ms / 1000, entries.time_ms)
+        time_ms = entries.next_timestamp_ms(true_ms + HOUR_MS, true_ms / 1000, entries.time_ms)
         assert -2 <= time_ms - true_ms - SLACK_MS <= tenth * 100
 
 
 def test_a_machine_that_slept_finds_the_true_time() -> None:
     """Its steady clock stood still; the state's time runs at double speed until it is level."""
-    entries = EntryTime()
-    entries.next_ms(0, 0.0, 0)
-    times = [entries.next_ms(HOUR_MS + s * 1000, s, 0) - s * 1000 for s in range(1, 3600)]
+    entries = EntryClock()
+    entries.next_timestamp_ms(0, 0.0, 0)
+    times = [entries.next_timestamp_ms(HOUR_MS + s * 1000, s, 0) - s * 1000 for s in range(1, 3600)]
     assert times == sorted(times)
     assert times[0] < SLACK_MS + 2000
     assert times[-1] == HOUR_MS
@@ -44,30 +44,32 @@ def test_a_machine_that_slept_finds_the_true_time() -> None:
 
 def test_many_entries_within_a_millisecond_take_nothing_of_the_slack() -> None:
     """Parts of milliseconds are not lost, or the time would fall behind under load."""
-    entries = EntryTime()
+    entries = EntryClock()
     for number in range(200_000):
         steady_s = number / 2600
-        assert entries.next_ms(int(steady_s * 1000), steady_s, 0) >= int(steady_s * 1000) - 1
+        assert (
+            entries.next_timestamp_ms(int(steady_s * 1000), steady_s, 0) >= int(steady_s * 1000) - 1
+        )
     assert entries.slack_ms >= SLACK_MS - 2
 
 
 def test_a_clock_that_is_set_back_slows_the_states_time() -> None:
     """It neither goes back nor stands still, and is the clock's again when that has caught up."""
-    entries = EntryTime()
-    assert entries.next_ms(HOUR_MS, 0.0, 0) == HOUR_MS
-    assert entries.next_ms(5, 1.0, HOUR_MS) == HOUR_MS + 500
-    assert entries.next_ms(1005, 2.0, HOUR_MS + 500) == HOUR_MS + 1000
-    assert entries.next_ms(HOUR_MS + 1400, 3.0, HOUR_MS + 1000) == HOUR_MS + 1500
-    assert entries.next_ms(HOUR_MS + 2400, 4.0, HOUR_MS + 1500) == HOUR_MS + 2400
+    entries = EntryClock()
+    assert entries.next_timestamp_ms(HOUR_MS, 0.0, 0) == HOUR_MS
+    assert entries.next_timestamp_ms(5, 1.0, HOUR_MS) == HOUR_MS + 500
+    assert entries.next_timestamp_ms(1005, 2.0, HOUR_MS + 500) == HOUR_MS + 1000
+    assert entries.next_timestamp_ms(HOUR_MS + 1400, 3.0, HOUR_MS + 1000) == HOUR_MS + 1500
+    assert entries.next_timestamp_ms(HOUR_MS + 2400, 4.0, HOUR_MS + 1500) == HOUR_MS + 2400
 
 
 @pytest.mark.parametrize("entries_per_s", [1, 700, 5000])
 def test_time_goes_on_at_half_speed_however_many_entries_there_are(entries_per_s: int) -> None:
     """Parts of a step are not lost."""
-    entries = EntryTime()
-    time_ms = entries.next_ms(HOUR_MS, 0.0, 0)
+    entries = EntryClock()
+    time_ms = entries.next_timestamp_ms(HOUR_MS, 0.0, 0)
     for number in range(1, 10 * entries_per_s + 1):
-        time_ms = entries.next_ms(0, number / entries_per_s, time_ms)
+        time_ms = entries.next_timestamp_ms(0, number / entries_per_s, time_ms)
     assert HOUR_MS + 4998 <= time_ms <= HOUR_MS + 5000
 
 
@@ -150,7 +152,7 @@ def test_the_states_time_moves_between_entries() -> None:
     """With the steady clock; nothing is known of another term."""
     known = StateTime()
     assert known.now_ms(1, 0.0) is None
-    known.applied(2, HOUR_MS, 100.0)
+    known.record_applied_entry(2, HOUR_MS, 100.0)
     assert known.now_ms(2, 100.0) == HOUR_MS
     assert known.now_ms(2, 160.5) == HOUR_MS + 60_500
     assert known.now_ms(3, 160.5) is None

@@ -17,7 +17,7 @@ from heroctl_core.errors import (
     UnsupportedVersion,
     UsageError,
 )
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.identity import read_json, write_json
 
 if TYPE_CHECKING:
@@ -124,7 +124,7 @@ def test_open_existing_makes_nothing(tmp_path: Path) -> None:
     """Offline commands on a wrong path say so and leave no folder behind."""
     for path in (tmp_path / "nowhere", tmp_path):
         with pytest.raises(UsageError, match="is not a HeroCtl data directory"):
-            DataFolder.open_existing(path)
+            DataDirectory.open_existing(path)
     assert list(tmp_path.iterdir()) == []
 
 
@@ -138,7 +138,7 @@ def test_first_generation(tmp_path: Path) -> None:
     assert folder.header.generation == 1
     assert folder.header.members.voters == set(ME)
     assert folder.identity.cluster_id == folder.header.cluster_id
-    assert {path.name for path in folder.generation_folder.iterdir()} == {
+    assert {path.name for path in folder.generation_directory.iterdir()} == {
         "dumps",
         "header.json",
         "log",
@@ -150,7 +150,7 @@ def test_joining_takes_over_the_header(tmp_path: Path) -> None:
     """A node that joins has the same cluster, lineage and first members, and a log of its own."""
     host, joiner = founded(tmp_path / "host"), opened(tmp_path / "joiner")
     assert host.header is not None
-    joiner.adopt(host.header.to_value())
+    joiner.adopt_generation(host.header.to_value())
     again = reopened(joiner)
     assert again.header is not None
     assert again.header.origin == "join"
@@ -185,7 +185,7 @@ def test_lost_identity_is_not_an_empty_folder(tmp_path: Path) -> None:
 def test_generations_alone_are_not_an_empty_folder(tmp_path: Path) -> None:
     """Without node.json and CURRENT the generations are still data: nothing starts beside them."""
     folder = founded(tmp_path / "data")
-    kept = folder.generation_folder / "header.json"
+    kept = folder.generation_directory / "header.json"
     for name in ("node.json", "CURRENT"):
         (folder.path / name).unlink()
     folder.close()
@@ -220,7 +220,7 @@ def test_current_that_names_nothing(tmp_path: Path, text: str, words: str) -> No
 def test_header_under_another_name(tmp_path: Path) -> None:
     """A generation's folder that was renamed does not pass for another one."""
     folder = founded(tmp_path / "data")
-    folder.generation_folder.rename(folder.generations / "7-other")
+    folder.generation_directory.rename(folder.generations / "7-other")
     (folder.path / "CURRENT").write_text("7-other\n")
     folder.close()
     with pytest.raises(Damaged, match="CURRENT names 7-other"):
@@ -231,7 +231,7 @@ def test_header_under_another_name(tmp_path: Path) -> None:
 def test_newer_format(tmp_path: Path, file: str) -> None:
     """A folder of a newer release is refused with both numbers."""
     folder = founded(tmp_path / "data")
-    place = folder.path if file == "node.json" else folder.generation_folder
+    place = folder.path if file == "node.json" else folder.generation_directory
     change_json(place / file, format=2)
     folder.close()
     with pytest.raises(UnsupportedVersion, match="has format 2, this release reads up to 1"):
@@ -243,7 +243,7 @@ def test_newer_format(tmp_path: Path, file: str) -> None:
 def test_damaged_json(tmp_path: Path, file: str, text: str) -> None:
     """A file that is cut or overwritten is named."""
     folder = founded(tmp_path / "data")
-    place = folder.path if file == "node.json" else folder.generation_folder
+    place = folder.path if file == "node.json" else folder.generation_directory
     (place / file).write_text(text)
     folder.close()
     with pytest.raises(Damaged, match=file):
@@ -254,7 +254,7 @@ def test_copied_folder_with_other_rights_opens(tmp_path: Path) -> None:
     """Nothing secret is in these files: a copy made with cp is no reason to refuse."""
     folder = founded(tmp_path / "data")
     (folder.path / "node.json").chmod(0o644)
-    (folder.generation_folder / "header.json").chmod(0o644)
+    (folder.generation_directory / "header.json").chmod(0o644)
     again = reopened(folder)
     assert (again.member_id, again.header) == (folder.member_id, folder.header)
     again.close()

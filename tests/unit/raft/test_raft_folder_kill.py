@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.header import Header
-from heroctl_core.raft.generations.markers import promise
-from heroctl_core.raft.generations.rules import Left
+from heroctl_core.raft.generations.markers import read_departure_record
+from heroctl_core.raft.generations.rules import DepartureRecord
 from heroctl_core.raft.interface import Generation
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
 
 if TYPE_CHECKING:
     from conftest import Killed
 
-Work = Callable[[DataFolder], object]
+Work = Callable[[DataDirectory], object]
 
 HOST = Header(
     "c" * 32,
@@ -32,16 +32,16 @@ HOST = Header(
 )
 
 
-def found(folder: DataFolder) -> Header:
-    return folder.found("prod", {folder.member_id: ("node-1", "127.0.0.1:7101")})
+def found(folder: DataDirectory) -> Header:
+    return folder.bootstrap_cluster("prod", {folder.member_id: ("node-1", "127.0.0.1:7101")})
 
 
-def adopt(folder: DataFolder) -> Header:
-    return folder.adopt(HOST.to_value())
+def adopt(folder: DataDirectory) -> Header:
+    return folder.adopt_generation(HOST.to_value())
 
 
-def opened(path: Path) -> DataFolder:
-    return DataFolder.open(path, node_name="node-1", cluster_name="prod")
+def opened(path: Path) -> DataDirectory:
+    return DataDirectory.open(path, node_name="node-1", cluster_name="prod")
 
 
 @pytest.mark.parametrize("work", [found, adopt])
@@ -63,7 +63,7 @@ def test_killed_anywhere_the_folder_is_empty_or_whole(
         again = opened(path)
         assert again.member_id == member_id
         assert again.header is not None
-        log = Log.open(again.generation_folder / "log")
+        log = RaftLog.open(again.generation_directory / "log")
         assert log.last_index == 1
         log.close()
         again.close()
@@ -79,7 +79,7 @@ def test_joining_again_replaces_what_a_killed_attempt_left(tmp_path: Path) -> No
     """A generation's folder that CURRENT never named is no obstacle, whatever is in it."""
     path = tmp_path / "data"
     folder = opened(path)
-    left = folder.generations / HOST.folder_name
+    left = folder.generations / HOST.directory_name
     (left / "log").mkdir(parents=True)
     (left / "log" / "rubbish").write_bytes(b"half")
     assert adopt(folder).origin == "join"
@@ -87,12 +87,12 @@ def test_joining_again_replaces_what_a_killed_attempt_left(tmp_path: Path) -> No
     folder.close()
 
 
-def leave(folder: DataFolder) -> None:
+def leave(folder: DataDirectory) -> None:
     """What a node does with its folder when it leaves for HOST's generation, and joins it."""
     mark = {"generation": 2, "restore_id": "second", "member_id": folder.member_id}
-    folder.set_mark("left", mark)
+    folder.write_marker("left", mark)
     folder.quarantine_generation()
-    folder.adopt(HOST.to_value())
+    folder.adopt_generation(HOST.to_value())
 
 
 def test_killed_anywhere_in_leaving_a_node_goes_on_from_there(
@@ -106,7 +106,7 @@ def test_killed_anywhere_in_leaving_a_node_goes_on_from_there(
         folder = opened(path)
         old = found(folder)
         old_id = folder.member_id
-        evidence = folder.generation_folder / "log" / "evidence"
+        evidence = folder.generation_directory / "log" / "evidence"
         evidence.write_bytes(b"old data")
         folder.close()
         was_killed = killed(lambda path=path: leave(opened(path)), at)
@@ -118,10 +118,10 @@ def test_killed_anywhere_in_leaving_a_node_goes_on_from_there(
         else:
             ends.add("left" if folder.header is None else "joined")
         assert folder.member_id != old_id
-        assert folder.left_marks() == ((old_id, "second"),)
+        assert folder.get_own_departures() == ((old_id, "second"),)
         if folder.header is None:
-            assert promise(folder) == Left(old.restore_id, "second")
-            folder.adopt(HOST.to_value())
+            assert read_departure_record(folder) == DepartureRecord(old.restore_id, "second")
+            folder.adopt_generation(HOST.to_value())
         assert folder.header is not None and folder.header.restore_id == "second"
         (away,) = (path / "quarantine").iterdir()
         assert (away / "log" / "evidence").read_bytes() == b"old data"

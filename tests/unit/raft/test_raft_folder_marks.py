@@ -14,7 +14,7 @@ from folders import ME, founded, opened, reopened
 
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft.datadir import directory as folder_module
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.interface import Generation
 
 if TYPE_CHECKING:
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 DAY_S = 24 * 3600
 
 
-def set_left(folder: DataFolder) -> None:
+def set_left(folder: DataDirectory) -> None:
     left = {"generation": 2, "restore_id": "newer", "member_id": folder.member_id}
-    folder.set_mark("left", left)
+    folder.write_marker("left", left)
 
 
 # -- leaving
@@ -34,7 +34,7 @@ def set_left(folder: DataFolder) -> None:
 def test_quarantine_makes_a_new_member(tmp_path: Path) -> None:
     """The whole generation is put away by one rename; the folder is empty under a new id."""
     folder = founded(tmp_path / "data")
-    name, old_id = folder.generation_folder.name, folder.member_id
+    name, old_id = folder.generation_directory.name, folder.member_id
     set_left(folder)
     path = folder.quarantine_generation()
     assert path == folder.path / "quarantine" / f"{name}-1"
@@ -42,7 +42,7 @@ def test_quarantine_makes_a_new_member(tmp_path: Path) -> None:
     again = reopened(folder)
     assert (again.header, again.identity.cluster_id) == (None, None)
     assert again.member_id == folder.member_id != old_id
-    assert again.left_marks() == ((old_id, "newer"),)
+    assert again.get_own_departures() == ((old_id, "newer"),)
     again.close()
 
 
@@ -51,7 +51,7 @@ def test_names_are_durable_before_current_changes(tmp_path: Path, names: Names) 
     never gone while its generation is still in place."""
     folder = opened(tmp_path / "data")
     names.unsynced.clear()
-    folder.found("prod", ME)
+    folder.bootstrap_cluster("prod", ME)
     folder.quarantine_generation()
     assert names.at_current == [set(), set()]
     assert names.unsynced == set()
@@ -61,7 +61,7 @@ def test_names_are_durable_before_current_changes(tmp_path: Path, names: Names) 
 def test_quarantine_never_overwrites(tmp_path: Path) -> None:
     """A second generation of the same name gets the next counter."""
     folder = founded(tmp_path / "data")
-    name = folder.generation_folder.name
+    name = folder.generation_directory.name
     (folder.path / "quarantine" / f"{name}-1").mkdir()
     set_left(folder)
     assert folder.quarantine_generation().name == f"{name}-2"
@@ -74,14 +74,14 @@ def test_quarantine_never_overwrites(tmp_path: Path) -> None:
 def test_marks_are_durable_and_can_be_cleared(tmp_path: Path) -> None:
     """A mark outlives the process that set it."""
     folder = founded(tmp_path / "data")
-    folder.set_mark("frozen", {"reason": "forced bootstrap"})
+    folder.write_marker("frozen", {"reason": "forced bootstrap"})
     again = reopened(folder)
-    mark = again.mark("frozen")
+    mark = again.read_marker("frozen")
     assert mark is not None
     assert mark["reason"] == "forced bootstrap"
-    again.clear_mark("frozen")
+    again.clear_marker("frozen")
     last = reopened(again)
-    assert last.mark("frozen") is None
+    assert last.read_marker("frozen") is None
     last.close()
 
 
@@ -89,16 +89,16 @@ def test_a_mark_of_another_generation_does_not_count(tmp_path: Path) -> None:
     """A folder that was restored beside a frozen or contested node is neither."""
     folder = founded(tmp_path / "data")
     for name in ("frozen", "contested"):
-        folder.set_mark(name, {"reason": "then"})
+        folder.write_marker(name, {"reason": "then"})
     header = folder.header
     assert header is not None
     later = replace(header, lineage=(*header.lineage, Generation(2, "later")))
-    path = folder.generations / later.folder_name
+    path = folder.generations / later.directory_name
     path.mkdir()
     folder.write_header(path, later)
     folder.make_current(later)
     again = reopened(folder)
-    assert (again.mark("frozen"), again.mark("contested")) == (None, None)
+    assert (again.read_marker("frozen"), again.read_marker("contested")) == (None, None)
     again.close()
 
 
@@ -116,7 +116,7 @@ def test_suspect_folder_waits_for_a_reboot(tmp_path: Path, monkeypatch: pytest.M
         assert "reboot" in str(caught.value.hint)
     monkeypatch.setattr(folder_module, "_read_boot_id", lambda: "another boot")
     again = opened(folder.path)
-    assert again.mark("suspect") is None
+    assert again.read_marker("suspect") is None
     again.close()
 
 
@@ -127,11 +127,11 @@ def test_who_left_the_parent_is_remembered(tmp_path: Path) -> None:
     value = folder.header.to_value()
     voters = {c * 32: {"name": c, "address": "", "voter": True} for c in "bcd"}
     parent = {"voters": voters, "last_term": 1, "last_index": 9}
-    folder.adopt({**value, "lineage": [[1, "x"], [2, "mine"]], "parent": parent})
-    folder.note_left((("b" * 32, "mine"), ("c" * 32, "other"), ("z" * 32, "mine")))
+    folder.adopt_generation({**value, "lineage": [[1, "x"], [2, "mine"]], "parent": parent})
+    folder.record_departures((("b" * 32, "mine"), ("c" * 32, "other"), ("z" * 32, "mine")))
     again = reopened(folder)
     assert again.header is not None
-    assert again.parent_voters_left() & again.header.parent_voters == {"b" * 32}
+    assert again.get_departed_parent_voters() & again.header.parent_voters == {"b" * 32}
     again.close()
 
 
@@ -180,7 +180,7 @@ def test_old_ones_are_kept_long_enough(
         os.utime(path, (time.time() - age * DAY_S,) * 2)
     again = reopened(folder)
     left = {path.name for path in (again.path / where).iterdir()}
-    assert left - {again.generation_folder.name} == {f"0-{age}" for age in ages_d[:kept]}
+    assert left - {again.generation_directory.name} == {f"0-{age}" for age in ages_d[:kept]}
     again.close()
 
 
@@ -188,11 +188,11 @@ def test_replaced_generation_counts_from_its_replacement(tmp_path: Path) -> None
     """A generation that a restore replaced is young again: it was current a moment ago."""
     folder = founded(tmp_path / "data")
     assert folder.header is not None
-    old = folder.generation_folder
+    old = folder.generation_directory
     os.utime(old, (0, 0))
     for age in (8, 9, 10):
         (folder.generations / f"0-{age}").mkdir()
-    folder.adopt({**folder.header.to_value(), "lineage": [[1, "x"], [2, "y"]]})
+    folder.adopt_generation({**folder.header.to_value(), "lineage": [[1, "x"], [2, "y"]]})
     again = reopened(folder)
     assert old.exists()
     again.close()
@@ -201,7 +201,7 @@ def test_replaced_generation_counts_from_its_replacement(tmp_path: Path) -> None
 def test_time_counts_from_when_it_was_put_away(tmp_path: Path) -> None:
     """A generation that served for a year is kept for seven days after it was left."""
     folder = founded(tmp_path / "data")
-    os.utime(folder.generation_folder, (0, 0))
+    os.utime(folder.generation_directory, (0, 0))
     for age in (8, 9, 10):
         path = folder.path / "quarantine" / f"0-{age}"
         path.mkdir()

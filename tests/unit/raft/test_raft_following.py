@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from heroctl_core.errors import ReadOnly
 from heroctl_core.raft.elections import FIRST_QUORUM_S
-from heroctl_core.raft.interface import Order
+from heroctl_core.raft.interface import AdminOperation
 from heroctl_core.state.outcome import Applied
 from tests.harness.raft_bench import RaftBench, members
 
@@ -23,7 +23,7 @@ def test_calls_wait_for_the_first_quorum() -> None:
     bench = RaftBench()
     node = bench.start("a", members("abc"))
     write, read = bench.write("a", 1), node.reads.submit()
-    order = node.orders.submit(Order.MEMBERS, "")
+    order = node.admin_requests.submit(AdminOperation.MEMBERS, "")
     bench.run(1.5)
     assert not (write.done() or read.done() or order.done())
     for letter in "bc":

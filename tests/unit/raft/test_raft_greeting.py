@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.raft.members.membership import CERTIFICATE
-from heroctl_core.raft.network.authentication import NONCE_BYTES, Certificate, Introduction
+from heroctl_core.raft.members.membership import CERTIFICATE_PREFIX
+from heroctl_core.raft.network.authentication import NONCE_BYTES, Certificate, PeerHandshake
 from heroctl_core.raft.network.handshake import Hello
 
 KEY = b"derived from the cluster's secrets key"
@@ -26,28 +26,28 @@ def end(
     key: bytes = KEY,
     certificate: Certificate | None = None,
     nonce: int = 0,
-) -> Introduction:
+) -> PeerHandshake:
     filled = bytes([nonce or (1 if dialed else 2)]) * NONCE_BYTES
-    return Introduction(lambda: hello, key, dialed=dialed, certificate=certificate, nonce=filled)
+    return PeerHandshake(lambda: hello, key, dialed=dialed, certificate=certificate, nonce=filled)
 
 
 def sent(frame: list[object]) -> Frame:
     return list(frame)
 
 
-def greeted(dialer: Introduction, acceptor: Introduction) -> Frame:
+def greeted(dialer: PeerHandshake, acceptor: PeerHandshake) -> Frame:
     """The dialer's hello with its proof, after both have greeted."""
-    (answer,) = acceptor.take(sent(dialer.greet())).replies
-    (hello,) = dialer.take(sent(answer)).replies
+    (answer,) = acceptor.handle_frame(sent(dialer.build_greeting_frame())).replies
+    (hello,) = dialer.handle_frame(sent(answer)).replies
     return sent(hello)
 
 
 def test_both_ends_believe_each_other() -> None:
     """After greeting, greeting, hello, hello."""
     dialer, acceptor = end(ME, dialed=True), end(OTHER, dialed=False)
-    taken = acceptor.take(greeted(dialer, acceptor))
+    taken = acceptor.handle_frame(greeted(dialer, acceptor))
     assert taken.hello == ME
-    assert dialer.take(sent(taken.replies[0])).hello == OTHER
+    assert dialer.handle_frame(sent(taken.replies[0])).hello == OTHER
 
 
 def test_without_the_key_there_is_no_hello() -> None:
@@ -55,29 +55,29 @@ def test_without_the_key_there_is_no_hello() -> None:
     dialer, acceptor = end(ME, dialed=True, key=b"a guess"), end(OTHER, dialed=False)
     hello = greeted(dialer, acceptor)
     with pytest.raises(ValueError, match="does not have the secrets key"):
-        acceptor.take(hello)
+        acceptor.handle_frame(hello)
     dialer, acceptor = end(ME, dialed=True), end(OTHER, dialed=False, key=b"a guess")
     hello = greeted(dialer, acceptor)
     with pytest.raises(ValueError, match="does not have the secrets key"):
-        dialer.take(["hello", hello[1], acceptor.proof_of(hello[1])])
+        dialer.handle_frame(["hello", hello[1], acceptor.compute_proof(hello[1])])
 
 
 def test_a_proof_that_is_sent_back_is_worthless() -> None:
     """An acceptor that repeats what the dialer said, nonce and all, proves nothing."""
     dialer = end(ME, dialed=True)
-    greeting = sent(dialer.greet())
-    (hello,) = dialer.take(greeting).replies
+    greeting = sent(dialer.build_greeting_frame())
+    (hello,) = dialer.handle_frame(greeting).replies
     with pytest.raises(ValueError, match="does not have the secrets key"):
-        dialer.take(sent(hello))
+        dialer.handle_frame(sent(hello))
 
 
 def test_a_proof_of_another_connection_is_worthless() -> None:
     """The acceptor's nonce is in it."""
     first = greeted(end(ME, dialed=True), end(OTHER, dialed=False))
     acceptor = end(OTHER, dialed=False, nonce=9)
-    acceptor.take(sent(end(ME, dialed=True).greet()))
+    acceptor.handle_frame(sent(end(ME, dialed=True).build_greeting_frame()))
     with pytest.raises(ValueError, match="does not have the secrets key"):
-        acceptor.take(first)
+        acceptor.handle_frame(first)
 
 
 def test_a_word_that_was_changed_is_noticed() -> None:
@@ -85,21 +85,21 @@ def test_a_word_that_was_changed_is_noticed() -> None:
     dialer, acceptor = end(ME, dialed=True), end(OTHER, dialed=False)
     _, body, proof = greeted(dialer, acceptor)
     with pytest.raises(ValueError, match="does not have the secrets key"):
-        acceptor.take(["hello", body.replace(b"node-1", b"node-9"), proof])
+        acceptor.handle_frame(["hello", body.replace(b"node-1", b"node-9"), proof])
 
 
 @pytest.mark.parametrize("word", ["cluster_name", "name", "key_id"])
 def test_a_hello_must_say_what_the_greeting_said(word: str) -> None:
     """The certificate and our key were compared with the greeting."""
     told = iter([ME, ME, replace(ME, **{word: "else"})])  # type: ignore[arg-type]
-    dialer = Introduction(
+    dialer = PeerHandshake(
         lambda: next(told), KEY, dialed=True, certificate=None, nonce=bytes(NONCE_BYTES)
     )
     acceptor = end(OTHER, dialed=False)
-    (answer,) = acceptor.take(sent(dialer.greet())).replies
-    (hello,) = dialer.take(sent(answer)).replies
+    (answer,) = acceptor.handle_frame(sent(dialer.build_greeting_frame())).replies
+    (hello,) = dialer.handle_frame(sent(answer)).replies
     with pytest.raises(ValueError, match="it does not match the greeting"):
-        acceptor.take(sent(hello))
+        acceptor.handle_frame(sent(hello))
 
 
 REFUSED: dict[str, tuple[Hello, Certificate | None, str]] = {
@@ -116,11 +116,11 @@ def test_a_refusal_reaches_both_ends(name: str) -> None:
     hello, certificate, reason = REFUSED[name]
     dialer = end(hello, dialed=True)
     acceptor = end(OTHER, dialed=False, certificate=certificate)
-    taken = acceptor.take(sent(dialer.greet()))
+    taken = acceptor.handle_frame(sent(dialer.build_greeting_frame()))
     assert reason in taken.refusal
     greeting, refused = taken.replies
-    told = dialer.take(sent(greeting))
-    told = told if told.refusal else dialer.take(sent(refused))
+    told = dialer.handle_frame(sent(greeting))
+    told = told if told.refusal else dialer.handle_frame(sent(refused))
     assert told.refusal
     assert told.hello is None
 
@@ -129,46 +129,53 @@ def test_only_another_key_of_the_same_cluster_is_called_so() -> None:
     """An empty node stops because of it."""
     host = replace(OTHER, cluster_id="c", lineage=((1, "r"),), key_id="k9")
     dialer = end(ME, dialed=True)
-    taken = dialer.take(sent(end(host, dialed=False).greet()))
+    taken = dialer.handle_frame(sent(end(host, dialed=False).build_greeting_frame()))
     assert taken.other_key is not None
     assert (taken.other_key.key_id, taken.other_key.has_cluster) == ("k9", True)
     stranger = replace(host, cluster_name="dev")
-    assert end(ME, dialed=True).take(sent(end(stranger, dialed=False).greet())).other_key is None
+    assert (
+        end(ME, dialed=True)
+        .handle_frame(sent(end(stranger, dialed=False).build_greeting_frame()))
+        .other_key
+        is None
+    )
 
 
 @pytest.mark.parametrize(("issued_s", "is_refused"), [(999, True), (1000, True), (1001, False)])
 def test_a_revoked_certificate_opens_nothing(issued_s: int, *, is_refused: bool) -> None:
     """Whatever folder its node has now; both ends hear what to do. A newer one counts."""
-    member = replace(OTHER, removed=((CERTIFICATE + "node-1", 1000),))
+    member = replace(OTHER, removed=((CERTIFICATE_PREFIX + "node-1", 1000),))
     shown = Certificate("shop", "node-1", issued_s)
     dialer, acceptor = end(IN, dialed=True), end(member, dialed=False, certificate=shown)
-    taken = acceptor.take(greeted(dialer, acceptor))
+    taken = acceptor.handle_frame(greeted(dialer, acceptor))
     assert (taken.hello is None) is is_refused
     if is_refused:
         assert "revoked" in taken.refusal
-        assert "heroctl tls issue --node node-1" in dialer.take(sent(taken.replies[0])).refusal
+        assert (
+            "heroctl tls issue --node node-1" in dialer.handle_frame(sent(taken.replies[0])).refusal
+        )
 
 
 def test_an_empty_node_with_a_revoked_certificate_hears_nothing_of_the_cluster() -> None:
     """Or it takes whoever dialed it for its host, and logs both all the time."""
-    member = replace(OTHER, removed=((CERTIFICATE + "node-1", 1000),))
+    member = replace(OTHER, removed=((CERTIFICATE_PREFIX + "node-1", 1000),))
     shown = Certificate("shop", "node-1", 999)
     dialer = end(member, dialed=True, certificate=shown)
     acceptor = end(ME, dialed=False, certificate=Certificate("shop", "node-2"))
-    (greeting,) = acceptor.take(sent(dialer.greet())).replies
-    taken = dialer.take(sent(greeting))
+    (greeting,) = acceptor.handle_frame(sent(dialer.build_greeting_frame())).replies
+    taken = dialer.handle_frame(sent(greeting))
     assert [reply[0] for reply in taken.replies] == ["refused"]
-    assert "revoked" in acceptor.take(sent(taken.replies[0])).refusal
+    assert "revoked" in acceptor.handle_frame(sent(taken.replies[0])).refusal
 
 
 def test_a_removed_member_is_told_so_also_when_its_certificate_was_revoked() -> None:
     """Or its node would never stop itself."""
-    member = replace(OTHER, removed=((CERTIFICATE + "node-1", 1000), ("m1", 7)))
+    member = replace(OTHER, removed=((CERTIFICATE_PREFIX + "node-1", 1000), ("m1", 7)))
     dialer = end(IN, dialed=True)
     acceptor = end(member, dialed=False, certificate=Certificate("shop", "node-1", 999))
-    taken = acceptor.take(greeted(dialer, acceptor))
+    taken = acceptor.handle_frame(greeted(dialer, acceptor))
     assert taken.hello == IN
-    assert dialer.take(sent(taken.replies[0])).hello == member
+    assert dialer.handle_frame(sent(taken.replies[0])).hello == member
 
 
 WRONG: dict[str, Callable[[Frame], Frame]] = {
@@ -187,13 +194,15 @@ WRONG: dict[str, Callable[[Frame], Frame]] = {
 def test_what_is_no_greeting_is_refused(name: str) -> None:
     """Whatever a stranger says first."""
     with pytest.raises(ValueError, match=r"greeting|protocol"):
-        end(OTHER, dialed=False).take(WRONG[name](sent(end(ME, dialed=True).greet())))
+        end(OTHER, dialed=False).handle_frame(
+            WRONG[name](sent(end(ME, dialed=True).build_greeting_frame()))
+        )
 
 
 def test_words_of_others_cannot_write_into_our_log() -> None:
     """Line breaks and the like are gone, and the text is bounded."""
     dialer = end(ME, dialed=True)
-    taken = dialer.take(["refused", "no\n2026-01-01 CRITICAL all is lost" + "x" * 1000])
+    taken = dialer.handle_frame(["refused", "no\n2026-01-01 CRITICAL all is lost" + "x" * 1000])
     assert "\n" not in taken.refusal
     assert len(taken.refusal) < 400
 
@@ -204,6 +213,6 @@ def test_the_key_of_the_frames_is_no_proof() -> None:
     for nonce in (7, 8):
         dialer, acceptor = end(ME, dialed=True), end(OTHER, dialed=False, nonce=nonce)
         greeted(dialer, acceptor)
-        keys += [dialer.frame_key(OTHER), acceptor.frame_key(ME)]
-        assert keys[-1] not in (None, dialer.proof_of(b""), acceptor.proof_of(b""))
+        keys += [dialer.derive_frame_key(OTHER), acceptor.derive_frame_key(ME)]
+        assert keys[-1] not in (None, dialer.compute_proof(b""), acceptor.compute_proof(b""))
     assert keys[0] == keys[1] and keys[2] == keys[3] and keys[0] != keys[2]

@@ -11,8 +11,8 @@ from heroctl_core.raft.leadership import (
     CALLERS_WAIT_S,
     COMMIT_WAIT_S,
     PAUSE_AFTER_MISS_S,
-    Grouping,
-    Hold,
+    BatchDelay,
+    GroupCommit,
 )
 from heroctl_core.state.outcome import Outcome
 from tests.harness.raft_bench import RaftBench
@@ -22,67 +22,67 @@ MOST = 512
 
 def test_a_write_that_comes_alone_leaves_at_once() -> None:
     """Also the next one of the only caller, and any when nothing is under way."""
-    grouping = Grouping(MOST)
-    assert grouping.hold(5.0, 1, in_flight=False) is None
-    grouping.left()
-    grouping.answered(5.1, 1, 0)
-    assert grouping.hold(5.1, 1, in_flight=False) is None
+    grouping = GroupCommit(MOST)
+    assert grouping.get_delay(5.0, 1, in_flight=False) is None
+    grouping.on_batch_sent()
+    grouping.record_answered_callers(5.1, 1, 0)
+    assert grouping.get_delay(5.1, 1, in_flight=False) is None
 
 
 def test_what_comes_while_an_entry_is_under_way_waits_for_its_commit() -> None:
     """Until the commit, or a millisecond, or until there are enough for a whole entry."""
-    grouping = Grouping(MOST)
-    assert grouping.hold(5.0, 1, in_flight=True) == Hold(5.0 + COMMIT_WAIT_S, MOST)
-    assert grouping.hold(5.0, MOST, in_flight=True) is None
-    assert grouping.hold(5.0 + COMMIT_WAIT_S / 2, 7, in_flight=False) is None
-    assert grouping.hold(5.0 + COMMIT_WAIT_S, 7, in_flight=True) is None
-    grouping.left()
+    grouping = GroupCommit(MOST)
+    assert grouping.get_delay(5.0, 1, in_flight=True) == BatchDelay(5.0 + COMMIT_WAIT_S, MOST)
+    assert grouping.get_delay(5.0, MOST, in_flight=True) is None
+    assert grouping.get_delay(5.0 + COMMIT_WAIT_S / 2, 7, in_flight=False) is None
+    assert grouping.get_delay(5.0 + COMMIT_WAIT_S, 7, in_flight=True) is None
+    grouping.on_batch_sent()
     late = 5.0 + COMMIT_WAIT_S
-    assert grouping.hold(late, 1, in_flight=True) == Hold(late + COMMIT_WAIT_S, MOST)
+    assert grouping.get_delay(late, 1, in_flight=True) == BatchDelay(late + COMMIT_WAIT_S, MOST)
 
 
 def test_callers_that_were_answered_may_come_back_first() -> None:
     """Those that waited meanwhile leave together with them."""
-    grouping = Grouping(MOST)
-    grouping.answered(5.0, 10, 6)
-    assert grouping.hold(5.0, 6, in_flight=False) == Hold(5.0 + CALLERS_WAIT_S, 16)
-    assert grouping.hold(5.0, 15, in_flight=False) == Hold(5.0 + CALLERS_WAIT_S, 16)
-    assert grouping.hold(5.0, 16, in_flight=False) is None
+    grouping = GroupCommit(MOST)
+    grouping.record_answered_callers(5.0, 10, 6)
+    assert grouping.get_delay(5.0, 6, in_flight=False) == BatchDelay(5.0 + CALLERS_WAIT_S, 16)
+    assert grouping.get_delay(5.0, 15, in_flight=False) == BatchDelay(5.0 + CALLERS_WAIT_S, 16)
+    assert grouping.get_delay(5.0, 16, in_flight=False) is None
 
 
 def test_nobody_waits_for_more_than_enough() -> None:
     """A disk that waits for the last of many callers does nothing."""
-    grouping = Grouping(MOST)
-    grouping.answered(5.0, 10 * CALLERS_AWAITED_MAX, 0)
-    assert grouping.hold(5.0, CALLERS_AWAITED_MAX - 1, in_flight=False) == Hold(
+    grouping = GroupCommit(MOST)
+    grouping.record_answered_callers(5.0, 10 * CALLERS_AWAITED_MAX, 0)
+    assert grouping.get_delay(5.0, CALLERS_AWAITED_MAX - 1, in_flight=False) == BatchDelay(
         5.0 + CALLERS_WAIT_S, CALLERS_AWAITED_MAX
     )
-    assert grouping.hold(5.0, CALLERS_AWAITED_MAX, in_flight=False) is None
+    assert grouping.get_delay(5.0, CALLERS_AWAITED_MAX, in_flight=False) is None
 
 
 def test_callers_that_do_not_come_back_are_left_alone_for_a_while() -> None:
     """A service whose callers write once in a while pays the wait once in a while."""
-    grouping = Grouping(MOST)
-    grouping.answered(5.0, 10, 6)
+    grouping = GroupCommit(MOST)
+    grouping.record_answered_callers(5.0, 10, 6)
     late = 5.0 + CALLERS_WAIT_S
-    assert grouping.hold(late, 6, in_flight=False) is None
-    grouping.left()
-    grouping.answered(late + PAUSE_AFTER_MISS_S * 0.9, 10, 6)
-    assert grouping.hold(late + PAUSE_AFTER_MISS_S * 0.9, 6, in_flight=False) is None
-    grouping.left()
+    assert grouping.get_delay(late, 6, in_flight=False) is None
+    grouping.on_batch_sent()
+    grouping.record_answered_callers(late + PAUSE_AFTER_MISS_S * 0.9, 10, 6)
+    assert grouping.get_delay(late + PAUSE_AFTER_MISS_S * 0.9, 6, in_flight=False) is None
+    grouping.on_batch_sent()
     again = late + PAUSE_AFTER_MISS_S
-    grouping.answered(again, 10, 6)
-    assert grouping.hold(again, 6, in_flight=False) == Hold(again + CALLERS_WAIT_S, 16)
+    grouping.record_answered_callers(again, 10, 6)
+    assert grouping.get_delay(again, 6, in_flight=False) == BatchDelay(again + CALLERS_WAIT_S, 16)
 
 
 def test_no_write_waits_longer_than_both_waits_together() -> None:
     """Commits come one behind the other, and whoever they answer does not come back."""
-    grouping = Grouping(MOST)
+    grouping = GroupCommit(MOST)
     end_s = 5.0 + COMMIT_WAIT_S + CALLERS_WAIT_S
     for step in range(200):
         now = 5.0 + step * CALLERS_WAIT_S / 10
-        grouping.answered(now, 5, 1)
-        hold = grouping.hold(now, 1, in_flight=True)
+        grouping.record_answered_callers(now, 5, 1)
+        hold = grouping.get_delay(now, 1, in_flight=True)
         assert (hold is None) == (now >= end_s), now
         if hold is None:
             break
@@ -130,7 +130,7 @@ def test_a_leader_sleeps_no_longer_than_what_waits(letters: str) -> None:
     bench.write("a", 1)
     bench.turn("a")
     future = bench.write("a", 2)
-    slept_s = leader.turn()
+    slept_s = leader.run_iteration()
     assert slept_s == (0.0 if letters == "a" else pytest.approx(COMMIT_WAIT_S))
     bench.clock.advance(slept_s)
     entries = leader.log.entries[-1][1]

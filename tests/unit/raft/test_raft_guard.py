@@ -9,7 +9,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from heroctl_core import limits
-from heroctl_core.raft.guard import Answer, AppendEntries, Entry, Facts, Verdict, judge, malformed
+from heroctl_core.raft.guard import (
+    AppendEntries,
+    AppendResponse,
+    AppendVerdict,
+    Entry,
+    LocalRaftState,
+    evaluate_append_entries,
+    find_format_error,
+)
 
 # The follower of the table: first index 10, last 20, committed up to 15. Terms: 10..12 are of
 # term 1, 13..17 of term 2, 18..20 of term 3; its own term is 4.
@@ -23,7 +31,7 @@ def term_at(index: int) -> int:
     return 1 if index <= 12 else 2 if index <= 17 else 3
 
 
-FACTS = Facts(TERM, False, None, FIRST, LAST, COMMITTED, term_at)
+FACTS = LocalRaftState(TERM, False, None, FIRST, LAST, COMMITTED, term_at)
 
 
 def held(first: int, last: int) -> tuple[Entry, ...]:
@@ -51,20 +59,25 @@ def message(
     return AppendEntries(term, previous, prev_term, entries, commit)
 
 
-def told(commit: int, next_index: int, *, success: bool) -> Verdict:
+def told(commit: int, next_index: int, *, success: bool) -> AppendVerdict:
     """H(commit) and the guard's own answer."""
-    return Verdict(AppendEntries(TERM, None, 0, (), commit), Answer(next_index, success))
+    return AppendVerdict(
+        AppendEntries(TERM, None, 0, (), commit), AppendResponse(next_index, success)
+    )
 
 
-def handed(previous: int, entries: tuple[Entry, ...], commit: int) -> Verdict:
+def handed(previous: int, entries: tuple[Entry, ...], commit: int) -> AppendVerdict:
     """A message for pysyncobj, which answers itself."""
-    return Verdict(AppendEntries(TERM, previous, term_at(previous), entries, commit))
+    return AppendVerdict(AppendEntries(TERM, previous, term_at(previous), entries, commit))
 
 
-CASES: dict[str, tuple[AppendEntries, Verdict]] = {
+CASES: dict[str, tuple[AppendEntries, AppendVerdict]] = {
     # 1: an older term
-    "1 older term": (message(20, term=3, prev_term=3), Verdict(stale=True)),
-    "1 much older, and other entries": (message(12, new(13, 14, 1), term=1), Verdict(stale=True)),
+    "1 older term": (message(20, term=3, prev_term=3), AppendVerdict(stale=True)),
+    "1 much older, and other entries": (
+        message(12, new(13, 14, 1), term=1),
+        AppendVerdict(stale=True),
+    ),
     # 3: nothing in it is above the commit index
     "3 ends below": (message(11, held(12, 14)), told(15, 16, success=True)),
     "3 ends at": (message(11, held(12, 15)), told(15, 16, success=True)),
@@ -114,7 +127,7 @@ CASES: dict[str, tuple[AppendEntries, Verdict]] = {
 def test_the_table(case: str) -> None:
     """Every case of docs/engine.md, at its edges."""
     given_message, verdict = CASES[case]
-    assert judge("a", given_message, FACTS) == verdict
+    assert evaluate_append_entries("a", given_message, FACTS) == verdict
 
 
 STOPS = {
@@ -128,13 +141,15 @@ STOPS = {
 @pytest.mark.parametrize("case", STOPS)
 def test_a_contradiction_to_what_is_committed_stops_the_node(case: str) -> None:
     """Whoever is right, one state machine has applied what the cluster never agreed on."""
-    assert "differs from the leader's" in (judge("a", STOPS[case], FACTS).stop or "")
+    assert "differs from the leader's" in (
+        evaluate_append_entries("a", STOPS[case], FACTS).fatal_reason or ""
+    )
 
 
 def test_a_difference_below_the_log_is_not_seen() -> None:
     """What is in the dump only cannot be compared, and does not need to be."""
     strange = message(3, (*new(4, 9, 1),), prev_term=1)
-    assert judge("a", strange, FACTS).stop is None
+    assert evaluate_append_entries("a", strange, FACTS).fatal_reason is None
 
 
 @pytest.mark.parametrize(
@@ -153,8 +168,8 @@ def test_two_leaders_of_one_term_stop_the_node(
 ) -> None:
     """Case 2; a newer term has its own leader."""
     facts = FACTS._replace(leading=leading, leader=leader)
-    verdict = judge("a", message(20, term=term), facts)
-    assert (verdict.stop is not None) == stops
+    verdict = evaluate_append_entries("a", message(20, term=term), facts)
+    assert (verdict.fatal_reason is not None) == stops
 
 
 MALFORMED = {
@@ -176,8 +191,8 @@ MALFORMED = {
 @pytest.mark.parametrize("case", MALFORMED)
 def test_rubbish_cuts_the_peer_off(case: str) -> None:
     """Case 0: no honest leader sends it, whatever the terms are."""
-    assert judge("a", MALFORMED[case], FACTS).cut
-    assert malformed(MALFORMED[case])
+    assert evaluate_append_entries("a", MALFORMED[case], FACTS).disconnect_reason
+    assert find_format_error(MALFORMED[case])
 
 
 def test_the_longest_entry_and_all_kinds_are_good() -> None:
@@ -186,7 +201,7 @@ def test_the_longest_entry_and_all_kinds_are_good() -> None:
         (data, index, 4) for index, data in enumerate((b"\x00", b"\x01", b"\x02\x80"), 21)
     )
     longest = (bytes(LONGEST_ENTRY_BYTES), 24, 4)
-    assert malformed(message(20, (*entries, longest))) is None
+    assert find_format_error(message(20, (*entries, longest))) is None
 
 
 # -- the property: a leader's log and a follower's, with messages of any age in any order
@@ -201,15 +216,15 @@ class Model:
     term: int = 1
     leader: str | None = None
 
-    def facts(self) -> Facts:
+    def facts(self) -> LocalRaftState:
         last = self.log[-1][1]
-        return Facts(
+        return LocalRaftState(
             self.term, False, self.leader, 1, last, self.committed, lambda i: self.log[i - 1][2]
         )
 
-    def take(self, sender: str, given_message: AppendEntries) -> Verdict:
-        verdict = judge(sender, given_message, self.facts())
-        hand_on = verdict.hand_on
+    def take(self, sender: str, given_message: AppendEntries) -> AppendVerdict:
+        verdict = evaluate_append_entries(sender, given_message, self.facts())
+        hand_on = verdict.forward
         if hand_on is not None:
             self.term, self.leader = hand_on.term, sender
             if hand_on.prev_index is not None:
@@ -267,15 +282,15 @@ def test_a_follower_never_loses_what_is_committed(
     kept: list[Entry] = [ANCHOR]
     for sender, given_message, _ in history:
         verdict = follower.take(sender, given_message)
-        assert verdict.stop is None
-        assert verdict.cut is None
+        assert verdict.fatal_reason is None
+        assert verdict.disconnect_reason is None
         assert follower.log[: len(kept)] == kept
         kept = follower.log[: follower.committed]
         assert follower.committed <= max(m.commit_index for _, m, _ in history)
-        if verdict.hand_on and (verdict.answer is None or verdict.answer.success):
+        if verdict.forward and (verdict.response is None or verdict.response.success):
             verified = given_message.last_index
             assert [e[1] for e in follower.log] == list(range(1, len(follower.log) + 1))
             for entry in given_message.entries:
                 assert follower.log[entry[1] - 1] == entry
-            if verdict.answer is not None:
-                assert verdict.answer.next_index - 1 <= max(verified, follower.committed)
+            if verdict.response is not None:
+                assert verdict.response.next_index - 1 <= max(verified, follower.committed)

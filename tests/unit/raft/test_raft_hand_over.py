@@ -8,7 +8,7 @@ from concurrent.futures import Future
 
 import pytest
 
-from heroctl_core.raft.generations.opening import hand_over
+from heroctl_core.raft.generations.opening import transfer_leadership_and_drain
 from heroctl_core.raft.node import RaftNode
 from heroctl_core.state.outcome import Applied
 from tests.harness.raft_bench import RaftBench
@@ -25,8 +25,8 @@ def end(bench: RaftBench, node: RaftNode, monkeypatch: pytest.MonkeyPatch) -> fl
     """Hands over while everybody works; how long it took by the bench's clock."""
     began_s = bench.clock.monotonic_s()
     monkeypatch.setattr(time, "sleep", lambda _: bench.run(0.01))
-    monkeypatch.setattr(node.orders, "_wake", lambda: bench.run(0.3))
-    hand_over(node, call)
+    monkeypatch.setattr(node.admin_requests, "_wake", lambda: bench.run(0.3))
+    transfer_leadership_and_drain(node, call)
     return bench.clock.monotonic_s() - began_s
 
 

@@ -7,8 +7,14 @@ from typing import Any, cast
 
 import pytest
 
-from heroctl_core.raft.network.authentication import NONCE_BYTES, Greeting, greeting_from
-from heroctl_core.raft.network.handshake import Hello, Relation, contains, hello_from, judge
+from heroctl_core.raft.network.authentication import NONCE_BYTES, Greeting, parse_greeting
+from heroctl_core.raft.network.handshake import (
+    Hello,
+    Relation,
+    classify_peer,
+    extends_lineage,
+    parse_hello,
+)
 
 ME = Hello(
     "shop", "c1", ((1, "r1"), (2, "r2")), "m1", "boot-1", "node-1", "10.0.0.1:7101", "key", 3
@@ -37,22 +43,22 @@ OTHER = replace(ME, member_id="m2", boot_nonce="boot-2", name="node-2")
 )
 def test_the_relation(theirs: Hello, relation: Relation) -> None:
     """Cluster, key and lineage decide; a longer lineage wins only when it contains the shorter."""
-    assert judge(ME, theirs).relation is relation
+    assert classify_peer(ME, theirs).relation is relation
 
 
 def test_an_empty_node_meets_others() -> None:
     """Both empty: they may found a cluster; one is a cluster: it is the host."""
     empty = replace(ME, cluster_id="", lineage=())
-    assert judge(empty, OTHER).relation is Relation.HOST
-    both = judge(empty, replace(OTHER, cluster_id="", lineage=()))
+    assert classify_peer(empty, OTHER).relation is Relation.HOST
+    both = classify_peer(empty, replace(OTHER, cluster_id="", lineage=()))
     assert both.relation is Relation.BOTH_EMPTY
 
 
 def test_a_removed_member_is_refused_and_told() -> None:
     """By every member that knows of it; an entry says at which index."""
     knows = replace(ME, removed=(("m2", 7),))
-    assert judge(knows, OTHER).reason == "it was removed from the cluster at index 7"
-    assert judge(OTHER, knows).relation is Relation.REMOVED
+    assert classify_peer(knows, OTHER).reason == "it was removed from the cluster at index 7"
+    assert classify_peer(OTHER, knows).relation is Relation.REMOVED
 
 
 @pytest.mark.parametrize(
@@ -66,7 +72,7 @@ def test_a_removed_member_is_refused_and_told() -> None:
 )
 def test_a_refusal_says_why(theirs: Hello, words: str) -> None:
     """An operator reads it in the status."""
-    assert words in judge(ME, theirs).reason
+    assert words in classify_peer(ME, theirs).reason
 
 
 def test_judging_is_the_same_from_both_sides() -> None:
@@ -78,7 +84,7 @@ def test_judging_is_the_same_from_both_sides() -> None:
         for two in lineages:
             a = replace(ME, lineage=one, cluster_id="c1" if one else "")
             b = replace(OTHER, lineage=two, cluster_id="c1" if two else "")
-            there, back = judge(a, b).relation, judge(b, a).relation
+            there, back = classify_peer(a, b).relation, classify_peer(b, a).relation
             assert back is mirror.get(there, there)
 
 
@@ -88,7 +94,7 @@ def test_judging_is_the_same_from_both_sides() -> None:
 )
 def test_containment(longer: Any, shorter: Any, contained: bool) -> None:
     """A lineage continues another when it begins with it."""
-    assert contains(longer, shorter) is contained
+    assert extends_lineage(longer, shorter) is contained
 
 
 NEWER = {"confirmed", "contested", "extensions", "members", "oldest_protocol", "removed", "schema",
@@ -106,7 +112,7 @@ def wire(hello: Hello) -> dict[str, Any]:
 def test_a_hello_arrives_as_it_was_sent() -> None:
     """Through lists, as msgpack makes them."""
     hello = replace(ME, left=(("m0", "r2"),), header={"format": 1}, suspended=True)
-    assert hello_from(wire(hello)) == hello
+    assert parse_hello(wire(hello)) == hello
 
 
 def test_a_node_of_the_release_before_says_less() -> None:
@@ -114,28 +120,28 @@ def test_a_node_of_the_release_before_says_less() -> None:
     said = wire(ME)
     for name in NEWER:
         del said[name]
-    assert hello_from(said) == replace(ME, release="", seals=False, schema=1)
+    assert parse_hello(said) == replace(ME, release="", seals=False, schema=1)
 
 
 def test_a_node_of_the_release_after_says_more() -> None:
     """What we do not know of is passed over, as long as it still speaks our protocol."""
     said = wire(ME) | {"protocol": 7, "schema": 5, "release": "9.0", "mood": ["good"]}
-    assert hello_from(said) == replace(ME, protocol=7, schema=5, release="9.0")
+    assert parse_hello(said) == replace(ME, protocol=7, schema=5, release="9.0")
     with pytest.raises(ValueError, match="the peer speaks protocol 5 to 7, this node speaks 3"):
-        hello_from(said | {"oldest_protocol": 5})
+        parse_hello(said | {"oldest_protocol": 5})
     with pytest.raises(ValueError, match="the peer speaks protocol 1, this node speaks 3"):
-        hello_from(said | {"protocol": 1, "oldest_protocol": 1})
+        parse_hello(said | {"protocol": 1, "oldest_protocol": 1})
 
 
 def test_a_greeting_of_another_release_is_understood() -> None:
     """By the same rule, before the hello: it says neither more nor less than it did."""
     greeting = Greeting("prod", "node-b", "key", bytes(NONCE_BYTES), True)
     value = cast("dict[str, Any]", greeting.to_frame()[1])
-    assert greeting_from(value | {"protocol": 7, "mood": 1}) == greeting
+    assert parse_greeting(value | {"protocol": 7, "mood": 1}) == greeting
     del value["oldest_protocol"]
-    assert greeting_from(value) == greeting
+    assert parse_greeting(value) == greeting
     with pytest.raises(ValueError, match="protocol 5, this node speaks 3 to 4"):
-        greeting_from(value | {"protocol": 5})
+        parse_greeting(value | {"protocol": 5})
 
 
 @pytest.mark.parametrize(
@@ -161,14 +167,14 @@ def test_a_greeting_of_another_release_is_understood() -> None:
 def test_a_malformed_hello_is_refused(wrong: dict[str, Any]) -> None:
     """With a ValueError, whatever is wrong."""
     with pytest.raises(ValueError, match=r"malformed hello|speaks protocol"):
-        hello_from(wire(ME) | wrong)
+        parse_hello(wire(ME) | wrong)
 
 
 @pytest.mark.parametrize("value", [None, [], "hello", {}])
 def test_what_is_no_hello_is_refused(value: object) -> None:
     """The first frame of a stranger can be anything."""
     with pytest.raises(ValueError, match="protocol"):
-        hello_from(value)
+        parse_hello(value)
 
 
 def test_a_missing_field_is_refused() -> None:
@@ -177,4 +183,4 @@ def test_a_missing_field_is_refused() -> None:
         value = wire(ME)
         del value[name]
         with pytest.raises(ValueError, match=r"hello|protocol"):
-            hello_from(value)
+            parse_hello(value)

@@ -8,15 +8,15 @@ import pytest
 
 from heroctl_core import limits
 from heroctl_core.errors import Overloaded
-from heroctl_core.raft.interface import Heard, Order
+from heroctl_core.raft.interface import AdminOperation, NodeHeartbeats
 from tests.harness.raft_bench import RaftBench
 
 
-def ask(bench: RaftBench, through: str, name: str = "") -> Heard:
+def ask(bench: RaftBench, through: str, name: str = "") -> NodeHeartbeats:
     """What the leader answers to a heartbeat."""
-    asked = bench.nodes[through].orders.submit(Order.HEARTBEAT, name)
+    asked = bench.nodes[through].admin_requests.submit(AdminOperation.HEARTBEAT, name)
     bench.run(0.1)
-    answer: Heard = asked.result(0)
+    answer: NodeHeartbeats = asked.result(0)
     return answer
 
 
@@ -35,7 +35,7 @@ def test_the_leader_remembers_what_any_member_was_told() -> None:
     heard = beat(bench, "c")
     assert heard.keys() == {"m1", "m2"}
     assert heard["m2"] < 1.0 <= heard["m1"]
-    asked = bench.nodes["b"].orders.submit(Order.TRANSFER, "b")
+    asked = bench.nodes["b"].admin_requests.submit(AdminOperation.TRANSFER, "b")
     bench.run(0.5)
     assert asked.result(0)[0].member_id == "b"
     assert beat(bench, "c") == {}
@@ -48,10 +48,10 @@ def test_a_leader_says_for_how_long_it_has_listened(through: str) -> None:
     bench = RaftBench()
     bench.cluster()
     bench.run(3.0)
-    assert 3.0 < ask(bench, through).listens_s < 4.0
+    assert 3.0 < ask(bench, through).listening_s < 4.0
     bench.elect("c")
     bench.run(1.0)
-    assert ask(bench, through).listens_s < 2.0
+    assert ask(bench, through).listening_s < 2.0
 
 
 def test_a_stopped_process_heard_nobody_meanwhile() -> None:
@@ -62,7 +62,7 @@ def test_a_stopped_process_heard_nobody_meanwhile() -> None:
     assert beat(bench, "a", "m1") == {}
     bench.clock.advance(60.0)
     heard = ask(bench, "a")
-    assert heard.ages["m1"] > 60.0 and heard.listens_s < 0.2
+    assert heard.ages["m1"] > 60.0 and heard.listening_s < 0.2
 
 
 def test_the_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -75,7 +75,7 @@ def test_the_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     beat(bench, "a", "m1")
     with pytest.raises(Overloaded, match=r"too many nodes send heartbeats \(the limit is 2\)"):
         beat(bench, "a", "m3")
-    for name, at_s in bench.nodes["a"].changes._heartbeat_at_s.items():
-        bench.nodes["a"].changes._heartbeat_at_s[name] = at_s - (3600 if name == "m2" else 0)
+    for name, at_s in bench.nodes["a"].admin_executor._heartbeat_at_s.items():
+        bench.nodes["a"].admin_executor._heartbeat_at_s[name] = at_s - (3600 if name == "m2" else 0)
     beat(bench, "a", "m3")
     assert beat(bench, "a").keys() == {"m1", "m3"}

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from heroctl_core.limits import DUMP_CHUNK_BYTES
-from heroctl_core.raft.dumps.install import Loaded, Receiver, Sender
+from heroctl_core.raft.dumps.install import DumpReceiver, DumpSender, InstallableDump
 from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.state.machine import StateMachine
 from tests.harness.clock import ManualClock
@@ -25,13 +25,13 @@ class Ends:
         here = SimulatedDumps(DumpDisk(), random.Random(1), shared)  # type: ignore[arg-type]
         self.there = SimulatedDumps(DumpDisk(), random.Random(1), shared)  # type: ignore[arg-type]
         self.old, self.new = (self.written(here, index) for index in (5, 9))
-        self.sender = Sender(here, self.clock, lambda _, frame: self.sent.append(frame))
-        self.receiver = Receiver(self.there)
+        self.sender = DumpSender(here, self.clock, lambda _, frame: self.sent.append(frame))
+        self.receiver = DumpReceiver(self.there)
 
     @staticmethod
     def written(dumps: SimulatedDumps, index: int) -> DumpRef:
         """A dump on the sender's disk."""
-        dumps.begin(index, 1, members("ab"), StateMachine())
+        dumps.start_write(index, 1, members("ab"), StateMachine())
         while (ref := dumps.poll_written()) is None:
             pass
         return ref
@@ -39,14 +39,14 @@ class Ends:
     def work(self, ref: DumpRef) -> list[list[object]]:
         """The chunks that the sender sends now."""
         self.sent.clear()
-        self.sender.work({"b"}, ref, 1)
+        self.sender.send_chunks({"b"}, ref, 1)
         return list(self.sent)
 
     def arrive(self, frames: list[list[object]]) -> None:
         """Brings chunks to the receiver, and its answers back."""
         for _, _, identity, offset, data in frames:
             held = self.receiver.receive("a", identity, offset, data)  # type: ignore[arg-type]
-            self.sender.acknowledged("b", identity[2], held)  # type: ignore[index]
+            self.sender.handle_ack("b", identity[2], held)  # type: ignore[index]
 
 
 def test_a_dump_arrives_in_chunks_a_window_at_a_time() -> None:
@@ -62,7 +62,7 @@ def test_a_dump_arrives_in_chunks_a_window_at_a_time() -> None:
     loaded = None
     while loaded is None:
         loaded = ends.there.poll_loaded()
-    assert isinstance(loaded, Loaded)
+    assert isinstance(loaded, InstallableDump)
     assert loaded.ref == ends.new
 
 
@@ -102,9 +102,9 @@ def test_a_transfer_goes_on_where_the_connection_broke(away_s: float) -> None:
     ends = Ends()
     first = ends.work(ends.old)
     ends.arrive(first[:2])
-    ends.sender.work(set(), ends.new, 1)  # the connection broke; two chunks never arrived
+    ends.sender.send_chunks(set(), ends.new, 1)  # the connection broke; two chunks never arrived
     ends.clock.advance(away_s)
-    ends.sender.work(set(), ends.new, 1)
+    ends.sender.send_chunks(set(), ends.new, 1)
     rest = ends.work(ends.new)
     assert ends.work(ends.new) == []  # the same again only when time for an answer is over
     ends.arrive(rest)
@@ -121,7 +121,7 @@ def test_a_whole_transfer_does_not_wait() -> None:
     ends = Ends()
     while frames := ends.work(ends.old):
         ends.arrive(frames)
-    ends.sender.work(set(), ends.new, 1)
+    ends.sender.send_chunks(set(), ends.new, 1)
     frames = ends.work(ends.new)
     assert (frames[0][2][0], frames[0][3]) == (9, 0)  # type: ignore[index]
 
@@ -132,7 +132,7 @@ def test_a_follower_that_lost_what_it_had_gets_it_again_at_once() -> None:
     first = ends.work(ends.old)
     ends.arrive(first)
     ends.work(ends.old)
-    ends.sender.acknowledged("b", ends.old.sha256, 0)
+    ends.sender.handle_ack("b", ends.old.sha256, 0)
     assert [frame[3] for frame in ends.work(ends.old)] == [frame[3] for frame in first]
 
 
@@ -141,7 +141,7 @@ def test_half_a_transfer_waits_a_minute() -> None:
     ends = Ends()
     ends.arrive(ends.work(ends.old)[:2])
     ends.clock.advance(60.1)
-    ends.sender.work(set(), ends.new, 1)
+    ends.sender.send_chunks(set(), ends.new, 1)
     frames = ends.work(ends.new)
     assert (frames[0][2][0], frames[0][3]) == (9, 0)  # type: ignore[index]
 

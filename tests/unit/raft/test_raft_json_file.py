@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.errors import Damaged
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.identity import read_json, write_json
 
 VALUE = {"name": "node-1 ä", "lineage": [[1, "a"], [2, "b"]], "of": None, "share": 0.1}
@@ -27,9 +27,9 @@ def file(tmp_path: Path) -> Path:
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A data folder with three voters, a mark and a receipt."""
     path = tmp_path_factory.mktemp("folder") / "data"
-    opened = DataFolder.open(path, node_name="node-1", cluster_name="prod")
-    opened.found("prod", {c * 32: (f"node-{c}", f"127.0.0.1:710{c}") for c in "123"})
-    opened.set_mark("left", {"generation": 2, "restore_id": "ab", "member_id": "other"})
+    opened = DataDirectory.open(path, node_name="node-1", cluster_name="prod")
+    opened.bootstrap_cluster("prod", {c * 32: (f"node-{c}", f"127.0.0.1:710{c}") for c in "123"})
+    opened.write_marker("left", {"generation": 2, "restore_id": "ab", "member_id": "other"})
     write_json(path / "receipt.json", {"generation": 1, "restore_id": "ab", "forced": True})
     opened.close()
     return path
@@ -78,12 +78,12 @@ def test_a_folder_with_a_flipped_bit_is_not_opened(folder: Path) -> None:
         )
         whole = bytearray(path.read_bytes())
         with pytest.raises(Damaged, match=path.name):
-            DataFolder.open(folder, node_name="node-1", cluster_name="prod")
+            DataDirectory.open(folder, node_name="node-1", cluster_name="prod")
         with pytest.raises(Damaged, match=path.name):
-            DataFolder.open_existing(folder)
+            DataDirectory.open_existing(folder)
         whole[at] ^= 1
         path.write_bytes(whole)
-    DataFolder.open_existing(folder).close()
+    DataDirectory.open_existing(folder).close()
 
 
 def test_what_is_written_is_read(file: Path) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from heroctl_core.base.codec import pack
-from heroctl_core.raft.generations.messages import left_behind
+from heroctl_core.raft.generations.messages import summarize_abandoned_commands
 from heroctl_core.raft.guard import Entry
 from heroctl_core.state.commands import Command, DeleteJob, PutJob
 from heroctl_core.state.envelope import Envelope, encode
@@ -22,14 +22,14 @@ def test_commands_behind_what_is_known_are_named() -> None:
         (b"\x01", 3, 1),
         entry(4, PutJob("web", b"", {}, None), DeleteJob("db", None)),
     ]
-    assert left_behind(log, 2) == "2 commands: PutJob web, DeleteJob db"
-    assert left_behind(log, 4) == ""
+    assert summarize_abandoned_commands(log, 2) == "2 commands: PutJob web, DeleteJob db"
+    assert summarize_abandoned_commands(log, 4) == ""
 
 
 def test_of_many_only_the_newest_are_named() -> None:
     """The number is of all."""
     log = [entry(i, PutJob(f"j{i}", b"", {}, None)) for i in range(1, 31)]
-    words = left_behind(log, 0)
+    words = summarize_abandoned_commands(log, 0)
     assert words.startswith("30 commands: 10 older ones, PutJob j11, ")
     assert words.endswith(", PutJob j30")
 
@@ -37,4 +37,7 @@ def test_of_many_only_the_newest_are_named() -> None:
 def test_a_command_of_another_release_is_counted() -> None:
     """It cannot be named here."""
     strange = b"\x00" + pack([1, [pack([9999, 1, bytes(16), 1, "a", "b", []])]])
-    assert left_behind([(strange, 5, 1)], 4) == "1 commands: a command from another release"
+    assert (
+        summarize_abandoned_commands([(strange, 5, 1)], 4)
+        == "1 commands: a command from another release"
+    )

@@ -44,7 +44,7 @@ class Cluster(RaftBench):
         return self.send(through, TakeLock(name, lease, "web-1", 5_000))
 
     def ask(self, through: str, *leases: bytes) -> Future[Renewal]:
-        return self.nodes[through].orders.renew(leases, ())
+        return self.nodes[through].admin_requests.renew_leases(leases, ())
 
     def renew(self, through: str, *leases: bytes) -> frozenset[bytes]:
         asked = self.ask(through, *leases)
@@ -102,7 +102,7 @@ def test_the_answer_to_an_old_question_counts_for_nothing() -> None:
     """Its round is confirmed by the next leader; and the same node may lead again by then."""
     bench = Cluster()
     told: list[Renewal] = []
-    bench.nodes["a"].locks.renew([ONE], [], told.append)
+    bench.nodes["a"].locks.renew_leases([ONE], [], told.append)
     bench.turn("a")
     bench.sent.clear()
     bench.elect("b")
@@ -182,7 +182,7 @@ def test_who_waits_is_told_when_it_is_his_turn() -> None:
     first, second = (Waiter(each, "invoices", "web-2", ms) for each, ms in ((ONE, 900), (OTHER, 5)))
 
     def ask(through: str, *waiting: Waiter) -> Renewal:
-        asked = bench.nodes[through].orders.renew((), waiting)
+        asked = bench.nodes[through].admin_requests.renew_leases((), waiting)
         bench.run(0.1)
         return asked.result(0)
 
@@ -215,10 +215,10 @@ def test_a_renewal_ends_without_a_leader() -> None:
         asked.result(0)
     alone: Any = Cluster()
     alone.stop("a")
-    asked = alone.nodes["b"].orders.renew([ONE], ())
+    asked = alone.nodes["b"].admin_requests.renew_leases([ONE], ())
     alone.clock.advance(5.0)
-    alone.nodes["b"].orders.work()
-    alone.nodes["b"].orders.expire()
+    alone.nodes["b"].admin_requests.send_pending()
+    alone.nodes["b"].admin_requests.fail_expired()
     with pytest.raises(NoLeader, match="no leader within 5 s"):
         asked.result(0)
 
@@ -229,7 +229,7 @@ def test_a_renewal_ends_without_a_leader() -> None:
 def test_a_restored_cluster_gives_no_locks_at_first(left_s: float, words: str) -> None:
     """Holders from before the restore may still believe in theirs."""
     bench = Cluster()
-    bench.nodes["a"].locks.opens_s = bench.clock.monotonic_s() + left_s
+    bench.nodes["a"].locks.grants_from_s = bench.clock.monotonic_s() + left_s
     for through in "ab":
         with pytest.raises(NotApplied, match=words):
             bench.take(through, OTHER, "reports").result(0)
@@ -242,7 +242,7 @@ def test_a_take_that_waited_for_a_leader_is_refused_too() -> None:
     """It came before this node led, and nobody has looked at it since."""
     bench = Cluster()
     for letter in "bc":
-        bench.nodes[letter].locks.opens_s = bench.clock.monotonic_s() + 60.0
+        bench.nodes[letter].locks.grants_from_s = bench.clock.monotonic_s() + 60.0
     bench.stop("a")
     request_id = b"r" * 16
     take = encode(Envelope(request_id, NOW_MS, "ci", "t", TakeLock("x", OTHER, "web-2", 5_000)))

@@ -10,7 +10,7 @@ import pytest
 
 from heroctl_core.errors import ArchiveError, Damaged, LogFault, NotAnArchive, UnsupportedVersion
 from heroctl_core.raft.log import segments
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.raft.log.scan import scan_log
 
@@ -18,7 +18,7 @@ SEGMENT = 64 * 1024
 PAGE = 4096
 
 
-def fill(log: Log, count: int, *, size: int = 200, term: int = 1) -> None:
+def fill(log: RaftLog, count: int, *, size: int = 200, term: int = 1) -> None:
     for index in range(log.last_index + 1, log.last_index + 1 + count):
         log.append(bytes([index % 251]) * size, index, term)
         log.sync()
@@ -32,8 +32,8 @@ def last_file(folder: Path) -> Path:
     return sorted(folder.iterdir())[-1]
 
 
-def reopened(folder: Path) -> Log:
-    log = Log.open(folder, segment_bytes=SEGMENT)
+def reopened(folder: Path) -> RaftLog:
+    log = RaftLog.open(folder, segment_bytes=SEGMENT)
     log.close()
     return log
 
@@ -49,7 +49,7 @@ def folder(tmp_path: Path) -> Path:
 
 def log_with_last_frame(folder: Path, size: int) -> tuple[Path, int, int]:
     """A log of 5 entries in 4 frames; the file, and where the last frame begins and ends."""
-    log = Log.create(folder, segment_bytes=SEGMENT)
+    log = RaftLog.create(folder, segment_bytes=SEGMENT)
     fill(log, 3)
     start = frame_ends(folder)
     log.append(b"x" * size, 5, 1)
@@ -96,7 +96,7 @@ def test_log_goes_on_after_a_torn_write(folder: Path) -> None:
     path, start, end = log_with_last_frame(folder, 9000)
     whole = path.read_bytes()
     path.write_bytes(whole[: start + 5000] + bytes(len(whole) - start - 5000))
-    log = Log.open(folder, segment_bytes=SEGMENT)
+    log = RaftLog.open(folder, segment_bytes=SEGMENT)
     fill(log, 500, term=2)
     log.close()
     assert [term for _, _, term in reopened(folder).entries] == [0, 1, 1, 1] + [2] * 500
@@ -152,7 +152,7 @@ def test_damaged_frame_before_a_torn_one_is_damage(folder: Path) -> None:
 
 def test_zeroed_sector_in_the_middle_is_damage(folder: Path) -> None:
     """A hole of zeros is not the end of the log when frames follow it."""
-    log = Log.create(folder, segment_bytes=SEGMENT)
+    log = RaftLog.create(folder, segment_bytes=SEGMENT)
     fill(log, 100)
     log.close()
     path = last_file(folder)
@@ -165,11 +165,11 @@ def test_zeroed_sector_in_the_middle_is_damage(folder: Path) -> None:
 
 def test_bytes_that_look_like_frames_are_none(folder: Path) -> None:
     """A user who stores a whole segment as a value cannot turn a torn write into damage."""
-    other = Log.create(folder.parent / "other", segment_bytes=SEGMENT)
+    other = RaftLog.create(folder.parent / "other", segment_bytes=SEGMENT)
     fill(other, 50)
     other.close()
     evil = last_file(folder.parent / "other").read_bytes()[:20000]
-    log = Log.create(folder, segment_bytes=SEGMENT)
+    log = RaftLog.create(folder, segment_bytes=SEGMENT)
     fill(log, 1)
     start = frame_ends(folder)
     log.append(evil, 3, 1)
@@ -187,7 +187,7 @@ class TestSegments:
 
     @pytest.fixture
     def files(self, folder: Path) -> list[Path]:
-        log = Log.create(folder, segment_bytes=SEGMENT)
+        log = RaftLog.create(folder, segment_bytes=SEGMENT)
         fill(log, 60, size=5000)
         log.close()
         files = sorted(folder.iterdir())
@@ -253,7 +253,7 @@ class TestSegments:
 
     def test_segment_of_another_log(self, folder: Path, files: list[Path]) -> None:
         """A segment that was copied from another node's log is refused."""
-        other = Log.create(folder.parent / "other", segment_bytes=SEGMENT)
+        other = RaftLog.create(folder.parent / "other", segment_bytes=SEGMENT)
         fill(other, 60, size=5000)
         other.close()
         shutil.copy(folder.parent / "other" / files[1].name, files[1])
@@ -262,7 +262,7 @@ class TestSegments:
 
     def test_segment_under_a_wrong_number(self, folder: Path, files: list[Path]) -> None:
         """A segment knows its number, so a renamed one is seen."""
-        files[-1].rename(folder / segments.segment_name(len(files) + 1))
+        files[-1].rename(folder / segments.make_segment_name(len(files) + 1))
         shutil.copy(files[-2], files[-1])
         with pytest.raises(NotAnArchive, match="belongs to another log"):
             reopened(folder)
@@ -284,20 +284,20 @@ class TestSegments:
         """A log of a newer release is refused with both numbers, not called damaged."""
         with monkeypatch.context() as newer:
             newer.setattr(segments, "FORMAT", 2)
-            Log.create(folder, segment_bytes=SEGMENT).close()
+            RaftLog.create(folder, segment_bytes=SEGMENT).close()
         with pytest.raises(UnsupportedVersion, match="log format 2, this HeroCtl reads up to 1"):
             reopened(folder)
 
     def test_half_made_segment_is_removed(self, folder: Path, files: list[Path]) -> None:
         """A segment counts only under its final name."""
-        new = folder / (segments.segment_name(len(files) + 1) + ".new")
+        new = folder / (segments.make_segment_name(len(files) + 1) + ".new")
         new.write_bytes(b"half")
         assert reopened(folder).last_index == 61
         assert not new.exists()
 
     def test_old_segments_that_came_back_are_removed(self, folder: Path) -> None:
         """A power cut may undo any unlink; what lies below the anchor is not missed."""
-        log = Log.create(folder, segment_bytes=SEGMENT)
+        log = RaftLog.create(folder, segment_bytes=SEGMENT)
         fill(log, 60, size=5000)
         before = content(folder)
         log.compact(DumpRef(60, 1, "0" * 64, "d"), 59)
@@ -313,7 +313,7 @@ class TestSegments:
 
 def test_base_that_does_not_fit_is_damage(folder: Path) -> None:
     """Rules hold at open: an entry that leaves a gap is refused although its checksums fit."""
-    log = Log.create(folder, segment_bytes=SEGMENT)
+    log = RaftLog.create(folder, segment_bytes=SEGMENT)
     fill(log, 3)
     log.entries.append((b"", 9, 1))  # a defect of the caller that the checks cannot see
     log.append(b"", 10, 1)

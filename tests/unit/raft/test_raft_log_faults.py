@@ -12,7 +12,7 @@ import pytest
 
 from heroctl_core.errors import LogFault, LogFull, UsageError
 from heroctl_core.raft.log.disk import Disk
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
 from tests.harness.crash_disk import CrashDisk, PowerCut
 
@@ -21,23 +21,23 @@ NO_SPACE = OSError(errno.ENOSPC, "No space left on device")
 BROKEN = OSError(errno.EIO, "Input/output error")
 
 
-def make(tmp_path: Path) -> tuple[Log, CrashDisk]:
+def make(tmp_path: Path) -> tuple[RaftLog, CrashDisk]:
     disk = CrashDisk()
-    return Log.create(tmp_path / "log", segment_bytes=SEGMENT, disk=disk), disk
+    return RaftLog.create(tmp_path / "log", segment_bytes=SEGMENT, disk=disk), disk
 
 
-def fill(log: Log, count: int, *, term: int = 1, size: int = 300) -> None:
+def fill(log: RaftLog, count: int, *, term: int = 1, size: int = 300) -> None:
     for index in range(log.last_index + 1, log.last_index + 1 + count):
         log.append(bytes([index % 251]) * size, index, term)
 
 
-def reopened(tmp_path: Path) -> Log:
-    log = Log.open(tmp_path / "log", segment_bytes=SEGMENT)
+def reopened(tmp_path: Path) -> RaftLog:
+    log = RaftLog.open(tmp_path / "log", segment_bytes=SEGMENT)
     log.close()
     return log
 
 
-CALLS: dict[str, Callable[[Log], object]] = {
+CALLS: dict[str, Callable[[RaftLog], object]] = {
     "append": lambda log: log.append(b"", log.last_index + 1, 9),
     "truncate_from": lambda log: log.truncate_from(2),
     "set_term": lambda log: log.set_term(9, None),
@@ -208,14 +208,14 @@ def test_what_a_start_finds_survives_a_power_cut(tmp_path: Path, seed: int) -> N
     """A process that was killed before its sync left a frame that only the system has. The next
     one counts it, acknowledges it, and then the power goes."""
     log, disk = make(tmp_path)
-    disk.sync_folder(tmp_path)  # CURRENT names it: it is there for good
+    disk.sync_directory(tmp_path)  # CURRENT names it: it is there for good
     fill(log, 3)
     killed = disk.stop_at = len(disk.operations) + 2  # the frame and the zeros, not their sync
     with pytest.raises(PowerCut):
         log.sync()
     assert disk.operations[killed - 2 :] == ["write", "write"]
     disk.stop_at = None
-    again = Log.open(tmp_path / "log", segment_bytes=SEGMENT, disk=disk)
+    again = RaftLog.open(tmp_path / "log", segment_bytes=SEGMENT, disk=disk)
     assert again.last_index == 4
     again.close()
     disk.power_cut(random.Random(seed))
@@ -230,9 +230,9 @@ def test_log_cannot_be_made(tmp_path: Path, error: OSError, kind: type[Exception
     disk = CrashDisk()
     disk.fail["create"] = error
     with pytest.raises(kind, match=r"cannot create a log in .*log"):
-        Log.create(tmp_path / "log", disk=disk)
+        RaftLog.create(tmp_path / "log", disk=disk)
     disk.fail.clear()
-    Log.create(tmp_path / "log", disk=disk).close()
+    RaftLog.create(tmp_path / "log", disk=disk).close()
 
 
 def test_log_is_not_made_over_another(tmp_path: Path) -> None:
@@ -241,11 +241,11 @@ def test_log_is_not_made_over_another(tmp_path: Path) -> None:
     fill(log, 3)
     log.sync()
     with pytest.raises(UsageError, match="log is not empty"):
-        Log.create(tmp_path / "log")
+        RaftLog.create(tmp_path / "log")
     assert reopened(tmp_path).last_index == 4
 
 
-def life(log: Log, promise: Callable[[str, object], None]) -> None:
+def life(log: RaftLog, promise: Callable[[str, object], None]) -> None:
     """A log's life with every kind of call; says what it was promised, step by step."""
     for round_ in range(1, 4):
         log.set_term(round_, "a" * 32)
@@ -271,7 +271,7 @@ def life(log: Log, promise: Callable[[str, object], None]) -> None:
 
 def operations_of_a_life(tmp_path: Path) -> int:
     disk = CrashDisk()
-    log = Log.create(tmp_path / "count", segment_bytes=SEGMENT, disk=disk)
+    log = RaftLog.create(tmp_path / "count", segment_bytes=SEGMENT, disk=disk)
     life(log, lambda *_: None)
     log.close()
     return len(disk.operations)
@@ -287,7 +287,7 @@ def test_power_cut_between_any_two_operations(tmp_path: Path, seed: int) -> None
         chance = random.Random(seed * 1000 + stop_at)
         folder = tmp_path / f"log-{stop_at}"
         disk = CrashDisk()
-        log = Log.create(folder, segment_bytes=SEGMENT, disk=disk)
+        log = RaftLog.create(folder, segment_bytes=SEGMENT, disk=disk)
         disk.stop_at = stop_at
         promised: dict[str, object] = {"term": 0, "last": 1, "dump": None}
         try:
@@ -295,10 +295,10 @@ def test_power_cut_between_any_two_operations(tmp_path: Path, seed: int) -> None
         except PowerCut:
             pass
         disk.power_cut(chance)
-        check_promises(Log.open(folder, segment_bytes=SEGMENT), promised)
+        check_promises(RaftLog.open(folder, segment_bytes=SEGMENT), promised)
 
 
-def check_promises(log: Log, promised: dict[str, object]) -> None:
+def check_promises(log: RaftLog, promised: dict[str, object]) -> None:
     assert log.term >= int(str(promised["term"]))
     # The life truncates three entries before it adds more, which may be the last thing it did.
     assert log.last_index >= int(str(promised["last"])) - 4
@@ -311,7 +311,7 @@ def check_promises(log: Log, promised: dict[str, object]) -> None:
     for data, index, _ in log.entries[1:]:
         assert data == bytes([index % 251]) * 300
     log.close()
-    again = Log.open(log._directory, segment_bytes=SEGMENT)
+    again = RaftLog.open(log._directory, segment_bytes=SEGMENT)
     assert again.entries == log.entries
     again.close()
 
@@ -320,7 +320,7 @@ def test_a_segment_that_cannot_be_removed_ends_the_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a real disk it is removed beside the loop, so the next one to be removed tells."""
-    log = Log.create(tmp_path / "log", segment_bytes=SEGMENT)
+    log = RaftLog.create(tmp_path / "log", segment_bytes=SEGMENT)
 
     def fail(_disk: Disk, _path: Path) -> None:
         raise BROKEN
@@ -332,7 +332,7 @@ def test_a_segment_that_cannot_be_removed_ends_the_log(
             log.sync()
             if index % 50 == 0:
                 log.compact(DumpRef(index, 1, "0" * 64, f"dump-{index}"), index)
-                log._disk.wait_discarded()
+                log._disk.wait_for_deletion()
     log.close()
 
 
@@ -349,7 +349,7 @@ def test_segments_are_removed_one_at_a_time_and_close_waits(
         unlink(disk, path)
 
     monkeypatch.setattr(Disk, "unlink", slow)
-    log = Log.create(tmp_path / "log", segment_bytes=SEGMENT)
+    log = RaftLog.create(tmp_path / "log", segment_bytes=SEGMENT)
     fill(log, 300)
     log.sync()
     for _ in range(20):

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import heroctl_core
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 
 WRITER = Path(__file__).with_name("log_writer.py")
 ROUNDS = 20
@@ -45,11 +45,11 @@ def test_sigkill_under_load(tmp_path: Path) -> None:
     its content, the term has not gone back, and the next process goes on from there."""
     chance = random.Random(4)
     folder = tmp_path / "log"
-    Log.create(folder, segment_bytes=256 * 1024).close()
+    RaftLog.create(folder, segment_bytes=256 * 1024).close()
     for seed in range(1, ROUNDS + 1):
         said = run_and_kill(folder, seed, chance.randint(1, 150))
         assert said
-        log = Log.open(folder, segment_bytes=256 * 1024)
+        log = RaftLog.open(folder, segment_bytes=256 * 1024)
         for what, index, term in said:
             assert int(index) <= log.last_index, said[-1]
             assert int(term) <= log.term

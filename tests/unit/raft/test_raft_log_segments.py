@@ -9,19 +9,19 @@ import pytest
 
 from heroctl_core.errors import Damaged
 from heroctl_core.raft.log.disk import Disk
-from heroctl_core.raft.log.entry_log import ZEROS_AHEAD, Log
+from heroctl_core.raft.log.entry_log import ZEROS_AHEAD, RaftLog
 from heroctl_core.raft.log.records import DumpRef
 
 SEGMENT = 8192
 
 
-def dump_at(log: Log, index: int) -> DumpRef:
+def dump_at(log: RaftLog, index: int) -> DumpRef:
     return DumpRef(index, log.term_at(index), "0" * 64, f"dump-{index}")
 
 
-def one_segment_each(folder: Path, count: int) -> Log:
+def one_segment_each(folder: Path, count: int) -> RaftLog:
     """A log in which every entry has a segment of its own: entry n in segment n."""
-    log = Log.create(folder, segment_bytes=SEGMENT)
+    log = RaftLog.create(folder, segment_bytes=SEGMENT)
     for index in range(2, count + 2):
         log.append(bytes(6000), index, 1)
         log.sync()
@@ -29,8 +29,8 @@ def one_segment_each(folder: Path, count: int) -> Log:
     return log
 
 
-def reopened(folder: Path) -> Log:
-    log = Log.open(folder, segment_bytes=SEGMENT)
+def reopened(folder: Path) -> RaftLog:
+    log = RaftLog.open(folder, segment_bytes=SEGMENT)
     log.close()
     return log
 
@@ -57,12 +57,12 @@ def test_unlinks_are_spread_over_the_syncs(tmp_path: Path) -> None:
     folder = tmp_path / "log"
     log = one_segment_each(folder, 7)
     log.compact(dump_at(log, 8), 8)
-    log._disk.wait_discarded()
+    log._disk.wait_for_deletion()
     left = [numbers(folder)]
     for index in range(9, 14):
         log.append(b"", index, 1)
         log.sync()
-        log._disk.wait_discarded()
+        log._disk.wait_for_deletion()
         left.append(numbers(folder))
     assert left[:3] == [[2, 3, 4, 5, 6, 7], [3, 4, 5, 6, 7], [4, 5, 6, 7]]
     assert left[-1] == [7]
@@ -91,7 +91,7 @@ def test_truncated_entries_keep_no_segment(tmp_path: Path) -> None:
     log.append(b"", 5, 2)
     for _ in range(8):
         log.set_term(log.term + 1, None)
-        log._disk.wait_discarded()
+        log._disk.wait_for_deletion()
     assert numbers(folder) == [9]
     log.close()
     assert reopened(folder).entries == log.entries
@@ -100,7 +100,7 @@ def test_truncated_entries_keep_no_segment(tmp_path: Path) -> None:
 def test_entry_that_is_bigger_than_a_segment(tmp_path: Path) -> None:
     """A frame is never split: its segment is as big as it must be."""
     folder = tmp_path / "log"
-    log = Log.create(folder, segment_bytes=SEGMENT)
+    log = RaftLog.create(folder, segment_bytes=SEGMENT)
     log.append(bytes(100_000), 2, 1)
     log.append(b"small", 3, 1)
     log.sync()
@@ -117,7 +117,7 @@ def test_segment_of_an_older_copy_of_the_log(tmp_path: Path) -> None:
     log.close()
     shutil.copytree(folder, copy)
     for place, content in ((folder, b"a"), (copy, b"b")):
-        log = Log.open(place, segment_bytes=SEGMENT)
+        log = RaftLog.open(place, segment_bytes=SEGMENT)
         for index in range(5, 8):
             log.append(content * 6000, index, 1)
             log.sync()
@@ -144,7 +144,7 @@ def test_a_segment_after_a_snapshot_fits_a_commit_index_from_before_it(tmp_path:
     """The frame of an install may also carry how far the old log was committed: the segment that
     is begun next says what the snapshot made of it, and the log must open."""
     folder = tmp_path / "log"
-    log = Log.create(folder, segment_bytes=SEGMENT)
+    log = RaftLog.create(folder, segment_bytes=SEGMENT)
     for index in range(2, 10):
         log.append(b"\x00", index, 1)
     log.set_commit(8)
@@ -160,7 +160,7 @@ def test_a_segment_after_a_snapshot_fits_a_commit_index_from_before_it(tmp_path:
 def test_large_frames_have_no_zeros_behind_them(tmp_path: Path) -> None:
     """Each would need its own; small ones behind them have them again."""
     disk = _Sizes()
-    log = Log.create(tmp_path / "log", segment_bytes=16 * ZEROS_AHEAD, disk=disk)
+    log = RaftLog.create(tmp_path / "log", segment_bytes=16 * ZEROS_AHEAD, disk=disk)
     disk.written.clear()
     for index, size in enumerate([100_000, 100_000, 100, 100], 2):
         log.append(bytes(size), index, 1)
@@ -185,7 +185,7 @@ def test_zeros_are_written_ahead_now_and_then(tmp_path: Path) -> None:
     """Most frames overwrite them, in every segment up to its end, and after a start again."""
     disk = _Sizes()
     segment_bytes = 2 * ZEROS_AHEAD
-    log = Log.create(tmp_path / "log", segment_bytes=segment_bytes, disk=disk)
+    log = RaftLog.create(tmp_path / "log", segment_bytes=segment_bytes, disk=disk)
     disk.written.clear()
     for index in range(2, 302):
         log.append(bytes(1000), index, 1)
@@ -198,7 +198,7 @@ def test_zeros_are_written_ahead_now_and_then(tmp_path: Path) -> None:
     assert all(p.stat().st_size == segment_bytes for p in (tmp_path / "log").iterdir())
 
     disk = _Sizes()
-    again = Log.open(tmp_path / "log", segment_bytes=segment_bytes, disk=disk)
+    again = RaftLog.open(tmp_path / "log", segment_bytes=segment_bytes, disk=disk)
     assert again.entries == log.entries
     for index in (302, 303):
         again.append(bytes(1000), index, 1)

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.generations import markers
-from heroctl_core.raft.generations.messages import unconfirmed
-from heroctl_core.raft.generations.rules import Left
+from heroctl_core.raft.generations.messages import describe_unconfirmed_generation
+from heroctl_core.raft.generations.rules import DepartureRecord
 from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import EMPTY, Configuration, MemberSpec
 
@@ -33,16 +33,16 @@ HEADER = Header(
     parent=voters(ME, B, C),
 )
 
-Make = Callable[[Header], DataFolder]
+Make = Callable[[Header], DataDirectory]
 
 
 @pytest.fixture
 def make(tmp_path: Path) -> Iterator[Make]:
     """A folder of the member ME whose current generation has that header."""
-    folder = DataFolder.open(tmp_path / "node", node_name="node-a", cluster_name="prod")
+    folder = DataDirectory.open(tmp_path / "node", node_name="node-a", cluster_name="prod")
 
-    def make_folder(header: Header) -> DataFolder:
-        place = folder.generations / header.folder_name
+    def make_folder(header: Header) -> DataDirectory:
+        place = folder.generations / header.directory_name
         place.mkdir()
         folder.write_header(place, header)
         folder.make_current(header)
@@ -56,21 +56,21 @@ def test_a_majority_of_the_voters_before_confirms(make: Make) -> None:
     """The restored node is one of them; a mark for another restore does not count."""
     folder = make(HEADER)
     assert not markers.is_confirmed(folder)
-    said = unconfirmed(HEADER, folder.parent_voters_left())
+    said = describe_unconfirmed_generation(HEADER, folder.get_departed_parent_voters())
     assert said.startswith(
         "UNCONFIRMED: backups are on hold. Waiting for 2 of 3 voters of generation 1 "
     )
     assert "to rejoin: node-b, node-c. Start them" in said
-    folder.note_left(((B, "another"),))
+    folder.record_departures(((B, "another"),))
     assert not markers.is_confirmed(folder)
-    folder.note_left(((B, "second"),))
+    folder.record_departures(((B, "second"),))
     assert markers.is_confirmed(folder)
 
 
 def test_a_second_restore_names_the_generation_that_is_fenced() -> None:
     """Its voters are of before the first one: nodes of their names may serve with other disks."""
     header = replace(HEADER, lineage=(*HEADER.lineage, Generation(3, "third")))
-    said = unconfirmed(header, frozenset({ME}))
+    said = describe_unconfirmed_generation(header, frozenset({ME}))
     assert "the last confirmed generation before 3 to rejoin: node-b" in said
     assert "with their original disks" in said and "--others-destroyed" in said
 
@@ -88,15 +88,16 @@ def test_without_others_before(make: Make, header: Header, confirmed: bool) -> N
     folder = make(header)
     assert markers.is_confirmed(folder) is confirmed
     if not confirmed:
-        assert "voters of the generation before the restore are unknown" in unconfirmed(
-            header, folder.parent_voters_left()
+        assert (
+            "voters of the generation before the restore are unknown"
+            in describe_unconfirmed_generation(header, folder.get_departed_parent_voters())
         )
 
 
 def test_an_operator_confirms_one_generation_only(make: Make) -> None:
     """Durably; the next restore begins anew."""
     folder = make(HEADER)
-    markers.confirm(folder, "destroyed")
+    markers.confirm_generation(folder, "destroyed")
     assert markers.is_confirmed(folder)
     link = Generation(3, "third")
     make(replace(HEADER, lineage=(*HEADER.lineage, link)))
@@ -107,18 +108,21 @@ def test_what_an_empty_folder_promised(make: Make) -> None:
     """Whom it left and for whom; a folder that serves a generation promises nothing."""
     folder = make(HEADER)
     mark = {"generation": 1, "restore_id": "first", "member_id": ME, "yielded": True}
-    folder.set_mark("left", mark)
-    assert markers.promise(folder) is None
+    folder.write_marker("left", mark)
+    assert markers.read_departure_record(folder) is None
     folder.quarantine_generation()
-    assert markers.promise(folder) == Left("second", "first", yielded=True)
+    assert markers.read_departure_record(folder) == DepartureRecord("second", "first", yielded=True)
 
 
 def test_a_restored_generation_gives_locks_after_two_minutes(make: Make) -> None:
     """From when this node knew that it was confirmed; a restart does not begin anew, and trusts the
     state's time only as far as that can jump. One that was never restored gives them at once."""
     folder = make(HEADER)
-    assert markers.gives_locks_s(folder, 50.0, 1_000_000) == 50.0 + markers.NO_LOCKS_S
+    assert (
+        markers.compute_lock_grant_time_s(folder, 50.0, 1_000_000)
+        == 50.0 + markers.LOCK_GRANT_DELAY_S
+    )
     for passed_ms, left_s in ((0, 120.0), (60_000, 120.0), (100_000, 80.0), (180_000, 0.0)):
-        assert markers.gives_locks_s(folder, 7.0, 1_000_000 + passed_ms) == 7.0 + left_s
+        assert markers.compute_lock_grant_time_s(folder, 7.0, 1_000_000 + passed_ms) == 7.0 + left_s
     first = make(replace(HEADER, lineage=(Generation(1, "first"),), parent=EMPTY))
-    assert markers.gives_locks_s(first, 7.0, 1_000_000) == 7.0
+    assert markers.compute_lock_grant_time_s(first, 7.0, 1_000_000) == 7.0

@@ -6,7 +6,7 @@ import pytest
 
 from heroctl_core.base.codec import pack
 from heroctl_core.raft.members.membership import (
-    CERTIFICATE,
+    CERTIFICATE_PREFIX,
     EMPTY,
     KEPT_REMOVED,
     Candidate,
@@ -15,7 +15,7 @@ from heroctl_core.raft.members.membership import (
     MemberSpec,
     decode,
     from_value,
-    next_change,
+    plan_next_membership_change,
 )
 from tests.harness.raft_bench import members
 
@@ -68,7 +68,7 @@ def change(
     """next_change for candidates given as member id: node name."""
     asking = {m: Candidate(name, f"{m}:1") for m, name in candidates.items()}
     sets = map(frozenset, (caught_up, answering, missing))
-    return next_change(current, asking, *sets, index=9)
+    return plan_next_membership_change(current, asking, *sets, index=9)
 
 
 def test_a_candidate_learns_first() -> None:
@@ -123,7 +123,7 @@ def test_a_member_that_asks_again_changes_nothing() -> None:
 
 def test_who_was_removed_never_comes_back() -> None:
     """Whoever still runs the removed member: its name is free, its id is not."""
-    without = members("abc").without("c", 7)
+    without = members("abc").without_member("c", 7)
     assert change(without, {"c": "node-c"}) is None
     after = change(without, {"c": "node-c", "d": "node-c"})
     assert after is not None
@@ -134,7 +134,9 @@ def test_who_was_removed_never_comes_back() -> None:
 def test_name_and_address_are_attributes() -> None:
     """A member that is reached elsewhere stays the voter that it is; a name of another is left."""
     asking = {"b": Candidate("node-b", "b:2")}
-    moved = next_change(members("abc"), asking, frozenset(), frozenset("abc"), frozenset(), 9)
+    moved = plan_next_membership_change(
+        members("abc"), asking, frozenset(), frozenset("abc"), frozenset(), 9
+    )
     assert moved == members("abc").with_member("b", MemberSpec("node-b", "b:2", voter=True))
     assert change(members("abc"), {"b": "renamed"}) is not None
 
@@ -144,9 +146,9 @@ def test_an_address_counts_when_it_leads_there() -> None:
     waits."""
     asking = {"b": Candidate("renamed", ""), "d": Candidate("node-d", "")}
     sets = (frozenset[str](), frozenset("abcd"), frozenset[str]())
-    after = next_change(members("abc"), asking, *sets, index=9)
+    after = plan_next_membership_change(members("abc"), asking, *sets, index=9)
     assert after == members("abc").with_member("b", MemberSpec("renamed", "b:1", voter=True))
-    assert next_change(after, asking, *sets, index=10) is None
+    assert plan_next_membership_change(after, asking, *sets, index=10) is None
 
 
 def test_a_name_of_another_member_is_left() -> None:
@@ -159,7 +161,7 @@ def test_the_newest_removals_are_remembered() -> None:
     current = members("a")
     for index in range(KEPT_REMOVED + 3):
         current = current.with_member(f"m{index}", MemberSpec("n", "n:1", voter=False))
-        current = current.without(f"m{index}", index)
+        current = current.without_member(f"m{index}", index)
     assert set(current.removed.values()) == set(range(3, KEPT_REMOVED + 3))
     assert decode(current.encode()) == current
 
@@ -169,26 +171,31 @@ def test_revoked_certificates_push_out_no_removed_member() -> None:
     current = members("a")
     for index in range(KEPT_REMOVED + 3):
         current = current.with_member("m", MemberSpec(f"n{index}", "n:1", voter=False))
-        current = current.without("m", index, revoked_s=1_780_000_000 + index)
-    current = current.with_member("b", MemberSpec("b", "b:1", voter=False)).without("b", 999)
+        current = current.without_member("m", index, revoked_s=1_780_000_000 + index)
+    current = current.with_member("b", MemberSpec("b", "b:1", voter=False)).without_member("b", 999)
     assert current.removed["b"] == 999
-    names = {name for name in current.removed if name.startswith(CERTIFICATE)}
-    assert names == {f"{CERTIFICATE}n{index}" for index in range(3, KEPT_REMOVED + 3)}
+    names = {name for name in current.removed if name.startswith(CERTIFICATE_PREFIX)}
+    assert names == {f"{CERTIFICATE_PREFIX}n{index}" for index in range(3, KEPT_REMOVED + 3)}
 
 
 def test_a_restore_knows_who_was_removed() -> None:
     """Before it, so the index says nothing; a revoked certificate stays so. Who restores is in."""
-    before = members("abcd").without("c", 7, revoked_s=1000).without("d", 8).without("a", 9)
-    after = before.restored("a", before.members["b"])
+    before = (
+        members("abcd")
+        .without_member("c", 7, revoked_s=1000)
+        .without_member("d", 8)
+        .without_member("a", 9)
+    )
+    after = before.for_restored_member("a", before.members["b"])
     assert after.members == {"a": before.members["b"]}
-    assert after.removed == {"c": 0, CERTIFICATE + "node-c": 1000, "d": 0}
+    assert after.removed == {"c": 0, CERTIFICATE_PREFIX + "node-c": 1000, "d": 0}
 
 
 def filled() -> ConfigurationLog:
     """Three configurations: at 5, 8 and 12."""
     log = ConfigurationLog(5, members("a"))
-    log.appended(8, members("ab").encode())
-    log.appended(12, members("abc").encode())
+    log.record_append(8, members("ab").encode())
+    log.record_append(12, members("abc").encode())
     return log
 
 
@@ -197,7 +204,7 @@ def filled() -> ConfigurationLog:
 )
 def test_the_configuration_of_an_index_is_the_newest_up_to_it(index: int, letters: str) -> None:
     """This is what a dump of that index carries."""
-    assert filled().at(index) == members(letters)
+    assert filled().get_at_index(index) == members(letters)
 
 
 @pytest.mark.parametrize(
@@ -206,7 +213,7 @@ def test_the_configuration_of_an_index_is_the_newest_up_to_it(index: int, letter
 def test_truncation_brings_the_one_before_back(index: int, letters: str, changed: bool) -> None:
     """Entries from `index` on are gone."""
     log = filled()
-    assert log.truncated(index) is changed
+    assert log.truncate_from(index) is changed
     assert log.newest == members(letters)
 
 
@@ -214,6 +221,6 @@ def test_truncation_brings_the_one_before_back(index: int, letters: str, changed
 def test_compaction_keeps_the_configuration_in_force(index: int, letters: str) -> None:
     """What begins at the dump is what counted there; newer ones stay."""
     log = filled()
-    log.forget_below(index)
-    assert log.at(index) == members(letters)
+    log.compact_to(index)
+    assert log.get_at_index(index) == members(letters)
     assert (log.newest, log.newest_index) == (members("abc"), 12)

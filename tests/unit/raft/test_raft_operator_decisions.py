@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.errors import RecoveryError
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.generations import markers, operator_decisions
 from heroctl_core.raft.generations.actions import GenerationActions
 from heroctl_core.raft.generations.neighbours import RaftSettings
 from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
-from heroctl_core.raft.network.handshake import judge
+from heroctl_core.raft.network.handshake import classify_peer
 from heroctl_core.raft.node import RaftNode
 from tests.harness.raft_bench import RaftBench, members
 
@@ -40,8 +40,8 @@ class Serving:
 
     def close_generation(self) -> None: ...
     def reopen(self) -> None: ...
-    def hang_up(self) -> None: ...
-    def drop(self, member_id: str) -> None: ...
+    def disconnect_all(self) -> None: ...
+    def disconnect_member(self, member_id: str) -> None: ...
 
 
 @pytest.fixture
@@ -57,8 +57,8 @@ def bench() -> RaftBench:
 @pytest.fixture
 def generations(tmp_path: Path, bench: RaftBench) -> Iterator[GenerationActions]:
     """A node of generation "mine" that serves with a quorum."""
-    folder = DataFolder.open(tmp_path / "node", node_name="n1", cluster_name="prod")
-    folder.adopt(HEADER.to_value())
+    folder = DataDirectory.open(tmp_path / "node", node_name="n1", cluster_name="prod")
+    folder.adopt_generation(HEADER.to_value())
     settings = RaftSettings("n1", "prod", "key", listen="n1:1")
     yield GenerationActions(Serving(bench.nodes["a"]), folder, settings, "n1:1")
     folder.close()
@@ -66,7 +66,7 @@ def generations(tmp_path: Path, bench: RaftBench) -> Iterator[GenerationActions]
 
 def meet_twin(generations: GenerationActions, *, confirmed: bool) -> None:
     """A node of generation "twin" says hello."""
-    mine = generations.hello()
+    mine = generations.build_hello()
     said = replace(
         mine,
         member_id="f" * 32,
@@ -76,24 +76,26 @@ def meet_twin(generations: GenerationActions, *, confirmed: bool) -> None:
         header=TWIN.to_value(),
         confirmed=confirmed,
     )
-    generations.met(None, said, judge(mine, said), 0.0)
+    generations.handle_hello(None, said, classify_peer(mine, said), 0.0)
 
 
 def test_a_confirmed_generation_that_serves_is_not_given_up(generations: GenerationActions) -> None:
     """For one that may still have to yield itself."""
-    markers.confirm(generations.folder, "nobody else is left")
+    markers.confirm_generation(generations.directory, "nobody else is left")
     meet_twin(generations, confirmed=False)
     with pytest.raises(RecoveryError, match="so it cannot yield"):
-        operator_decisions.yield_to(generations, 0.0, "n9")
+        operator_decisions.yield_to_generation(generations, 0.0, "n9")
 
 
 def test_of_two_confirmed_generations_one_can_be_given_up(generations: GenerationActions) -> None:
     """Or they would stay apart for ever. All of its commands are told, for whatever the other one
     knows is of another history."""
-    markers.confirm(generations.folder, "nobody else is left")
+    markers.confirm_generation(generations.directory, "nobody else is left")
     meet_twin(generations, confirmed=True)
-    assert "1 commands: PutJob job-1" in operator_decisions.yield_to(generations, 0.0, "n9")
-    promised = markers.promise(generations.folder)
+    assert "1 commands: PutJob job-1" in operator_decisions.yield_to_generation(
+        generations, 0.0, "n9"
+    )
+    promised = markers.read_departure_record(generations.directory)
     assert promised is not None
     assert (promised.restore_id, promised.followed, promised.yielded) == ("mine", "twin", True)
 
@@ -102,12 +104,12 @@ def test_only_a_voter_says_that_it_is_in_a_quorum(
     generations: GenerationActions, bench: RaftBench
 ) -> None:
     """Who only asks to join hears a majority of an old configuration."""
-    assert generations.hello().has_quorum
+    assert generations.build_hello().has_quorum
     joins = bench.start("d", members("abc"))
     bench.run(0.3)
     assert joins.has_quorum()
     generations.host.node = joins  # type: ignore[misc]
-    assert not generations.hello().has_quorum
+    assert not generations.build_hello().has_quorum
 
 
 def test_a_node_that_stands_aside_is_in_no_quorum(
@@ -115,9 +117,9 @@ def test_a_node_that_stands_aside_is_in_no_quorum(
 ) -> None:
     """Although it hears a leader still: after 30 s of this it may leave."""
     node = generations.host.node = bench.nodes["b"]  # type: ignore[misc]
-    generations.note_changes(5.0)
-    assert generations.situation(5.0).since_quorum_s == 0.0
+    generations.refresh_peer_state(5.0)
+    assert generations.collect_rule_inputs(5.0).since_quorum_s == 0.0
     node.suspend("there is a newer generation")
     assert node.leader_id is not None
-    generations.note_changes(6.0)
-    assert generations.situation(6.0).since_quorum_s == 1.0
+    generations.refresh_peer_state(6.0)
+    assert generations.collect_rule_inputs(6.0).since_quorum_s == 1.0

@@ -14,31 +14,31 @@ from heroctl_core.base.clock import SystemClock
 from heroctl_core.crypto import pki
 from heroctl_core.errors import WrongKey
 from heroctl_core.raft.network.authentication import Certificate
-from heroctl_core.raft.network.credentials import Credentials, TlsFiles, Trust
+from heroctl_core.raft.network.credentials import PeerCredentials, TlsCredentials, TlsFiles
 from heroctl_core.raft.network.handshake import Hello
-from heroctl_core.raft.network.probe import Asker, probe
+from heroctl_core.raft.network.probe import ProbeIdentity, probe_addresses
 
 __all__ = ["make"]  # fixtures
 
-ASKER = Asker("prod", "probe", {"key": TRUST.key})
+ASKER = ProbeIdentity("prod", "probe", {"key": TRUST.key})
 
 
-def ask(end: End, address: str, asker: Asker) -> list[tuple[str, Hello]]:
+def ask(end: End, address: str, asker: ProbeIdentity) -> list[tuple[str, Hello]]:
     """What the probe finds, while the node at the other end goes on."""
     with ThreadPoolExecutor(1) as pool:
-        found = pool.submit(probe, [address], asker)
+        found = pool.submit(probe_addresses, [address], asker)
         run([end], found.done)
         return found.result()
 
 
-def trust(folder: Path, node: str) -> Trust:
+def trust(folder: Path, node: str) -> PeerCredentials:
     """Certificates of an authority in `folder`."""
     if not (folder / pki.CA_CERTIFICATE).exists():
         pki.make_authority(folder, "prod")
     made = pki.issue(folder, node)
     owner = Certificate("prod", node)
     files = TlsFiles(folder / pki.CA_CERTIFICATE, made.cert_file, made.key_file, owner)
-    return Trust(TRUST.key, Credentials(files, SystemClock()))
+    return PeerCredentials(TRUST.key, TlsCredentials(files, SystemClock()))
 
 
 def test_a_node_that_lives_is_found(make: Make) -> None:
@@ -52,7 +52,9 @@ def test_a_node_that_lives_is_found(make: Make) -> None:
 def test_a_node_with_tls_is_found(make: Make, tmp_path: Path) -> None:
     """When the probe shows a certificate of its own."""
     one = make(hello("a"), trust=trust(tmp_path, "node-a"))
-    asker = Asker("prod", "node-b", {"key": TRUST.key}, trust(tmp_path, "node-b").credentials)
+    asker = ProbeIdentity(
+        "prod", "node-b", {"key": TRUST.key}, trust(tmp_path, "node-b").credentials
+    )
     ((_, found),) = ask(one, one.address, asker)
     assert found.member_id == "a"
 
@@ -60,7 +62,7 @@ def test_a_node_with_tls_is_found(make: Make, tmp_path: Path) -> None:
 def test_any_of_the_keys_will_do(make: Make) -> None:
     """The node says which one it has."""
     one = make(hello("a"))
-    asker = Asker("prod", "probe", {"old": b"an older key", "key": TRUST.key})
+    asker = ProbeIdentity("prod", "probe", {"old": b"an older key", "key": TRUST.key})
     ((_, found),) = ask(one, one.address, asker)
     assert found.member_id == "a"
 
@@ -71,15 +73,17 @@ def test_a_node_with_another_key_is_not_taken_for_absent(make: Make) -> None:
     with pytest.raises(
         WrongKey, match=r"node-a at .* uses the secrets key key, which was not provided"
     ):
-        ask(one, one.address, Asker("prod", "probe", {"old": b"an older key"}))
+        ask(one, one.address, ProbeIdentity("prod", "probe", {"old": b"an older key"}))
 
 
 def test_an_empty_node_or_another_cluster_is_nobody(make: Make) -> None:
     """Whatever key they have."""
     empty, foreign = make(hello("a", ())), make(hello("b"))
-    other_key = Asker("prod", "probe", {"old": b"an older key"})
+    other_key = ProbeIdentity("prod", "probe", {"old": b"an older key"})
     assert ask(empty, empty.address, other_key) == []
-    assert ask(foreign, foreign.address, Asker("staging", "probe", {"key": TRUST.key})) == []
+    assert (
+        ask(foreign, foreign.address, ProbeIdentity("staging", "probe", {"key": TRUST.key})) == []
+    )
 
 
 def test_what_answers_but_says_nothing_is_told(
@@ -102,6 +106,6 @@ def test_unresolved_name_is_not_reported_as_a_response(
 
     monkeypatch.setattr(socket, "getaddrinfo", fail_to_resolve)
     with caplog.at_level(logging.WARNING):
-        assert probe(["heroctl-1.heroctl:23451"], ASKER) == []
+        assert probe_addresses(["heroctl-1.heroctl:23451"], ASKER) == []
     assert "cannot resolve heroctl-1.heroctl:23451" in caplog.text
     assert "accepted the connection" not in caplog.text

@@ -28,7 +28,7 @@ def queue() -> tuple[Proposals, ManualClock]:
 def submitted(proposals: Proposals, *names: str) -> list[Future[Outcome]]:
     """Writes with their names as commands and ids, taken in."""
     futures = [proposals.submit(name.encode(), name.encode(), Future()) for name in names]
-    proposals.drain()
+    proposals.drain_inbox()
     return futures
 
 
@@ -36,9 +36,9 @@ def test_writes_leave_in_order_up_to_the_size() -> None:
     """Each command counts with a little more than its bytes; one always goes."""
     proposals, _ = queue()
     submitted(proposals, "a" * 100, "b" * 100, "c" * 100)
-    assert proposals.take(216) == [b"a" * 100, b"b" * 100]
-    assert proposals.take(1) == [b"c" * 100]
-    assert proposals.take(1000) == []
+    assert proposals.take_batch(216) == [b"a" * 100, b"b" * 100]
+    assert proposals.take_batch(1) == [b"c" * 100]
+    assert proposals.take_batch(1000) == []
 
 
 def test_how_long_writes_took_is_counted() -> None:
@@ -49,8 +49,8 @@ def test_how_long_writes_took_is_counted() -> None:
         clock.advance(seconds)
         if name != "lost":
             proposals.resolve(name.encode(), Applied(1))
-        proposals.tell()
-    times = proposals.times()
+        proposals.notify_callers()
+    times = proposals.get_commit_times()
     found = dict(zip((*COMMIT_BOUNDS_S, math.inf), times.counts, strict=True))
     assert {bound: n for bound, n in found.items() if n} == {0.0025: 1, 0.5: 1}
     assert times.sum_s == pytest.approx(0.302)
@@ -76,8 +76,8 @@ def test_an_entry_has_a_bounded_number_of_commands() -> None:
     """An entry is applied in one go."""
     proposals, _ = queue()
     submitted(proposals, *(str(n) for n in range(ENTRY_COMMANDS_MAX + 1)))
-    assert len(proposals.take(10**6)) == ENTRY_COMMANDS_MAX
-    assert len(proposals.take(10**6)) == 1
+    assert len(proposals.take_batch(10**6)) == ENTRY_COMMANDS_MAX
+    assert len(proposals.take_batch(10**6)) == 1
 
 
 def test_a_write_ends_when_its_command_is_applied() -> None:
@@ -86,9 +86,9 @@ def test_a_write_ends_when_its_command_is_applied() -> None:
     one, two, again = submitted(proposals, "one", "two", "one")
     proposals.resolve(b"one", Applied(7))
     assert not one.done()
-    assert proposals.untold == 2
-    proposals.tell()
-    assert proposals.untold == 0
+    assert proposals.undelivered_count == 2
+    proposals.notify_callers()
+    assert proposals.undelivered_count == 0
     assert one.result(0) == again.result(0) == Applied(7)
     assert not two.done()
 
@@ -97,14 +97,14 @@ def test_a_caller_who_is_gone_holds_up_the_others_for_one_turn() -> None:
     """Each wakes the next, and this one does not; when the node stops there is no other turn."""
     proposals, _ = queue()
     replies = [proposals.submit(b"one", b"one", proposals.new_reply()) for _ in range(5)]
-    proposals.drain()
+    proposals.drain_inbox()
     proposals.resolve(b"one", Applied(7))
-    proposals.tell()  # wakes the first
+    proposals.notify_callers()  # wakes the first
     with pytest.raises(TimeoutError):
         replies[1].result(0)
-    proposals.tell()
+    proposals.notify_callers()
     assert replies[1].result(0) == Applied(7)
-    proposals.end(lambda: NodeFault("stopped"))
+    proposals.close(lambda: NodeFault("stopped"))
     assert replies[4].result(0) == Applied(7)
 
 
@@ -117,9 +117,9 @@ def test_callers_without_patience_hold_up_nobody() -> None:
         with pytest.raises(TimeoutError):
             reply.result(0)
     last = proposals.submit(b"one", b"one", proposals.new_reply())
-    proposals.drain()
+    proposals.drain_inbox()
     proposals.resolve(b"one", Applied(7))
-    proposals.tell()
+    proposals.notify_callers()
     assert last.result(0) == Applied(7)
 
 
@@ -128,7 +128,7 @@ def test_what_was_applied_is_told_when_the_node_stops() -> None:
     proposals, _ = queue()
     [one] = submitted(proposals, "one")
     proposals.resolve(b"one", Applied(7))
-    proposals.end(lambda: NodeFault("stopped"))
+    proposals.close(lambda: NodeFault("stopped"))
     assert one.result(0) == Applied(7)
 
 
@@ -136,8 +136,8 @@ def test_what_was_sent_ends_with_the_reason_too() -> None:
     """Its outcome is unknown, and the caller hears why: a node without room has not stopped."""
     proposals, _ = queue()
     [one] = submitted(proposals, "one")
-    proposals.take(1000)
-    proposals.end(lambda: ReadOnly("no space for the log"))
+    proposals.take_batch(1000)
+    proposals.close(lambda: ReadOnly("no space for the log"))
     with pytest.raises(OutcomeUnknown, match="no space for the log"):
         one.result(0)
 
@@ -146,14 +146,14 @@ def test_what_was_applied_and_not_told_is_neither_sent_again_nor_failed() -> Non
     """Its caller gets the outcome, whatever becomes of the others meanwhile."""
     proposals, _ = queue()
     one, two = submitted(proposals, "one", "two")
-    proposals.take(1000)
+    proposals.take_batch(1000)
     proposals.resend()
     proposals.resolve(b"one", Applied(7))
-    assert proposals.take(1000) == [b"two"]
+    assert proposals.take_batch(1000) == [b"two"]
     proposals.resend()
     proposals.resolve(b"two", Applied(8))
     proposals.fail_unsent(lambda: ReadOnly("no quorum"))
-    proposals.tell()
+    proposals.notify_callers()
     assert (one.result(0), two.result(0)) == (Applied(7), Applied(8))
 
 
@@ -177,17 +177,17 @@ def test_a_new_leader_does_not_append_again_what_it_just_applied() -> None:
 def test_submissions_wake_the_engine_when_they_are_enough() -> None:
     """While writes gather; before and after each one does."""
     woken: list[int] = []
-    proposals = Proposals(ManualClock(), lambda: woken.append(proposals.unsent))
+    proposals = Proposals(ManualClock(), lambda: woken.append(proposals.unsent_count))
     proposals.submit(b"1", b"1", Future())
     assert woken == [1]
-    proposals.drain()
+    proposals.drain_inbox()
     proposals.accept_forwarded([b"2"])
-    assert proposals.let_gather(5)
+    assert proposals.defer_wakeup_until(5)
     for name in (b"3", b"4", b"5"):
         proposals.submit(name, name, Future())
     assert woken == [1, 5]
-    assert not proposals.let_gather(5), "they are there already"
-    proposals.drain()
+    assert not proposals.defer_wakeup_until(5), "they are there already"
+    proposals.drain_inbox()
     proposals.submit(b"6", b"6", Future())
     assert woken == [1, 5, 6]
 
@@ -197,17 +197,17 @@ def test_what_fills_an_entry_is_known(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "ENTRY_BYTES", 64 + 100)
     proposals, _ = queue()
     submitted(proposals, "a" * 60)
-    assert not proposals.fill_entry()
+    assert not proposals.has_full_batch()
     proposals.accept_forwarded([b"b" * 40])
-    assert proposals.fill_entry()
-    proposals.take(1000)
-    assert not proposals.fill_entry()
+    assert proposals.has_full_batch()
+    proposals.take_batch(1000)
+    assert not proposals.has_full_batch()
     submitted(proposals, "c" * 50)
     proposals.accept_forwarded([b"d" * 90])
     proposals.resend()
-    assert proposals.fill_entry(), "60 and 50 are there again"
-    proposals.take(60 + 8)
-    assert not proposals.fill_entry()
+    assert proposals.has_full_batch(), "60 and 50 are there again"
+    proposals.take_batch(60 + 8)
+    assert not proposals.has_full_batch()
     proposals.accept_forwarded([b"e" * 90])
     proposals.fail_sent("gone")
     proposals.fail_unsent(lambda: ReadOnly("no quorum"))
@@ -220,14 +220,14 @@ def test_a_late_write_says_whether_it_may_be_somewhere(sent: bool) -> None:
     proposals, clock = queue()
     [future] = submitted(proposals, "one")
     if sent:
-        proposals.take(1000)
+        proposals.take_batch(1000)
     clock.advance(WRITE_TIMEOUT_S - 0.001)
-    proposals.expire()
+    proposals.fail_expired()
     assert not future.done()
     clock.advance(0.001)
-    proposals.expire()
+    proposals.fail_expired()
     assert isinstance(future.exception(0), OutcomeUnknown if sent else NoLeader)
-    assert proposals.take(1000) == []
+    assert proposals.take_batch(1000) == []
 
 
 def test_a_leader_that_is_late_does_not_say_that_there_is_none() -> None:
@@ -235,7 +235,7 @@ def test_a_leader_that_is_late_does_not_say_that_there_is_none() -> None:
     proposals, clock = queue()
     [future] = submitted(proposals, "one")
     clock.advance(WRITE_TIMEOUT_S)
-    proposals.expire(leading=True)
+    proposals.fail_expired(leading=True)
     assert isinstance(future.exception(0), Overloaded)
 
 
@@ -243,20 +243,20 @@ def test_when_leadership_is_lost_only_sent_writes_are_unknown() -> None:
     """The others wait for the next leader; what followers had forwarded is theirs to end."""
     proposals, _ = queue()
     [sent] = submitted(proposals, "sent")
-    proposals.take(1000)
+    proposals.take_batch(1000)
     [waits] = submitted(proposals, "waits")
     proposals.accept_forwarded([b"other"])
     proposals.fail_sent("gone")
     assert isinstance(sent.exception(0), OutcomeUnknown)
     assert not waits.done()
-    assert proposals.take(1000) == [b"waits"]
+    assert proposals.take_batch(1000) == [b"waits"]
 
 
 def test_read_only_refuses_what_was_not_sent() -> None:
     """What was sent may still come through."""
     proposals, _ = queue()
     [sent] = submitted(proposals, "sent")
-    proposals.take(1000)
+    proposals.take_batch(1000)
     fresh = proposals.submit(b"fresh", b"fresh", Future())
     proposals.fail_unsent(lambda: ReadOnly("no quorum"))
     assert isinstance(fresh.exception(0), ReadOnly)
@@ -270,7 +270,7 @@ def test_who_has_given_up_takes_nobodys_place(monkeypatch: pytest.MonkeyPatch) -
     for _ in range(2):
         futures = submitted(proposals, "a", "b", "c")
         clock.advance(WRITE_TIMEOUT_S)
-        proposals.expire()
+        proposals.fail_expired()
         for future in futures:
             with pytest.raises(NoLeader):
                 future.result(0)
@@ -283,7 +283,7 @@ def test_a_full_queue_refuses_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     proposals, _ = queue()
     for name in "abc":
         proposals.submit(name.encode(), name.encode(), Future())
-        proposals.drain()
+        proposals.drain_inbox()
     with pytest.raises(Overloaded, match=r"too many pending writes \(the limit is 3\)"):
         proposals.submit(b"d", b"d", Future())
     assert proposals.accept_forwarded([b"1", b"2", b"3", b"4"]) == 3
@@ -293,10 +293,10 @@ def test_when_the_node_stops_every_write_ends() -> None:
     """Sent, waiting, not even taken in, and one that comes too late."""
     proposals, _ = queue()
     [sent] = submitted(proposals, "sent")
-    proposals.take(1000)
+    proposals.take_batch(1000)
     [waits] = submitted(proposals, "waits")
     fresh = proposals.submit(b"fresh", b"fresh", Future())
-    proposals.end(lambda: NodeFault("stopped"))
+    proposals.close(lambda: NodeFault("stopped"))
     late = proposals.submit(b"late", b"late", Future())
     assert isinstance(sent.exception(0), OutcomeUnknown)
     for future in (waits, fresh, late):
@@ -322,7 +322,7 @@ def test_no_write_hangs_that_comes_while_the_node_stops() -> None:
         thread = threading.Thread(target=submit)
         thread.start()
         go.wait()
-        proposals.end(lambda: NodeFault("stopped"))
+        proposals.close(lambda: NodeFault("stopped"))
         thread.join()
         assert all(isinstance(future.exception(1), NodeFault) for future in futures)
 
@@ -345,19 +345,19 @@ def test_what_is_sent_again_leaves_in_its_order_and_once() -> None:
     """What waits already is not queued a second time; what was never sent stays behind it."""
     proposals, _ = queue()
     submitted(proposals, "one", "two")
-    proposals.take(1000)
+    proposals.take_batch(1000)
     submitted(proposals, "three")
     proposals.resend()
     proposals.resend()
-    assert proposals.take(1000) == [b"one", b"two", b"three"]
-    assert proposals.take(1000) == []
+    assert proposals.take_batch(1000) == [b"one", b"two", b"three"]
+    assert proposals.take_batch(1000) == []
 
 
 def test_what_was_sent_once_is_never_called_not_applied() -> None:
     """It waits to be sent again, and then there is no quorum: it may be in some log."""
     proposals, _ = queue()
     [sent] = submitted(proposals, "one")
-    proposals.take(1000)
+    proposals.take_batch(1000)
     proposals.resend()
     [fresh] = submitted(proposals, "two")
     proposals.fail_unsent(lambda: ReadOnly("no quorum"))
@@ -369,11 +369,11 @@ def test_a_leader_without_room_is_not_pestered() -> None:
     """What it refused is forwarded to it again after a moment only."""
     proposals, clock = queue()
     submitted(proposals, "one")
-    assert proposals.take_to_forward(1000) == [b"one"]
+    assert proposals.take_batch_to_forward(1000) == [b"one"]
     proposals.resend(after_s=0.1)
-    assert proposals.take_to_forward(1000) == []
+    assert proposals.take_batch_to_forward(1000) == []
     clock.advance(0.1)
-    assert proposals.take_to_forward(1000) == [b"one"]
+    assert proposals.take_batch_to_forward(1000) == [b"one"]
 
 
 def test_one_entry_holds_all_that_waits() -> None:

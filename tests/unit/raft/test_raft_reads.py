@@ -19,7 +19,7 @@ def reads(number: int = 100) -> Reads:
 def waiting(some: Reads) -> Future[int]:
     """A read that was submitted and taken in."""
     future = some.submit()
-    some.drain()
+    some.drain_inbox()
     return future
 
 
@@ -27,14 +27,14 @@ def test_a_round_needs_answers_to_later_messages() -> None:
     """An answer to what was sent before the read proves nothing."""
     some = reads()
     future = waiting(some)
-    assert some.register(commit_index=7, seq=5)
-    some.confirm(5, lambda *_: None)
-    some.applied(7)
+    assert some.start_read_round(commit_index=7, seq=5)
+    some.confirm_read_rounds(5, lambda *_: None)
+    some.complete_applied_reads(7)
     assert not future.done()
-    some.confirm(6, lambda *_: None)
-    some.applied(6)
+    some.confirm_read_rounds(6, lambda *_: None)
+    some.complete_applied_reads(6)
     assert not future.done()
-    some.applied(7)
+    some.complete_applied_reads(7)
     assert future.result(0) == 7
 
 
@@ -42,25 +42,25 @@ def test_a_follower_is_told_by_number() -> None:
     """Another number, or the same answer again, does nothing."""
     some = reads(100)
     future = waiting(some)
-    assert some.ask() == 101
-    assert some.ask() is None
-    some.told(100, 1)
-    some.applied(9)
+    assert some.start_read_index_request() == 101
+    assert some.start_read_index_request() is None
+    some.handle_read_index_response(100, 1)
+    some.complete_applied_reads(9)
     assert not future.done()
-    some.told(101, 9)
-    some.applied(9)
+    some.handle_read_index_response(101, 9)
+    some.complete_applied_reads(9)
     assert future.result(0) == 9
 
 
 def test_the_leader_answers_followers_with_their_numbers() -> None:
     """All that asked before the round."""
     some = reads()
-    some.asked_by("b", 4)
-    some.asked_by("c", 5)
-    some.register(7, 1)
-    some.asked_by("b", 6)
+    some.add_follower_request("b", 4)
+    some.add_follower_request("c", 5)
+    some.start_read_round(7, 1)
+    some.add_follower_request("b", 6)
     told: list[tuple[str, int, int]] = []
-    some.confirm(2, lambda *answer: told.append(answer))
+    some.confirm_read_rounds(2, lambda *answer: told.append(answer))
     assert told == [("b", 4, 7), ("c", 5, 7)]
 
 
@@ -68,12 +68,12 @@ def test_a_read_asks_the_next_leader_again() -> None:
     """It has no effect, so nothing is lost with a leader but time."""
     some = reads()
     future = waiting(some)
-    some.ask()
-    some.lost_leader()
-    number = some.ask()
+    some.start_read_index_request()
+    some.requeue_unconfirmed()
+    number = some.start_read_index_request()
     assert number is not None
-    some.told(number, 3)
-    some.applied(3)
+    some.handle_read_index_response(number, 3)
+    some.complete_applied_reads(3)
     assert future.result(0) == 3
 
 
@@ -83,13 +83,13 @@ def test_every_read_ends_at_its_deadline() -> None:
     clock = some.clock
     assert isinstance(clock, ManualClock)
     future = waiting(some)
-    some.ask()
+    some.start_read_index_request()
     clock.advance(4.9)
-    some.lost_leader()
-    some.expire()
+    some.requeue_unconfirmed()
+    some.fail_expired()
     assert not future.done()
     clock.advance(0.1)
-    some.expire()
+    some.fail_expired()
     assert isinstance(future.exception(0), NoLeader)
 
 
@@ -97,9 +97,9 @@ def test_when_the_node_stops_every_read_ends() -> None:
     """Also one whose index is known, and one that comes too late."""
     some = reads()
     known = waiting(some)
-    some.told(some.ask() or 0, 50)
+    some.handle_read_index_response(some.start_read_index_request() or 0, 50)
     fresh = some.submit()
-    some.end(lambda: NodeFault("stopped"))
+    some.close(lambda: NodeFault("stopped"))
     late = some.submit()
     for future in (known, fresh, late):
         assert isinstance(future.exception(0), NodeFault)
@@ -109,11 +109,11 @@ def test_without_a_quorum_reads_are_refused() -> None:
     """But one whose index is already known may still be served."""
     some = reads()
     known = waiting(some)
-    some.told(some.ask() or 0, 50)
+    some.handle_read_index_response(some.start_read_index_request() or 0, 50)
     refused = waiting(some)
-    some.fail(lambda: ReadOnly("no quorum"))
+    some.fail_pending(lambda: ReadOnly("no quorum"))
     assert isinstance(refused.exception(0), ReadOnly)
-    some.applied(50)
+    some.complete_applied_reads(50)
     assert known.result(0) == 50
 
 
@@ -193,10 +193,10 @@ def test_a_question_that_nobody_answers_is_forgotten() -> None:
     assert isinstance(clock, ManualClock)
     for _ in range(3):
         waiting(some)
-        some.ask()
+        some.start_read_index_request()
     clock.advance(READ_TIMEOUT_S)
-    some.expire()
-    assert not some.anything_waiting
+    some.fail_expired()
+    assert not some.has_pending
 
 
 def test_a_read_is_asked_again_when_the_way_to_the_leader_is_back() -> None:

@@ -102,7 +102,7 @@ def test_a_late_refusal_takes_nothing_back() -> None:
     matched = leader.core.match_index("b")
     assert matched == 2
     made = leader.replication
-    assert made.answered("b", 2, made.seq, 0.0, success=False) is None
+    assert made.handle_append_response("b", 2, made.seq, 0.0, success=False) is None
     assert leader.core.match_index("b") == matched
     assert leader.core.next_index("b") == matched + 1
 
@@ -123,29 +123,29 @@ def test_a_majority_has_answered_what_the_middle_one_answered() -> None:
     """Reads wait for it; learners do not count, the leader always does."""
     bench = RaftBench()
     made = bench.cluster().replication
-    made.begin("bcd", 0.0)
+    made.on_become_leader("bcd", 0.0)
     made.seq = 50
     for member_id, seq in (("b", 10), ("c", 20), ("d", 30)):
-        made.followers[member_id].answered(seq, 0.0)
-    assert made.quorum_seq(members("a"), "a") == 51
-    assert made.quorum_seq(members("ab"), "a") == 10
-    assert made.quorum_seq(members("abc"), "a") == 20
-    assert made.quorum_seq(members("abcd"), "a") == 20
-    assert made.quorum_seq(members("abc", learners="d"), "a") == 20
+        made.followers[member_id].record_response(seq, 0.0)
+    assert made.get_quorum_acked_seq(members("a"), "a") == 51
+    assert made.get_quorum_acked_seq(members("ab"), "a") == 10
+    assert made.get_quorum_acked_seq(members("abc"), "a") == 20
+    assert made.get_quorum_acked_seq(members("abcd"), "a") == 20
+    assert made.get_quorum_acked_seq(members("abc", learners="d"), "a") == 20
 
 
 def test_a_majority_was_heard_when_the_middle_one_answered() -> None:
     """So long a leader need not look again whether it has one."""
     bench = RaftBench()
     made = bench.cluster().replication
-    made.begin("bcd", 0.0)
+    made.on_become_leader("bcd", 0.0)
     for member_id, at_s in (("b", 1.0), ("c", 2.0), ("d", 3.0)):
-        made.followers[member_id].answered(1, at_s)
-    assert made.quorum_heard_s(members("a"), "a") == math.inf
-    assert made.quorum_heard_s(members("ab"), "a") == 1.0
-    assert made.quorum_heard_s(members("abc"), "a") == 2.0
-    assert made.quorum_heard_s(members("abcd"), "a") == 2.0
-    assert made.quorum_heard_s(members("abc", learners="d"), "a") == 2.0
+        made.followers[member_id].record_response(1, at_s)
+    assert made.get_last_quorum_contact_s(members("a"), "a") == math.inf
+    assert made.get_last_quorum_contact_s(members("ab"), "a") == 1.0
+    assert made.get_last_quorum_contact_s(members("abc"), "a") == 2.0
+    assert made.get_last_quorum_contact_s(members("abcd"), "a") == 2.0
+    assert made.get_last_quorum_contact_s(members("abc", learners="d"), "a") == 2.0
 
 
 def test_a_batch_is_bounded_but_never_empty(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -222,8 +222,8 @@ def test_an_idle_leader_wakes_seldom(letters: str, calm_s: float) -> None:
     bench = RaftBench()
     leader = bench.cluster(letters)
     bench.run(2.0)
-    bench.clock.advance(leader.turn())
-    assert leader.turn() == pytest.approx(calm_s)
+    bench.clock.advance(leader.run_iteration())
+    assert leader.run_iteration() == pytest.approx(calm_s)
 
 
 def test_heartbeats_come_as_before_while_a_caller_waits() -> None:
@@ -233,5 +233,5 @@ def test_heartbeats_come_as_before_while_a_caller_waits() -> None:
     bench.run(2.0)
     bench.write("a", 1)
     bench.clock.advance(0.2)
-    leader.turn()
-    assert leader.turn() == pytest.approx(0.1)
+    leader.run_iteration()
+    assert leader.run_iteration() == pytest.approx(0.1)

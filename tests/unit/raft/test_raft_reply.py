@@ -8,20 +8,20 @@ from concurrent.futures import InvalidStateError, ThreadPoolExecutor
 import pytest
 
 from heroctl_core.errors import OutcomeUnknown
-from heroctl_core.raft.reply import CallerQueue, Reply
+from heroctl_core.raft.reply import BlockingReply, CallerQueue
 from heroctl_core.state.outcome import Applied, Outcome, Rejected
 
 LONG_S = 10.0
 
 
-def a_reply() -> Reply:
+def a_reply() -> BlockingReply:
     """One whose caller is alone."""
-    return Reply(CallerQueue())
+    return BlockingReply(CallerQueue())
 
 
-def told(callers: CallerQueue, outcome: Outcome) -> Reply:
+def told(callers: CallerQueue, outcome: Outcome) -> BlockingReply:
     """One in the queue, with its outcome."""
-    reply = Reply(callers)
+    reply = BlockingReply(callers)
     reply.set_result(outcome)
     return reply
 
@@ -30,7 +30,7 @@ def told(callers: CallerQueue, outcome: Outcome) -> Reply:
 def test_a_waiting_thread_gets_the_outcome(outcome: Outcome) -> None:
     """Whether it came before the wait or during it."""
     callers = CallerQueue()
-    before, during = told(callers, outcome), Reply(callers)
+    before, during = told(callers, outcome), BlockingReply(callers)
     assert before.done()
     callers.wake_next()
     assert before.result(0) == outcome
@@ -53,7 +53,7 @@ def test_a_failure_is_raised() -> None:
 def test_without_an_outcome_in_time_it_says_so() -> None:
     """And it can still end afterwards."""
     callers = CallerQueue()
-    reply = Reply(callers)
+    reply = BlockingReply(callers)
     with pytest.raises(TimeoutError, match=r"the write did not complete within 0\.001 s"):
         reply.result(0.001)
     assert not reply.done()
@@ -80,9 +80,11 @@ def test_of_two_that_end_it_at_once_one_counts() -> None:
     are never inside it together would need a thread that stops there."""
     for _ in range(200):
         callers, start = CallerQueue(), threading.Barrier(2)
-        reply = Reply(callers)
+        reply = BlockingReply(callers)
 
-        def end(number: int, reply: Reply = reply, start: threading.Barrier = start) -> bool:
+        def end(
+            number: int, reply: BlockingReply = reply, start: threading.Barrier = start
+        ) -> bool:
             start.wait(LONG_S)
             try:
                 reply.set_result(Applied(number))

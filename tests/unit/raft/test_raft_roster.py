@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from heroctl_core.raft.interface import Order
+from heroctl_core.raft.interface import AdminOperation
 from tests.harness.raft_bench import RaftBench
 from tests.harness.replicator import InMemoryReplicator
 
@@ -42,6 +42,6 @@ def test_a_new_leader_relies_on_nobody_who_has_not_answered_it() -> None:
     bench.run(2.0, cut="c")
     leader = bench.elect("b", cut="c")
     assert leader.leading
-    asked = leader.orders.submit(Order.REMOVE, "a")
+    asked = leader.admin_requests.submit(AdminOperation.REMOVE, "a")
     bench.run(0.1, cut="c")
     assert "no response from node-c" in str(asked.exception(0))

@@ -7,45 +7,54 @@ from dataclasses import replace
 import pytest
 from meetings import G1, G2, G2_TWIN, G3, NEWER, OLD, OLD_SERVING, hello, situation
 
-from heroctl_core.raft.generations.rules import Do, Left, Situation, Step, decide
+from heroctl_core.raft.generations.rules import (
+    DepartureRecord,
+    GenerationStep,
+    RuleInputs,
+    StepKind,
+    decide_next_step,
+)
 from heroctl_core.raft.network.handshake import Hello
 
 A, B, C = hello("a"), hello("b"), hello("c")
 
 FOUNDING = {
-    "all three are empty and ours is the lowest id": (situation(A, B, C), Do.FOUND),
-    "another one has the lowest id": (situation(B, A, C), Do.WAIT),
-    "one is missing": (situation(A, B), Do.WAIT),
-    "a fourth is there": (situation(A, B, C, hello("d")), Do.WAIT),
-    "one expects another number": (situation(A, B, hello("c", expect=5)), Do.WAIT),
-    "one that was there is silent since": (situation(A, B, C, age_s=3.1), Do.WAIT),
-    "what was said is just fresh enough": (situation(A, B, C, age_s=3.0), Do.FOUND),
-    "we never found": (situation(hello("a", expect=0)), Do.WAIT),
-    "alone, as expected": (situation(hello("a", expect=1)), Do.FOUND),
+    "all three are empty and ours is the lowest id": (situation(A, B, C), StepKind.FOUND),
+    "another one has the lowest id": (situation(B, A, C), StepKind.WAIT),
+    "one is missing": (situation(A, B), StepKind.WAIT),
+    "a fourth is there": (situation(A, B, C, hello("d")), StepKind.WAIT),
+    "one expects another number": (situation(A, B, hello("c", expect=5)), StepKind.WAIT),
+    "one that was there is silent since": (situation(A, B, C, age_s=3.1), StepKind.WAIT),
+    "what was said is just fresh enough": (situation(A, B, C, age_s=3.0), StepKind.FOUND),
+    "we never found": (situation(hello("a", expect=0)), StepKind.WAIT),
+    "alone, as expected": (situation(hello("a", expect=1)), StepKind.FOUND),
     "enough are there, and one that may hold data was just asked": (
-        situation(hello("a", expect=1), open_questions=True, since_asked_s=4.9),
-        Do.WAIT,
+        situation(hello("a", expect=1), has_unanswered_queries=True, since_queried_s=4.9),
+        StepKind.WAIT,
     ),
     "it did not answer in time": (
-        situation(hello("a", expect=1), open_questions=True, since_asked_s=5.0),
-        Do.FOUND,
+        situation(hello("a", expect=1), has_unanswered_queries=True, since_queried_s=5.0),
+        StepKind.FOUND,
     ),
     "alone, as expected, beside some that wait for more": (
         situation(hello("b", expect=1), A, C),
-        Do.FOUND,
+        StepKind.FOUND,
     ),
     "two that would be alone, and ours is the lowest id": (
         situation(hello("a", expect=1), hello("b", expect=1), C),
-        Do.FOUND,
+        StepKind.FOUND,
     ),
     "two that would be alone, and the other one has the lowest id": (
         situation(hello("b", expect=1), hello("a", expect=1), C),
-        Do.WAIT,
+        StepKind.WAIT,
     ),
-    "one has another key": (situation(A, B, hello("c", key_id="other")), Do.WAIT),
-    "one has held data before": (situation(A, B, hello("c", left=(("x", "g2"),))), Do.WAIT),
-    "we have held data before": (situation(hello("a", left=(("x", "g2"),)), B, C), Do.WAIT),
-    "one belongs to another cluster": (situation(A, B, hello("c", cluster_name="dev")), Do.WAIT),
+    "one has another key": (situation(A, B, hello("c", key_id="other")), StepKind.WAIT),
+    "one has held data before": (situation(A, B, hello("c", left=(("x", "g2"),))), StepKind.WAIT),
+    "we have held data before": (situation(hello("a", left=(("x", "g2"),)), B, C), StepKind.WAIT),
+    "one belongs to another cluster": (
+        situation(A, B, hello("c", cluster_name="dev")),
+        StepKind.WAIT,
+    ),
 }
 
 
@@ -53,53 +62,68 @@ FOUNDING = {
 def test_founding(name: str) -> None:
     """A cluster is made only when all N are empty at once, and by the lowest member id."""
     seen, expected = FOUNDING[name]
-    assert decide(seen).do is expected
+    assert decide_next_step(seen).kind is expected
 
 
 def test_who_founds_together() -> None:
     """Those that were waited for are the first members; where one is enough, others join it."""
-    assert decide(situation(A, B, C)).others == (B, C)
-    assert decide(situation(hello("b", expect=1), A, C)).others == ()
+    assert decide_next_step(situation(A, B, C)).others == (B, C)
+    assert decide_next_step(situation(hello("b", expect=1), A, C)).others == ()
 
 
 HOST, HOST_2, HOST_TWIN = hello("b", G1), hello("c", G2), hello("d", G2_TWIN)
 
 JOINING = {
-    "a cluster is there": (situation(A, HOST), Step(Do.ADOPT, HOST)),
+    "a cluster is there": (situation(A, HOST), GenerationStep(StepKind.ADOPT, HOST)),
     "a cluster is there beside enough empty ones": (
         situation(A, B, hello("c"), HOST_2),
-        Step(Do.ADOPT, HOST_2),
+        GenerationStep(StepKind.ADOPT, HOST_2),
     ),
-    "two of which one continues the other": (situation(A, HOST, HOST_2), Step(Do.ADOPT, HOST_2)),
-    "two that fork": (situation(A, HOST_2, HOST_TWIN), Step(Do.WAIT)),
+    "two of which one continues the other": (
+        situation(A, HOST, HOST_2),
+        GenerationStep(StepKind.ADOPT, HOST_2),
+    ),
+    "two that fork": (situation(A, HOST_2, HOST_TWIN), GenerationStep(StepKind.WAIT)),
     "two that fork, and the parent of both": (
         situation(A, HOST, HOST_2, HOST_TWIN),
-        Step(Do.WAIT),
+        GenerationStep(StepKind.WAIT),
     ),
-    "it stands aside itself": (situation(A, hello("b", G1, suspended=True)), Step(Do.WAIT)),
-    "it said so too long ago": (situation(A, HOST, age_s=3.1), Step(Do.WAIT)),
-    "it has another key": (situation(A, hello("b", G1, key_id="other")), Step(Do.WAIT)),
-    "it has another name": (situation(A, hello("b", G1, cluster_name="dev")), Step(Do.WAIT)),
-    "it is what we left": (situation(A, HOST, left=Left("first", "second")), Step(Do.WAIT)),
+    "it stands aside itself": (
+        situation(A, hello("b", G1, suspended=True)),
+        GenerationStep(StepKind.WAIT),
+    ),
+    "it said so too long ago": (situation(A, HOST, age_s=3.1), GenerationStep(StepKind.WAIT)),
+    "it has another key": (
+        situation(A, hello("b", G1, key_id="other")),
+        GenerationStep(StepKind.WAIT),
+    ),
+    "it has another name": (
+        situation(A, hello("b", G1, cluster_name="dev")),
+        GenerationStep(StepKind.WAIT),
+    ),
+    "it is what we left": (
+        situation(A, HOST, left=DepartureRecord("first", "second")),
+        GenerationStep(StepKind.WAIT),
+    ),
     "it is whom we followed": (
-        situation(A, HOST, HOST_2, left=Left("first", "second")),
-        Step(Do.ADOPT, HOST_2),
+        situation(A, HOST, HOST_2, left=DepartureRecord("first", "second")),
+        GenerationStep(StepKind.ADOPT, HOST_2),
     ),
     "it continues whom we followed": (
-        situation(A, hello("e", G3), left=Left("first", "second")),
-        Step(Do.ADOPT, hello("e", G3)),
+        situation(A, hello("e", G3), left=DepartureRecord("first", "second")),
+        GenerationStep(StepKind.ADOPT, hello("e", G3)),
     ),
     "it forks from whom we followed": (
-        situation(A, HOST_TWIN, left=Left("first", "second")),
-        Step(Do.WAIT),
+        situation(A, HOST_TWIN, left=DepartureRecord("first", "second")),
+        GenerationStep(StepKind.WAIT),
     ),
     "it is what an operator made us give up, beside what we gave it up for": (
-        situation(A, HOST, HOST_2, left=Left("second", "first", yielded=True)),
-        Step(Do.ADOPT, HOST),
+        situation(A, HOST, HOST_2, left=DepartureRecord("second", "first", yielded=True)),
+        GenerationStep(StepKind.ADOPT, HOST),
     ),
     "an operator chose one of twins": (
-        situation(A, HOST, HOST_2, HOST_TWIN, left=Left("second", "twin", yielded=True)),
-        Step(Do.ADOPT, HOST_TWIN),
+        situation(A, HOST, HOST_2, HOST_TWIN, left=DepartureRecord("second", "twin", yielded=True)),
+        GenerationStep(StepKind.ADOPT, HOST_TWIN),
     ),
 }
 
@@ -108,56 +132,56 @@ JOINING = {
 def test_an_empty_folder_joins(name: str) -> None:
     """It takes over the newest cluster that it meets, and of two that fork neither."""
     seen, expected = JOINING[name]
-    assert decide(seen) == expected
+    assert decide_next_step(seen) == expected
 
 
 OLD_ASIDE = replace(OLD, suspended=True)
 
 SUPERSEDED = {
-    "we are in no quorum": (situation(OLD, NEWER), Step(Do.SUSPEND, NEWER)),
+    "we are in no quorum": (situation(OLD, NEWER), GenerationStep(StepKind.SUSPEND, NEWER)),
     "we are in a serving quorum": (
         situation(OLD_SERVING, NEWER, since_quorum_s=0.0),
-        Step(Do.WAIT),
+        GenerationStep(StepKind.WAIT),
     ),
     "our leader was lost a moment ago": (
         situation(OLD, NEWER, since_quorum_s=4.9),
-        Step(Do.WAIT),
+        GenerationStep(StepKind.WAIT),
     ),
     "our quorum was lost for longer than an election takes": (
         situation(OLD, NEWER, since_quorum_s=5.0),
-        Step(Do.SUSPEND, NEWER),
+        GenerationStep(StepKind.SUSPEND, NEWER),
     ),
     "we start, and one is silent": (
-        situation(OLD, NEWER, voting=False, open_questions=True, since_asked_s=4.9),
-        Step(Do.WAIT),
+        situation(OLD, NEWER, voting=False, has_unanswered_queries=True, since_queried_s=4.9),
+        GenerationStep(StepKind.WAIT),
     ),
     "we start, and all answered": (
-        situation(OLD, NEWER, voting=False, since_asked_s=0.1),
-        Step(Do.SUSPEND, NEWER),
+        situation(OLD, NEWER, voting=False, since_queried_s=0.1),
+        GenerationStep(StepKind.SUSPEND, NEWER),
     ),
     "we start, and hear our leader": (
-        situation(OLD, NEWER, voting=False, since_asked_s=0.1, since_quorum_s=0.0),
-        Step(Do.VOTE),
+        situation(OLD, NEWER, voting=False, since_queried_s=0.1, since_quorum_s=0.0),
+        GenerationStep(StepKind.VOTE),
     ),
     "the one that goes further counts": (
         situation(OLD, NEWER, hello("y", G3)),
-        Step(Do.SUSPEND, hello("y", G3)),
+        GenerationStep(StepKind.SUSPEND, hello("y", G3)),
     ),
     "the newer one stands aside itself": (
         situation(OLD, replace(NEWER, suspended=True)),
-        Step(Do.WAIT),
+        GenerationStep(StepKind.WAIT),
     ),
     "a fork is no newer one": (
         situation(hello("a", G2), hello("z", G2_TWIN)),
-        Step(Do.WAIT),
+        GenerationStep(StepKind.WAIT),
     ),
     "an unconfirmed one of ours is contested": (
         situation(hello("a", G2), hello("b", G2, contested=True, suspended=True), confirmed=False),
-        Step(Do.SUSPEND, hello("b", G2, contested=True, suspended=True)),
+        GenerationStep(StepKind.SUSPEND, hello("b", G2, contested=True, suspended=True)),
     ),
     "ours is confirmed, whatever one of us met": (
         situation(hello("a", G2), hello("b", G2, contested=True, suspended=True)),
-        Step(Do.WAIT),
+        GenerationStep(StepKind.WAIT),
     ),
 }
 
@@ -166,7 +190,7 @@ SUPERSEDED = {
 def test_a_node_that_meets_a_newer_generation_stands_aside(name: str) -> None:
     """Unless it is in a serving quorum: that one never yields by itself."""
     seen, expected = SUPERSEDED[name]
-    assert decide(seen) == expected
+    assert decide_next_step(seen) == expected
 
 
 def aside(member_id: str) -> Hello:
@@ -175,39 +199,44 @@ def aside(member_id: str) -> Hello:
 
 def with_age(
     age_s: float, mine: Hello, silent: Hello, *others: Hello, **fields: object
-) -> Situation:
+) -> RuleInputs:
     """The first of the others said its word `age_s` ago."""
     seen = situation(mine, silent, *others, **fields)
-    return replace(seen, met=(replace(seen.met[0], age_s=age_s), *seen.met[1:]))
+    return replace(
+        seen, observations=(replace(seen.observations[0], age_s=age_s), *seen.observations[1:])
+    )
 
 
 TWIN, NEWEST = hello("y", G2_TWIN), hello("x", G3)
 
 LEAVING = {
-    "a fresh process, alone": (situation(OLD_ASIDE, NEWER), Do.LEAVE),
+    "a fresh process, alone": (situation(OLD_ASIDE, NEWER), StepKind.LEAVE),
     "every reachable voter stands aside too": (
         situation(OLD_ASIDE, NEWER, aside("b"), aside("c")),
-        Do.LEAVE,
+        StepKind.LEAVE,
     ),
-    "one voter does not": (situation(OLD_ASIDE, NEWER, aside("b"), hello("c", G1)), Do.WAIT),
-    "one that does not is no voter": (situation(OLD_ASIDE, NEWER, hello("d", G1)), Do.LEAVE),
-    "one voter did not, long ago": (with_age(3.1, OLD_ASIDE, hello("c", G1), NEWER), Do.LEAVE),
-    "in a quorum 29.9 s ago": (situation(OLD_ASIDE, NEWER, since_quorum_s=29.9), Do.WAIT),
-    "in a quorum 30 s ago": (situation(OLD_ASIDE, NEWER, since_quorum_s=30.0), Do.LEAVE),
-    "the newer one is silent": (situation(OLD_ASIDE, NEWER, age_s=3.1), Do.WAIT),
+    "one voter does not": (situation(OLD_ASIDE, NEWER, aside("b"), hello("c", G1)), StepKind.WAIT),
+    "one that does not is no voter": (situation(OLD_ASIDE, NEWER, hello("d", G1)), StepKind.LEAVE),
+    "one voter did not, long ago": (
+        with_age(3.1, OLD_ASIDE, hello("c", G1), NEWER),
+        StepKind.LEAVE,
+    ),
+    "in a quorum 29.9 s ago": (situation(OLD_ASIDE, NEWER, since_quorum_s=29.9), StepKind.WAIT),
+    "in a quorum 30 s ago": (situation(OLD_ASIDE, NEWER, since_quorum_s=30.0), StepKind.LEAVE),
+    "the newer one is silent": (situation(OLD_ASIDE, NEWER, age_s=3.1), StepKind.WAIT),
     "we are contested ourselves, by an older one": (
         situation(replace(OLD_ASIDE, contested=True), NEWER),
-        Do.LEAVE,
+        StepKind.LEAVE,
     ),
-    "two newer ones that fork": (situation(OLD_ASIDE, NEWER, TWIN), Do.WAIT),
-    "a newer one and its own parent": (situation(OLD_ASIDE, NEWER, NEWEST), Do.LEAVE),
+    "two newer ones that fork": (situation(OLD_ASIDE, NEWER, TWIN), StepKind.WAIT),
+    "a newer one and its own parent": (situation(OLD_ASIDE, NEWER, NEWEST), StepKind.LEAVE),
     "not all were heard yet": (
-        situation(OLD_ASIDE, NEWER, open_questions=True, since_asked_s=4.9),
-        Do.WAIT,
+        situation(OLD_ASIDE, NEWER, has_unanswered_queries=True, since_queried_s=4.9),
+        StepKind.WAIT,
     ),
     "not all can be heard": (
-        situation(OLD_ASIDE, NEWER, open_questions=True, since_asked_s=5.0),
-        Do.LEAVE,
+        situation(OLD_ASIDE, NEWER, has_unanswered_queries=True, since_queried_s=5.0),
+        StepKind.LEAVE,
     ),
 }
 
@@ -216,27 +245,27 @@ LEAVING = {
 def test_a_node_that_stands_aside_leaves(name: str) -> None:
     """Only when it was in no quorum for 30 s and no reachable voter of its generation serves."""
     seen, expected = LEAVING[name]
-    assert decide(seen).do is expected
+    assert decide_next_step(seen).kind is expected
 
 
 SERVES = hello("b", G1, has_quorum=True)
 
 BACK = {
-    "nobody newer is there": (situation(OLD_ASIDE), Do.TAKE_PART),
+    "nobody newer is there": (situation(OLD_ASIDE), StepKind.TAKE_PART),
     "the newer one is silent for half a minute": (
         situation(OLD_ASIDE, NEWER, age_s=30.1),
-        Do.TAKE_PART,
+        StepKind.TAKE_PART,
     ),
-    "the newer one is silent for less": (situation(OLD_ASIDE, NEWER, age_s=30.0), Do.WAIT),
+    "the newer one is silent for less": (situation(OLD_ASIDE, NEWER, age_s=30.0), StepKind.WAIT),
     "the newer one is contested": (
         situation(OLD_ASIDE, replace(NEWER, suspended=True, contested=True)),
-        Do.TAKE_PART,
+        StepKind.TAKE_PART,
     ),
-    "our generation serves without us": (situation(OLD_ASIDE, NEWER, SERVES), Do.TAKE_PART),
-    "it said so too long ago": (with_age(3.1, OLD_ASIDE, SERVES, NEWER), Do.LEAVE),
+    "our generation serves without us": (situation(OLD_ASIDE, NEWER, SERVES), StepKind.TAKE_PART),
+    "it said so too long ago": (with_age(3.1, OLD_ASIDE, SERVES, NEWER), StepKind.LEAVE),
     "it stands aside too": (
         situation(OLD_ASIDE, NEWER, replace(SERVES, suspended=True)),
-        Do.LEAVE,
+        StepKind.LEAVE,
     ),
     "one of ours is contested": (
         situation(
@@ -244,13 +273,13 @@ BACK = {
             hello("b", G2, contested=True, suspended=True),
             confirmed=False,
         ),
-        Do.WAIT,
+        StepKind.WAIT,
     ),
     "one of ours was contested": (
         situation(hello("a", G2, suspended=True), hello("b", G2), confirmed=False),
-        Do.TAKE_PART,
+        StepKind.TAKE_PART,
     ),
-    "we are contested": (situation(replace(OLD_ASIDE, contested=True)), Do.WAIT),
+    "we are contested": (situation(replace(OLD_ASIDE, contested=True)), StepKind.WAIT),
 }
 
 
@@ -258,4 +287,4 @@ BACK = {
 def test_a_node_that_stands_aside_for_nothing_takes_part_again(name: str) -> None:
     """A restore that was abandoned, or that yields, must not cost a cluster its nodes."""
     seen, expected = BACK[name]
-    assert decide(seen).do is expected
+    assert decide_next_step(seen).kind is expected

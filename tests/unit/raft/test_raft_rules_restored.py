@@ -9,69 +9,72 @@ from meetings import G1, G2, G2_TWIN, G3, NEWER, OLD, OLD_SERVING, hello, situat
 from test_raft_rules import BACK, FOUNDING, JOINING, LEAVING, SUPERSEDED
 
 from heroctl_core.raft.generations import rules
-from heroctl_core.raft.generations.rules import Do, Situation, decide
+from heroctl_core.raft.generations.rules import RuleInputs, StepKind, decide_next_step
 
 RESTORED = hello("r", G2)
 
 PARENT = hello("b", G1, has_quorum=True)
 
 CONTEST = {
-    "a live quorum of the parent": (situation(RESTORED, PARENT, confirmed=False), Do.CONTEST),
+    "a live quorum of the parent": (situation(RESTORED, PARENT, confirmed=False), StepKind.CONTEST),
     "before voting too": (
         situation(RESTORED, PARENT, confirmed=False, voting=False),
-        Do.CONTEST,
+        StepKind.CONTEST,
     ),
-    "the parent is confirmed gone": (situation(RESTORED, PARENT, confirmed=True), Do.WAIT),
+    "the parent is confirmed gone": (situation(RESTORED, PARENT, confirmed=True), StepKind.WAIT),
     "the parent's node has no quorum": (
         situation(RESTORED, hello("b", G1), confirmed=False),
-        Do.WAIT,
+        StepKind.WAIT,
     ),
     "it stands aside": (
         situation(RESTORED, replace(PARENT, suspended=True), confirmed=False),
-        Do.WAIT,
+        StepKind.WAIT,
     ),
     "it is the parent's parent": (
         situation(hello("r", G3), PARENT, confirmed=False, parent_voters=frozenset({"x"})),
-        Do.WAIT,
+        StepKind.WAIT,
     ),
     "it is the parent's parent, and what has to be fenced": (
         situation(hello("r", G3), PARENT, confirmed=False, parent_voters=frozenset({"b"})),
-        Do.CONTEST,
+        StepKind.CONTEST,
     ),
     "it is the parent's parent, and nobody knows what has to be fenced": (
         situation(hello("r", G3), PARENT, confirmed=False),
-        Do.CONTEST,
+        StepKind.CONTEST,
     ),
-    "a twin": (situation(RESTORED, hello("t", G2_TWIN), confirmed=False), Do.CONTEST),
+    "a twin": (situation(RESTORED, hello("t", G2_TWIN), confirmed=False), StepKind.CONTEST),
     "a twin that is contested": (
         situation(RESTORED, hello("t", G2_TWIN, suspended=True, contested=True), confirmed=False),
-        Do.CONTEST,
+        StepKind.CONTEST,
     ),
     "a twin that stands aside for another one": (
         situation(RESTORED, hello("t", G2_TWIN, suspended=True), confirmed=False),
-        Do.WAIT,
+        StepKind.WAIT,
     ),
     "a twin said so too long ago": (
         situation(RESTORED, hello("t", G2_TWIN), confirmed=False, age_s=3.1),
-        Do.WAIT,
+        StepKind.WAIT,
     ),
-    "a twin of a confirmed one": (situation(RESTORED, hello("t", G2_TWIN)), Do.WAIT),
-    "a twin's child": (situation(hello("r", G3), hello("t", G2_TWIN), confirmed=False), Do.CONTEST),
+    "a twin of a confirmed one": (situation(RESTORED, hello("t", G2_TWIN)), StepKind.WAIT),
+    "a twin's child": (
+        situation(hello("r", G3), hello("t", G2_TWIN), confirmed=False),
+        StepKind.CONTEST,
+    ),
     "we are contested already": (
         situation(hello("r", G2, suspended=True, contested=True), PARENT, confirmed=False),
-        Do.WAIT,
+        StepKind.WAIT,
     ),
     "it said so too long ago": (
         situation(RESTORED, PARENT, confirmed=False, age_s=3.1),
-        Do.WAIT,
+        StepKind.WAIT,
     ),
     "we stand aside already": (
         situation(replace(RESTORED, suspended=True), PARENT, confirmed=False),
-        Do.CONTEST,
+        StepKind.CONTEST,
     ),
     "a grandchild exists: it goes first": (
         situation(RESTORED, PARENT, hello("y", G3), confirmed=False),
-        Do.SUSPEND,
+        StepKind.SUSPEND,
     ),
 }
 
@@ -80,7 +83,7 @@ CONTEST = {
 def test_only_a_live_quorum_of_the_parent_or_a_fork_contests(name: str) -> None:
     """And only while the restored generation is unconfirmed."""
     seen, expected = CONTEST[name]
-    assert decide(seen).do is expected
+    assert decide_next_step(seen).kind is expected
 
 
 SPLIT = {
@@ -113,33 +116,48 @@ SPLIT = {
 def test_two_generations_that_both_serve_are_told(name: str) -> None:
     """Where no rule makes one of them yield, at least nobody is left in the dark."""
     seen, other = SPLIT[name]
-    assert rules.split_of(seen) == other
+    assert rules.find_split_brain_node(seen) == other
 
 
-def starting(**fields: object) -> Situation:
+def starting(**fields: object) -> RuleInputs:
     return situation(OLD, voting=False, **fields)
 
 
-def restored(**fields: object) -> Situation:
+def restored(**fields: object) -> RuleInputs:
     parent = frozenset({"a", "b", "c"})
     return situation(RESTORED, voting=False, parent_voters=parent, confirmed=False, **fields)
 
 
 START = {
-    "everybody answered or refused": (starting(since_asked_s=0.0), Do.VOTE),
-    "one is silent": (starting(open_questions=True, since_asked_s=4.9), Do.WAIT),
-    "one is silent for 5 s": (starting(open_questions=True, since_asked_s=5.0), Do.VOTE),
-    "a voter of the parent is silent": (restored(open_questions=True, since_asked_s=1.9), Do.WAIT),
-    "and for 2 s": (restored(open_questions=True, since_asked_s=2.0), Do.VOTE),
-    "contested before, one is silent": (
-        restored(open_questions=True, since_asked_s=900.0, was_contested=True),
-        Do.WAIT,
+    "everybody answered or refused": (starting(since_queried_s=0.0), StepKind.VOTE),
+    "one is silent": (starting(has_unanswered_queries=True, since_queried_s=4.9), StepKind.WAIT),
+    "one is silent for 5 s": (
+        starting(has_unanswered_queries=True, since_queried_s=5.0),
+        StepKind.VOTE,
     ),
-    "contested before, all answered": (restored(since_asked_s=0.1, was_contested=True), Do.VOTE),
-    "it votes already": (situation(OLD), Do.WAIT),
+    "a voter of the parent is silent": (
+        restored(has_unanswered_queries=True, since_queried_s=1.9),
+        StepKind.WAIT,
+    ),
+    "and for 2 s": (restored(has_unanswered_queries=True, since_queried_s=2.0), StepKind.VOTE),
+    "contested before, one is silent": (
+        restored(has_unanswered_queries=True, since_queried_s=900.0, was_contested=True),
+        StepKind.WAIT,
+    ),
+    "contested before, all answered": (
+        restored(since_queried_s=0.1, was_contested=True),
+        StepKind.VOTE,
+    ),
+    "it votes already": (situation(OLD), StepKind.WAIT),
     "restored into an empty folder, one is silent for 2 s": (
-        situation(RESTORED, voting=False, confirmed=False, open_questions=True, since_asked_s=2.0),
-        Do.VOTE,
+        situation(
+            RESTORED,
+            voting=False,
+            confirmed=False,
+            has_unanswered_queries=True,
+            since_queried_s=2.0,
+        ),
+        StepKind.VOTE,
     ),
 }
 
@@ -149,27 +167,30 @@ def test_a_starting_node_asks_first(name: str) -> None:
     """It votes when all it knows of answered or refused, or when time is up; a node that met a
     live parent before takes no silence for an answer."""
     seen, expected = START[name]
-    assert decide(seen).do is expected
+    assert decide_next_step(seen).kind is expected
 
 
 REMOVED = {
-    "a member says so": (situation(OLD, hello("b", G1, removed=((OLD.member_id, 7),))), Do.REMOVED),
+    "a member says so": (
+        situation(OLD, hello("b", G1, removed=((OLD.member_id, 7),))),
+        StepKind.REMOVED,
+    ),
     "it said so too long ago": (
         situation(OLD, hello("b", G1, removed=((OLD.member_id, 7),)), age_s=3.1),
-        Do.WAIT,
+        StepKind.WAIT,
     ),
-    "another one was removed": (situation(OLD, hello("b", G1, removed=(("z", 7),))), Do.WAIT),
+    "another one was removed": (situation(OLD, hello("b", G1, removed=(("z", 7),))), StepKind.WAIT),
     "it stands aside, and a newer generation is there": (
         situation(
             replace(OLD, suspended=True),
             hello("b", G1, removed=((OLD.member_id, 7),)),
             hello("d", G2),
         ),
-        Do.REMOVED,
+        StepKind.REMOVED,
     ),
     "so does the newer generation that it would join": (
         situation(replace(OLD, suspended=True), hello("d", G2, removed=((OLD.member_id, 0),))),
-        Do.REMOVED,
+        StepKind.REMOVED,
     ),
     "a newer generation does, and its own still serves": (
         situation(
@@ -177,7 +198,7 @@ REMOVED = {
             hello("b", G1, has_quorum=True),
             hello("d", G2, removed=((OLD.member_id, 0),)),
         ),
-        Do.TAKE_PART,
+        StepKind.TAKE_PART,
     ),
 }
 
@@ -186,11 +207,11 @@ REMOVED = {
 def test_a_removed_member_stops(name: str) -> None:
     """When a member of its own generation says so, or the one for which it would leave that."""
     seen, expected = REMOVED[name]
-    assert decide(seen).do is expected
+    assert decide_next_step(seen).kind is expected
 
 
 def test_every_step_is_reached_by_a_row() -> None:
     """The tables above leave no decision out."""
     tables = (FOUNDING, JOINING, SUPERSEDED, LEAVING, BACK, CONTEST, START, REMOVED)
-    reached = {decide(row[0]).do for table in tables for row in table.values()}
-    assert reached == set(rules.Do)
+    reached = {decide_next_step(row[0]).kind for table in tables for row in table.values()}
+    assert reached == set(rules.StepKind)

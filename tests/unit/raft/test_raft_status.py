@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import ControlPlane
-from heroctl_core.raft.datadir.directory import DataFolder
-from heroctl_core.raft.network.credentials import Trust
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.network.credentials import PeerCredentials
 from heroctl_core.raft.runtime import RaftSettings, Runtime
 from tests.harness.clock import ManualClock
 
@@ -17,14 +17,14 @@ from tests.harness.clock import ManualClock
 def test_a_mode_did_not_begin_in_the_future(tmp_path: Path) -> None:
     """Where the clock went back: else nobody would hear for that long that a node is read-only."""
     clock = ManualClock()
-    folder = DataFolder.open(tmp_path / "data", node_name="node-1", cluster_name="test")
-    runtime = Runtime(folder, RaftSettings("node-1", "test", "key"), clock, Trust(b"key"))
+    folder = DataDirectory.open(tmp_path / "data", node_name="node-1", cluster_name="test")
+    runtime = Runtime(folder, RaftSettings("node-1", "test", "key"), clock, PeerCredentials(b"key"))
     began_ms = clock.time_ms()
     clock.advance(60)
-    runtime.publish()
+    runtime.publish_status()
     assert runtime.status().mode_since_ms == began_ms
     clock.set_time_ms(began_ms - 86_400_000)
-    runtime.publish()
+    runtime.publish_status()
     assert runtime.status().mode_since_ms == clock.time_ms()
     runtime.close()
 

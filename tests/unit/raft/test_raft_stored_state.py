@@ -8,10 +8,10 @@ import pytest
 
 from heroctl_core.base.codec import pack, pack_canonical
 from heroctl_core.errors import Damaged
-from heroctl_core.raft.datadir.directory import DataFolder
-from heroctl_core.raft.datadir.stored_state import StoredState, read_stored
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.datadir.stored_state import StoredState, read_stored_state
 from heroctl_core.raft.dumps.writer import write_dump
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
@@ -36,11 +36,11 @@ class Generation:
     """A founded generation with `voters`, whose log a test writes."""
 
     def __init__(self, path: Path, voters: int) -> None:
-        folder = DataFolder.open(path, node_name="node-1", cluster_name="prod")
-        self.header = folder.found("prod", dict(list(THREE.items())[:voters]))
-        self.path = folder.generation_folder
+        folder = DataDirectory.open(path, node_name="node-1", cluster_name="prod")
+        self.header = folder.bootstrap_cluster("prod", dict(list(THREE.items())[:voters]))
+        self.path = folder.generation_directory
         folder.close()
-        self.log = Log.open(self.path / "log")
+        self.log = RaftLog.open(self.path / "log")
         self.log.set_term(1, None)
 
     def add(self, *entries: bytes, commit: int) -> None:
@@ -50,7 +50,7 @@ class Generation:
         self.log.sync()
 
     def read(self, *, include_uncommitted: bool = False) -> StoredState:
-        return read_stored(self.path, self.header, include_uncommitted=include_uncommitted)
+        return read_stored_state(self.path, self.header, include_uncommitted=include_uncommitted)
 
     def dump(self, index: int, numbers: range) -> None:
         """Compacts the log to a dump of jobs `numbers` at `index`."""

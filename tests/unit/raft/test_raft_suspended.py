@@ -28,7 +28,7 @@ def test_a_contested_node_does_not_call_for_a_forced_bootstrap() -> None:
         node.proposals.submit(encode(put), bytes(16), Future()),
         node.reads.submit(),
     ]
-    node.turn()
+    node.run_iteration()
     for future in ended:
         with pytest.raises(ReadOnly, match="node-2 still serves") as caught:
             future.result(0)

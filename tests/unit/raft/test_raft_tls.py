@@ -27,9 +27,9 @@ from transport_ends import (
 
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.crypto import pki
-from heroctl_core.raft.members.membership import CERTIFICATE
+from heroctl_core.raft.members.membership import CERTIFICATE_PREFIX
 from heroctl_core.raft.network.authentication import Certificate
-from heroctl_core.raft.network.credentials import Credentials, TlsFiles, Trust
+from heroctl_core.raft.network.credentials import PeerCredentials, TlsCredentials, TlsFiles
 from heroctl_core.raft.network.handshake import Relation
 from tests.harness.clock import ManualClock
 
@@ -58,8 +58,10 @@ def files(authority: Path, node: str, *, cluster: str = "prod") -> TlsFiles:
     )
 
 
-def trust(authority: Path, node: str, *, cluster: str = "prod") -> Trust:
-    return Trust(TRUST.key, Credentials(files(authority, node, cluster=cluster), SystemClock()))
+def trust(authority: Path, node: str, *, cluster: str = "prod") -> PeerCredentials:
+    return PeerCredentials(
+        TRUST.key, TlsCredentials(files(authority, node, cluster=cluster), SystemClock())
+    )
 
 
 @pytest.fixture
@@ -85,10 +87,10 @@ def test_peers_exchange_frames_over_tls(tls_pair: tuple[End, End]) -> None:
 
 def test_a_revoked_node_hears_why_whoever_dials(make: Make, authority: Path) -> None:
     """Its own folder is of this cluster, so the one that dials it says hello before it refuses."""
-    gone_s = (CERTIFICATE + "node-b", int(NOW.timestamp()) + 3600)
+    gone_s = (CERTIFICATE_PREFIX + "node-b", int(NOW.timestamp()) + 3600)
     one = make(replace(hello("a"), removed=(gone_s,)), trust=trust(authority, "node-a"))
     two = make(hello("b"), trust=trust(authority, "node-b"))
-    one.transport.dial({two.address})
+    one.transport.set_dial_addresses({two.address})
     run([one, two], lambda: one.refusals and two.refusals)
     assert "it refused this node: its certificate" in two.refusals[0]
     assert two.transport.cut_off == 0
@@ -99,7 +101,7 @@ def test_with_tls_any_address_may_be_listened_on(make: Make, authority: Path) ->
     """Not only loopback."""
     one = make(hello("a"), trust=trust(authority, "node-a"), listen="0.0.0.0:0")
     two = make(hello("b"), trust=trust(authority, "node-b"))
-    two.transport.dial({one.address.replace("0.0.0.0", "127.0.0.1")})
+    two.transport.set_dial_addresses({one.address.replace("0.0.0.0", "127.0.0.1")})
     run([one, two], lambda: two.peers == ["a"])
     two.transport.send("a", ["ping"])
     run([one, two], lambda: one.frames)
@@ -129,34 +131,34 @@ def test_what_is_on_the_wire_cannot_be_read(make: Make, authority: Path) -> None
     assert "the TLS 1.3 connection failed" in one.refusals[0]
 
 
-def expired(authority: Path, folder: Path) -> Trust:
+def expired(authority: Path, folder: Path) -> PeerCredentials:
     """Of node-b, whose certificate ended yesterday; its own check of that is left out."""
     past = NOW - timedelta(days=pki.NODE_DAYS + 1)
     pki.issue(authority, "node-b", out=folder, now=past)
-    credentials = Credentials(files(authority, "node-x"), SystemClock())
+    credentials = TlsCredentials(files(authority, "node-x"), SystemClock())
     for context in (credentials.contexts.server, credentials.contexts.client):
         context.load_cert_chain(folder / "node-b.crt", folder / "node-b.key")
-    return Trust(TRUST.key, credentials)
+    return PeerCredentials(TRUST.key, credentials)
 
 
-def another_authority(_: Path, folder: Path) -> Trust:
+def another_authority(_: Path, folder: Path) -> PeerCredentials:
     pki.make_authority(folder, "prod")
     return trust(folder, "node-b")
 
 
-def another_cluster(authority: Path, folder: Path) -> Trust:
+def another_cluster(authority: Path, folder: Path) -> PeerCredentials:
     pki.issue(authority, "node-b", out=folder, cluster="staging")
     owner = Certificate("staging", "node-b")
     ca_file = authority / pki.CA_CERTIFICATE
     shown = TlsFiles(ca_file, folder / "node-b.crt", folder / "node-b.key", owner)
-    return Trust(TRUST.key, Credentials(shown, SystemClock()))
+    return PeerCredentials(TRUST.key, TlsCredentials(shown, SystemClock()))
 
 
-def another_node(authority: Path, _: Path) -> Trust:
+def another_node(authority: Path, _: Path) -> PeerCredentials:
     return trust(authority, "node-c")
 
 
-WRONG: dict[str, tuple[Callable[[Path, Path], Trust], str, str]] = {
+WRONG: dict[str, tuple[Callable[[Path, Path], PeerCredentials], str, str]] = {
     "expired": (
         expired,
         "has expired; this machine's clock shows 20",
@@ -186,7 +188,7 @@ def test_a_wrong_certificate_is_refused(
     one = make(hello("a"), trust=trust(authority, "node-a"))
     two = make(hello("b"), trust=make_trust(authority, tmp_path))
     dialer, dialed = (two, one) if dialing == "it dials" else (one, two)
-    dialer.transport.dial({dialed.address})
+    dialer.transport.set_dial_addresses({dialed.address})
     run([one, two], lambda: one.refusals and two.refusals)
     matching = [r for r in one.refusals if any(word in r for word in here.split("|"))]
     assert matching, one.refusals
@@ -197,10 +199,10 @@ def test_a_wrong_certificate_is_refused(
 
 def test_a_member_without_the_key_is_refused(make: Make, authority: Path) -> None:
     """A certificate alone is not enough: the proof is asked for inside TLS too."""
-    thief = Trust(b"a guess", trust(authority, "node-b").credentials)
+    thief = PeerCredentials(b"a guess", trust(authority, "node-b").credentials)
     one = make(hello("a"), trust=trust(authority, "node-a"))
     two = make(hello("b"), trust=thief)
-    two.transport.dial({one.address})
+    two.transport.set_dial_addresses({one.address})
     run([one, two], lambda: one.refusals)
     assert one.refusals[0] == "it does not have the secrets key key"
     assert one.relations == []
@@ -210,11 +212,11 @@ def test_plain_and_tls_do_not_understand_each_other(make: Make, authority: Path)
     """And say so, whichever of them dials."""
     one = make(hello("a"), trust=trust(authority, "node-a"))
     plain = make(hello("b"))
-    one.transport.dial({plain.address})
+    one.transport.set_dial_addresses({plain.address})
     run([one, plain], lambda: plain.refusals)
     assert "it uses TLS, but this node does not" in plain.refusals[0]
     plain.refusals.clear()
-    plain.transport.dial({one.address})
+    plain.transport.set_dial_addresses({one.address})
     run([one, plain], lambda: any("the TLS 1.3 connection failed" in r for r in one.refusals))
     assert one.relations == plain.relations == []
 

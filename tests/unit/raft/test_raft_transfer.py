@@ -7,14 +7,14 @@ from concurrent.futures import Future
 import pytest
 
 from heroctl_core.errors import CommandRejected, NotApplied, RecoveryError
-from heroctl_core.raft.interface import Member, Order
+from heroctl_core.raft.interface import AdminOperation, Member
 from heroctl_core.state.outcome import Applied, Outcome
 from tests.harness.raft_bench import RaftBench, members
 
 
 def transfer(bench: RaftBench, letter: str, to: str = "") -> Future[tuple[Member, ...]]:
     """An order to hand over, given through a node."""
-    return bench.nodes[letter].orders.submit(Order.TRANSFER, to)
+    return bench.nodes[letter].admin_requests.submit(AdminOperation.TRANSFER, to)
 
 
 def leaders(bench: RaftBench) -> list[str]:
@@ -139,7 +139,7 @@ def test_a_target_that_is_removed_meanwhile_did_not_take_over() -> None:
     bench = RaftBench()
     leader = bench.cluster()
     first = transfer(bench, "a", "b")
-    removed = bench.nodes["a"].orders.submit(Order.REMOVE, "b")
+    removed = bench.nodes["a"].admin_requests.submit(AdminOperation.REMOVE, "b")
     second = transfer(bench, "a", "b")
     bench.turn("a")
     bench.run(1.2, cut="b")

@@ -31,13 +31,13 @@ from transport_ends import (
 
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import Busy, ConfigError
-from heroctl_core.raft.generations.neighbours import Neighbours
+from heroctl_core.raft.generations.neighbours import PeerTracker
 from heroctl_core.raft.network.handshake import (
     OLDEST_PROTOCOL,
     PROTOCOL,
     Hello,
     Relation,
-    frame_tag,
+    compute_frame_tag,
 )
 from heroctl_core.raft.network.transport import Transport
 from tests.harness.clock import ManualClock
@@ -97,13 +97,13 @@ def test_a_peer_that_comes_back_is_dialed_before_its_next_try(make: Make) -> Non
     one, gone = make(hello("a"), clock), make(hello("b"))
     address = gone.address
     gone.transport.close()
-    one.transport.dial({address})
+    one.transport.set_dial_addresses({address})
     for tries in range(1, 7):
         clock.advance(1.0)
         run([one], lambda tries=tries: len(one.unreached) == tries)
     clock.advance(0.06)
     back = make(other(hello("b"), address=address), listen=address)
-    back.transport.dial({one.address})
+    back.transport.set_dial_addresses({one.address})
     run([one, back], lambda: one.peers)
     assert one.peers == ["b"]
 
@@ -116,13 +116,13 @@ def test_who_hangs_up_before_tls_begins_ends_only_that_connection(
     tries = []
 
     def reset(stream: Any, *_: object, **__: object) -> None:
-        stream.take_socket().close()
+        stream.detach_socket().close()
         tries.append(stream)
         raise ConnectionResetError
 
     monkeypatch.setattr("heroctl_core.raft.network.transport.TlsStream", reset)
     one, two = make(hello("a"), trust=replace(TRUST, credentials=Mock())), make(hello("b"))
-    one.transport.dial({two.address})
+    one.transport.set_dial_addresses({two.address})
     run([one, two], lambda: len(tries) >= 2)
     assert not one.peers
 
@@ -148,7 +148,7 @@ def test_others_learn_of_each_other_and_part(
 ) -> None:
     """No Raft frame flows, but both tell each other again and again how they are."""
     one, two = make(mine), make(theirs)
-    one.transport.dial({two.address})
+    one.transport.set_dial_addresses({two.address})
     run([one, two], lambda: len(one.relations) >= 3 and len(two.relations) >= 3)
     assert {r for _, r in one.relations} == {relations[0]}
     assert {r for _, r in two.relations} == {relations[1]}
@@ -170,7 +170,7 @@ def test_others_learn_of_each_other_and_part(
 def test_a_stranger_is_refused_with_a_reason(make: Make, theirs: Hello, reason: str) -> None:
     """Both sides say why, and nothing else is exchanged."""
     one, two = make(hello("a")), make(theirs)
-    one.transport.dial({two.address})
+    one.transport.set_dial_addresses({two.address})
     run([one, two], lambda: one.refusals and two.refusals)
     assert reason in one.refusals[0]
     assert {r for _, r in one.relations + two.relations} <= {Relation.REFUSED, Relation.FORK}
@@ -183,12 +183,12 @@ def test_two_live_processes_with_one_member_id_are_cut_off(make: Make) -> None:
     clock = ManualClock()
     one, two = make(hello("a"), clock), make(hello("b"))
     copy = make(other(hello("b"), boot_nonce="copied"))
-    known = Neighbours()
-    one.judge = lambda theirs, judged: known.met(None, theirs, judged, clock.monotonic_s())
-    two.transport.dial({one.address})
-    one.transport.dial({two.address, copy.address})
+    known = PeerTracker()
+    one.judge = lambda theirs, judged: known.record_hello(None, theirs, judged, clock.monotonic_s())
+    two.transport.set_dial_addresses({one.address})
+    one.transport.set_dial_addresses({two.address, copy.address})
     run([one, two], lambda: one.peers and two.peers)
-    copy.transport.dial({one.address})
+    copy.transport.set_dial_addresses({one.address})
     run([one, two, copy], lambda: any("was copied" in reason for reason in one.refusals))
     run([one, two, copy], lambda: not one.peers)
     copy.transport.close()
@@ -212,7 +212,7 @@ def test_another_protocol_is_refused(make: Make, pair: tuple[End, End]) -> None:
 def test_a_node_that_dials_itself_notices(make: Make) -> None:
     """A peer list that names this node too does no harm."""
     one = make(hello("a"))
-    one.transport.dial({one.address})
+    one.transport.set_dial_addresses({one.address})
     run([one], lambda: one.relations)
     assert one.refusals == ["itself"] * len(one.refusals)
     assert not one.peers
@@ -241,7 +241,7 @@ def test_the_newest_connection_counts(pair: tuple[End, End]) -> None:
     """A member that is reached at a second address is one peer, over the newer connection."""
     one, two = pair
     port = two.address.rpartition(":")[2]
-    one.transport.dial({two.address, f"localhost:{port}"})
+    one.transport.set_dial_addresses({two.address, f"localhost:{port}"})
     run([one, two], lambda: len(two.relations) >= 3)
     run([one, two], lambda: one.peers == ["b"])
     assert still_works(pair)
@@ -250,7 +250,7 @@ def test_the_newest_connection_counts(pair: tuple[End, End]) -> None:
 def test_nobody_is_dialed_any_more(pair: tuple[End, End]) -> None:
     """An address that is not wanted is hung up."""
     one, two = pair
-    one.transport.dial(set())
+    one.transport.set_dial_addresses(set())
     run([one, two], lambda: two.gone == ["a"])
     assert one.peers == []
 
@@ -276,7 +276,7 @@ def test_an_address_that_means_nothing_is_unreachable(make: Make) -> None:
     """Not refused: nobody said no."""
     one = make(hello("a"))
     wrong = {"127.0.0.1:raft", "nothing", "127.0.0.1:99999", "x" * 70 + ".example:1", ""}
-    one.transport.dial(wrong)
+    one.transport.set_dial_addresses(wrong)
     run([one], lambda: {address for address, _ in one.unreached} == wrong)
     assert not any(refused for _, refused in one.unreached)
 
@@ -299,7 +299,7 @@ def test_a_name_server_that_does_not_answer_delays_nobody(
     one, two, slow = make(hello("a")), make(hello("b")), make(hello("c"))
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     port = slow.address.rpartition(":")[2]
-    one.transport.dial({two.address, f"slow.example:{port}"})
+    one.transport.set_dial_addresses({two.address, f"slow.example:{port}"})
     run([one, two], lambda: one.peers == ["b"])
     assert asked.count("slow.example") == 1, "it is asked once until it answers"
     answer.set()
@@ -434,9 +434,9 @@ def test_nothing_is_accepted_before_the_door_opens(make: Make) -> None:
 def test_cluster_ids_are_told_apart_by_the_tag() -> None:
     """The tag of a frame depends on cluster and newest restore."""
     tags = {
-        frame_tag(CLUSTER_ID, LINEAGE),
-        frame_tag("d" * 32, LINEAGE),
-        frame_tag(CLUSTER_ID, ((1, "second"),)),
-        frame_tag(CLUSTER_ID, ((2, "first"),)),
+        compute_frame_tag(CLUSTER_ID, LINEAGE),
+        compute_frame_tag("d" * 32, LINEAGE),
+        compute_frame_tag(CLUSTER_ID, ((1, "second"),)),
+        compute_frame_tag(CLUSTER_ID, ((2, "first"),)),
     }
     assert len(tags) == 4

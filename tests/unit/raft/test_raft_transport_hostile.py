@@ -150,7 +150,7 @@ def test_who_is_dialed_must_not_send(make: Make) -> None:
     """On the connection that we made only we send; it answers the hello and listens."""
     one = make(hello("a"))
     with socket.create_server(("127.0.0.1", 0)) as server:
-        one.transport.dial({f"127.0.0.1:{server.getsockname()[1]}"})
+        one.transport.set_dial_addresses({f"127.0.0.1:{server.getsockname()[1]}"})
         run([one], lambda: not one.transport.poll(0.01))
         theirs, _ = server.accept()
         with theirs:
@@ -241,7 +241,7 @@ def test_a_peer_that_does_not_read_is_cut_off(make: Make) -> None:
     one, two = make(hello("a")), make(hello("b"))
     connect(one, two)
     with socket.create_server(("127.0.0.1", 0)) as server:
-        one.transport.dial({two.address, f"127.0.0.1:{server.getsockname()[1]}"})
+        one.transport.set_dial_addresses({two.address, f"127.0.0.1:{server.getsockname()[1]}"})
         run([one, two], lambda: not one.transport.poll(0.01))
         theirs, _ = server.accept()
         with theirs:
@@ -271,7 +271,7 @@ def test_a_relay_can_neither_read_nor_speak(make: Make) -> None:
     one, two = make(hello("a")), make(hello("b"))
     host, _, port = two.address.rpartition(":")
     with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as onward:
-        one.transport.dial({f"127.0.0.1:{server.getsockname()[1]}"})
+        one.transport.set_dial_addresses({f"127.0.0.1:{server.getsockname()[1]}"})
         one.transport.poll(0)
         caller, _ = server.accept()
         onward.connect((host, int(port)))

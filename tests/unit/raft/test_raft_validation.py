@@ -99,9 +99,9 @@ def long_waiters(count: int) -> list[Waiter]:
 def test_follower_lists_more_waiters_than_one_frame_holds() -> None:
     bench, waiters = StrictBench(), long_waiters(limits.LOCK_WAITERS)
     for half in (waiters[:5000], waiters[5000:]):
-        bench.nodes["b"].orders.renew((), half)
+        bench.nodes["b"].admin_requests.renew_leases((), half)
     bench.run(0.01)
-    listed = bench.nodes["b"].orders.renew((), ())
+    listed = bench.nodes["b"].admin_requests.renew_leases((), ())
     bench.run(0.05)
     assert listed.result(0).waiting == tuple(waiters[1:])  # The first one was told to try.
     assert listed.result(0).alive == frozenset()
@@ -119,4 +119,4 @@ def test_follower_lists_more_waiters_than_one_frame_holds() -> None:
 )
 def test_renewal_that_cannot_be_sent_is_refused(leases: Any, waiters: Any, message: str) -> None:
     with pytest.raises(CommandRejected, match=message):
-        StrictBench().nodes["b"].orders.renew(leases, waiters)
+        StrictBench().nodes["b"].admin_requests.renew_leases(leases, waiters)

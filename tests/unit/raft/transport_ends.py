@@ -21,16 +21,21 @@ from heroctl_core.base.clock import Clock, SystemClock
 from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
-from heroctl_core.raft.network.authentication import NONCE_BYTES, Greeting, Introduction
-from heroctl_core.raft.network.credentials import Trust
-from heroctl_core.raft.network.handshake import Hello, Judgement, Relation, frame_tag
+from heroctl_core.raft.network.authentication import NONCE_BYTES, Greeting, PeerHandshake
+from heroctl_core.raft.network.credentials import PeerCredentials
+from heroctl_core.raft.network.handshake import (
+    Hello,
+    PeerClassification,
+    Relation,
+    compute_frame_tag,
+)
 from heroctl_core.raft.network.transport import Transport
 from tests.harness.clock import ManualClock
 
 DEADLINE_S = 10.0
 CLUSTER_ID = "c" * 32
 LINEAGE = ((1, "first"),)
-TRUST = Trust(b"derived from the cluster's secrets key")
+TRUST = PeerCredentials(b"derived from the cluster's secrets key")
 
 
 def hello(
@@ -67,7 +72,7 @@ class End:
         hello: Hello,
         clock: Clock | None = None,
         *,
-        trust: Trust = TRUST,
+        trust: PeerCredentials = TRUST,
         listen: str = "127.0.0.1:0",
     ) -> None:
         self.hello = hello
@@ -79,7 +84,9 @@ class End:
         self.accepted_from: list[str] = []
         self.unreached: list[tuple[str, bool]] = []
         self.cut: str | None = None  # what `received` answers
-        self.judge: Callable[[Hello, Judgement], Judgement] = lambda _, judgement: judgement
+        self.judge: Callable[[Hello, PeerClassification], PeerClassification] = (
+            lambda _, judgement: judgement
+        )
         self.other_keys: list[Greeting] = []
         self.transport = Transport(listen, self, clock or SystemClock(), trust)
         self.transport.accept_connections()
@@ -88,39 +95,41 @@ class End:
     def address(self) -> str:
         return self.transport.address
 
-    def my_hello(self) -> Hello:
+    def build_local_hello(self) -> Hello:
         return self.hello
 
-    def met(self, address: str | None, theirs: Hello, judgement: Judgement) -> Judgement:
+    def on_hello(
+        self, address: str | None, theirs: Hello, judgement: PeerClassification
+    ) -> PeerClassification:
         judgement = self.judge(theirs, judgement)
         self.relations.append((theirs.member_id, judgement.relation))
         if judgement.reason:
             self.refusals.append(judgement.reason)
         return judgement
 
-    def unreachable(self, address: str, problem: OSError) -> None:
+    def on_dial_failed(self, address: str, problem: OSError) -> None:
         self.unreached.append((address, isinstance(problem, ConnectionRefusedError)))
 
-    def opened(self, member_id: str) -> None:
+    def on_outgoing_opened(self, member_id: str) -> None:
         self.peers.append(member_id)
 
-    def closed(self, member_id: str) -> None:
+    def on_outgoing_closed(self, member_id: str) -> None:
         self.peers.remove(member_id)
 
-    def peer_gone(self, member_id: str) -> None:
+    def on_incoming_closed(self, member_id: str) -> None:
         self.gone.append(member_id)
 
-    def received(self, member_id: str, frame: list[Any]) -> str | None:
+    def on_frame_received(self, member_id: str, frame: list[Any]) -> str | None:
         self.frames.append((member_id, frame))
         return self.cut
 
-    def refused(self, what: str, reason: str) -> None:
+    def on_peer_refused(self, what: str, reason: str) -> None:
         self.refusals.append(reason)
 
-    def accepted(self, what: str) -> None:
+    def on_peer_accepted(self, what: str) -> None:
         self.accepted_from.append(what)
 
-    def met_other_key(self, theirs: Greeting) -> None:
+    def on_key_mismatch(self, theirs: Greeting) -> None:
         self.other_keys.append(theirs)
 
 
@@ -138,8 +147,8 @@ def run(ends: list[End], condition: Callable[[], object], *, timeout_s: float = 
 
 def connect(one: End, other: End) -> None:
     """Both dial each other and become peers, in both directions."""
-    one.transport.dial({other.address})
-    other.transport.dial({one.address})
+    one.transport.set_dial_addresses({other.address})
+    other.transport.set_dial_addresses({one.address})
     run([one, other], lambda: one.peers and other.peers)
 
 
@@ -175,7 +184,7 @@ class Raw:
     def say_hello(self, said: Hello | Said, key: bytes = TRUST.key) -> None:
         """Introduces itself as far as its hello and proof; what it sends then is not sealed."""
         said = replace(said, seals=False) if isinstance(said, Hello) else said
-        introduction = Introduction(
+        introduction = PeerHandshake(
             lambda: said,  # type: ignore[arg-type, return-value]
             key,
             dialed=self.dialed,
@@ -183,11 +192,11 @@ class Raw:
             nonce=os.urandom(NONCE_BYTES),
         )
         if self.dialed:
-            self.send(framed(introduction.greet()))
+            self.send(framed(introduction.build_greeting_frame()))
         for count in (1,) if self.dialed else (1, 2):
             run([self.end], lambda count=count: self.look() or len(self.frames()) >= count)
             if len(self.frames()) >= count:
-                for reply in introduction.take(self.frames()[count - 1]).replies:
+                for reply in introduction.handle_frame(self.frames()[count - 1]).replies:
                     self.send(framed(reply))
 
     def frames(self) -> list[Any]:
@@ -223,7 +232,7 @@ def framed(value: object, tag: bytes = bytes(8)) -> bytes:
     return struct.pack(">I8s", len(body), tag) + body
 
 
-TAG = frame_tag(CLUSTER_ID, LINEAGE)
+TAG = compute_frame_tag(CLUSTER_ID, LINEAGE)
 
 
 def other(said: Hello, **fields: object) -> Hello:

@@ -12,9 +12,9 @@ from heroctl_core.catalogue.backups import HOLD, ORIGIN
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.node import offline
-from heroctl_core.raft.datadir.directory import DataFolder
-from heroctl_core.raft.datadir.stored_state import read_stored
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.datadir.stored_state import read_stored_state
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.state.acl_commands import DeleteToken, PutPolicy, PutToken
 from heroctl_core.state.commands import Command, DeleteJob, PutJob, PutKeyring, PutSecret
 from heroctl_core.state.envelope import Envelope, encode
@@ -44,11 +44,13 @@ class StoppedNode:
 
     def begin(self) -> StoppedNode:
         """Founds a cluster in which this node, node-1, is one of the voters."""
-        folder = DataFolder.open(self.path, node_name="node-1", cluster_name=CLUSTER)
+        folder = DataDirectory.open(self.path, node_name="node-1", cluster_name=CLUSTER)
         others = dict(list(VOTERS.items())[1 : self.voters])
-        header = folder.found(CLUSTER, {folder.member_id: ("node-1", "127.0.0.1:7101"), **others})
+        header = folder.bootstrap_cluster(
+            CLUSTER, {folder.member_id: ("node-1", "127.0.0.1:7101"), **others}
+        )
         self.cluster_id = header.cluster_id
-        log = Log.open(folder.generation_folder / "log")
+        log = RaftLog.open(folder.generation_directory / "log")
         log.set_term(1, folder.member_id)
         log.append(b"\x01", 2, 1)
         log.set_commit(2)
@@ -59,8 +61,8 @@ class StoppedNode:
 
     def write(self, *commands: Command, committed: bool = True) -> None:
         """Appends one entry with these commands."""
-        folder = DataFolder.open_existing(self.path)
-        log = Log.open(folder.generation_folder / "log")
+        folder = DataDirectory.open_existing(self.path)
+        log = RaftLog.open(folder.generation_directory / "log")
         envelopes = []
         for command in commands:
             self._number += 1
@@ -88,11 +90,11 @@ class StoppedNode:
 
     def view(self, *, include_uncommitted: bool = True) -> View:
         """The state on disk."""
-        folder = DataFolder.open_existing(self.path)
+        folder = DataDirectory.open_existing(self.path)
         try:
             assert folder.header is not None
-            stored = read_stored(
-                folder.generation_folder, folder.header, include_uncommitted=include_uncommitted
+            stored = read_stored_state(
+                folder.generation_directory, folder.header, include_uncommitted=include_uncommitted
             )
             return stored.machine.view()
         finally:

@@ -9,8 +9,8 @@ from restores import files_of, planned, restore
 from stopped_nodes import CLUSTER, VOTERS, StoppedNode, job
 
 from heroctl_core.errors import RecoveryError
-from heroctl_core.raft.datadir.directory import DataFolder
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.members.membership import MemberSpec
 from heroctl_core.recovery.facts import RestoreOptions
 
@@ -41,8 +41,8 @@ def test_restore_over_an_unconfirmed_one_keeps_its_fence(node: StoppedNode, arch
 def test_restore_over_a_confirmed_one_fences_its_members(node: StoppedNode, archive: Path) -> None:
     """Once a majority of the old voters has left, the restored generation itself is the parent."""
     report = restore(archive, node.local())
-    folder = DataFolder.open_existing(node.path)
-    folder.note_left(((list(VOTERS)[1], report.plan.restore_id),))
+    folder = DataDirectory.open_existing(node.path)
+    folder.record_departures(((list(VOTERS)[1], report.plan.restore_id),))
     folder.close()
     again = restore(archive, node.local())
     assert again.plan.parent.voters == {folder.member_id}
@@ -52,25 +52,25 @@ def test_marks_of_the_old_generation_do_not_count_in_the_new(
     node: StoppedNode, archive: Path
 ) -> None:
     """A contested or frozen node that is restored serves again."""
-    folder = DataFolder.open_existing(node.path)
-    folder.set_mark("contested", {"reason": "another one serves"})
-    folder.set_mark("frozen", {"reason": "restore"})
+    folder = DataDirectory.open_existing(node.path)
+    folder.write_marker("contested", {"reason": "another one serves"})
+    folder.write_marker("frozen", {"reason": "restore"})
     folder.close()
     restore(archive, node.local())
-    folder = DataFolder.open_existing(node.path)
-    assert (folder.mark("contested"), folder.mark("frozen")) == (None, None)
+    folder = DataDirectory.open_existing(node.path)
+    assert (folder.read_marker("contested"), folder.read_marker("frozen")) == (None, None)
     folder.close()
 
 
 def test_restore_on_a_node_that_was_leaving(node: StoppedNode, archive: Path) -> None:
     """A node that was killed while it left its generation finishes that first: it never votes
     there again, and the restored generation is not put away at its next start."""
-    folder = DataFolder.open_existing(node.path)
+    folder = DataDirectory.open_existing(node.path)
     left = {"generation": 2, "restore_id": "elsewhere", "member_id": folder.member_id}
-    folder.set_mark("left", left)
+    folder.write_marker("left", left)
     folder.close()
     restore(archive, node.local())
-    again = DataFolder.open(node.path, node_name="node-1", cluster_name=CLUSTER)
+    again = DataDirectory.open(node.path, node_name="node-1", cluster_name=CLUSTER)
     again.close()
     assert again.header is not None
     assert again.header.origin == "restore"
@@ -80,11 +80,11 @@ def test_restore_on_a_node_that_was_leaving(node: StoppedNode, archive: Path) ->
 
 def test_learners_of_the_old_generation_are_not_fenced(node: StoppedNode, archive: Path) -> None:
     """Only who could vote can go on without us."""
-    folder = DataFolder.open_existing(node.path)
+    folder = DataDirectory.open_existing(node.path)
     assert folder.header is not None
     learner = MemberSpec("node-4", "127.0.0.1:7104", voter=False)
     grown = folder.header.members.with_member("4" * 32, learner)
-    log = Log.open(folder.generation_folder / "log")
+    log = RaftLog.open(folder.generation_directory / "log")
     log.append(b"\x02" + grown.encode(), log.last_index + 1, 1)
     log.sync()
     log.close()

@@ -15,7 +15,7 @@ from heroctl_core import ControlPlane
 from heroctl_core.base.codec import pack
 from heroctl_core.errors import NodeFault, OutcomeUnknown, RecoveryError, StateDefect
 from heroctl_core.node import offline
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.recovery import execution
 from heroctl_core.recovery import restore as preparation
 from heroctl_core.recovery.facts import RestoreOptions
@@ -36,7 +36,7 @@ BAD_ENTRIES = {
 
 def break_log(node: StoppedNode, entry: bytes = BAD_ENTRIES["undecodable"]) -> int:
     """Append a committed bad entry and a good one after it; return the bad one's index."""
-    log = Log.open(next(node.path.glob("generations/*/log")))
+    log = RaftLog.open(next(node.path.glob("generations/*/log")))
     index = log.last_index + 1
     log.append(entry, index, log.term)
     log.sync()
@@ -178,7 +178,7 @@ def test_no_command_of_a_failed_entry_is_acknowledged(monkeypatch: pytest.Monkey
     node.propose(encode(Envelope(b"d" * 16, now_ms, "a", "b", DeleteJob("web", None))), b"d" * 16)
     with pytest.raises(StateDefect):
         for _ in range(200):
-            node.turn()
+            node.run_iteration()
     node.stop(lambda: NodeFault("stopped"))
     assert node.machine.get("jobs", "half") is not None
     assert isinstance(put.exception(0), OutcomeUnknown)

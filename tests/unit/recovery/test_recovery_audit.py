@@ -10,8 +10,8 @@ from stopped_nodes import KEY, StoppedNode, life_after_the_snapshot
 
 from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.node import offline
-from heroctl_core.raft.datadir.directory import DataFolder
-from heroctl_core.raft.datadir.stored_state import read_stored
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state.audit import Audit, words_of
@@ -19,10 +19,10 @@ from heroctl_core.state.audit import Audit, words_of
 
 def audit_of(path: Path) -> Audit:
     """The log in a stopped folder."""
-    with closing(DataFolder.open_existing(path)) as folder:
+    with closing(DataDirectory.open_existing(path)) as folder:
         assert folder.header is not None
-        generation = folder.generation_folder
-        return read_stored(generation, folder.header, include_uncommitted=True).machine.audit
+        generation = folder.generation_directory
+        return read_stored_state(generation, folder.header, include_uncommitted=True).machine.audit
 
 
 def restored(archive: Path, path: Path) -> Audit:

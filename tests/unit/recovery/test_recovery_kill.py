@@ -16,7 +16,7 @@ from stopped_nodes import CLUSTER, T0, StoppedNode, copy_node, life_after_the_sn
 
 from heroctl_core.errors import RecoveryError
 from heroctl_core.node import offline
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.recovery.execution import STEPS
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.plan_json import RestoreReport
@@ -56,14 +56,14 @@ def check(path: Path, prepared: Path) -> None:
     node = StoppedNode(path / "data")
     new_is_there = rows(node.view()) != old
     copy_node(path / "data", path / "started")
-    DataFolder.open(path / "started", node_name="node-1", cluster_name=CLUSTER).close()
+    DataDirectory.open(path / "started", node_name="node-1", cluster_name=CLUSTER).close()
     assert (rows(StoppedNode(path / "started").view()) != old) == new_is_there
     report = restore(path)
     assert report.finished == new_is_there
     again = restore(path)
     assert again.finished
     assert again.receipt == report.receipt
-    folder = DataFolder.open(node.path, node_name="node-1", cluster_name=CLUSTER)
+    folder = DataDirectory.open(node.path, node_name="node-1", cluster_name=CLUSTER)
     folder.close()
     assert folder.header is not None
     assert folder.header.lineage[-1].restore_id == report.receipt["restore_id"]
@@ -75,9 +75,9 @@ def check(path: Path, prepared: Path) -> None:
     assert any(rows_of_old(folder, old))
 
 
-def rows_of_old(folder: DataFolder, old: object) -> list[bool]:
+def rows_of_old(folder: DataDirectory, old: object) -> list[bool]:
     """Whether some generation beside the current one still shows the old state."""
-    current = folder.generation_folder
+    current = folder.generation_directory
     others = [p for p in folder.generations.iterdir() if p != current]
     return [(p / "header.json").exists() for p in others]
 

@@ -24,7 +24,7 @@ from heroctl_core.errors import (
 )
 from heroctl_core.node import offline
 from heroctl_core.node.offline import Local
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.recovery.facts import Peer, RestoreOptions
 from heroctl_core.state.commands import PutSecret
 
@@ -105,7 +105,7 @@ def test_foreign_archive(node: StoppedNode, tmp_path: Path) -> None:
         assert f"name: --confirm-cluster {other.cluster_id[:8]}" in str(caught.value.hint)
     assert files_of(node.path) == before
     restore(foreign, node.local(), RestoreOptions(confirm_cluster=other.cluster_id[:8]))
-    folder = DataFolder.open(node.path, node_name="node-1", cluster_name=CLUSTER)
+    folder = DataDirectory.open(node.path, node_name="node-1", cluster_name=CLUSTER)
     folder.close()
     assert folder.header is not None
     assert folder.header.cluster_id == folder.identity.cluster_id == other.cluster_id
@@ -114,7 +114,7 @@ def test_foreign_archive(node: StoppedNode, tmp_path: Path) -> None:
 
 def test_suspect_folder_is_not_restored_into(node: StoppedNode, archive: Path) -> None:
     """After a failed fsync nothing is written to that disk before a reboot."""
-    folder = DataFolder.open_existing(node.path)
+    folder = DataDirectory.open_existing(node.path)
     folder.mark_suspect("Input/output error")
     folder.close()
     with pytest.raises(NodeFault, match="may be inconsistent after a failed write"):
@@ -160,7 +160,7 @@ def test_a_secret_that_the_archives_keyring_does_not_open(
 
 def test_folder_in_use(node: StoppedNode, archive: Path) -> None:
     """A running node keeps its folder: the restore is Busy and names it."""
-    folder = DataFolder.open_existing(node.path)
+    folder = DataDirectory.open_existing(node.path)
     with pytest.raises(Busy, match="is in use by"):
         restore(archive, node.local())
     folder.close()

@@ -27,7 +27,7 @@ from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import Damaged
 from heroctl_core.node import offline
 from heroctl_core.node.offline import Local
-from heroctl_core.raft.datadir.directory import DataFolder
+from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.identity import read_json
 from heroctl_core.recovery.execution import STEPS
 from heroctl_core.recovery.facts import RestoreOptions
@@ -87,10 +87,10 @@ def test_planning_changes_nothing(node: StoppedNode, archive: Path) -> None:
 def test_header_of_the_new_generation(node: StoppedNode, archive: Path) -> None:
     """One voter, the old voters fenced, the last entry of the old log known, the member id kept;
     the log begins with a dump at index 2, term 1. Nobody comes back as a member."""
-    old = DataFolder.open_existing(node.path)
+    old = DataDirectory.open_existing(node.path)
     old.close()
     report = restore(archive, node.local())
-    folder = DataFolder.open_existing(node.path)
+    folder = DataDirectory.open_existing(node.path)
     folder.close()
     header = folder.header
     assert header is not None
@@ -101,7 +101,7 @@ def test_header_of_the_new_generation(node: StoppedNode, archive: Path) -> None:
     assert header.members.voters == {old.member_id}
     assert header.parent_voters == {old.member_id, *list(VOTERS)[1:]}
     assert (header.known_term, header.known_index) == (1, 6)
-    names = [path.name for path in (folder.generation_folder / "dumps").iterdir()]
+    names = [path.name for path in (folder.generation_directory / "dumps").iterdir()]
     assert names == [f"2-{header.restore_id[:8]}-2-1.dump"]
 
 
@@ -155,7 +155,7 @@ def test_new_disk(node: StoppedNode, archive: Path, tmp_path: Path) -> None:
     local = Local(tmp_path / "new" / "disk", [KEY], node_name="node-7", address="127.0.0.1:7107")
     report = restore(archive, local)
     assert rows(StoppedNode(local.data_dir).view()) == saved
-    folder = DataFolder.open(local.data_dir, node_name="node-7", cluster_name=CLUSTER)
+    folder = DataDirectory.open(local.data_dir, node_name="node-7", cluster_name=CLUSTER)
     folder.close()
     assert folder.header is not None
     assert folder.header.cluster_id == node.cluster_id
@@ -213,7 +213,7 @@ def test_damaged_receipt(node: StoppedNode, archive: Path) -> None:
 
 
 def open_as_node(node: StoppedNode) -> None:
-    DataFolder.open(node.path, node_name="node-1", cluster_name=CLUSTER).close()
+    DataDirectory.open(node.path, node_name="node-1", cluster_name=CLUSTER).close()
 
 
 def test_damaged_present_state_does_not_stop_a_restore(node: StoppedNode, archive: Path) -> None:
@@ -260,7 +260,7 @@ def test_keyring_is_wrapped_by_the_nodes_own_key(
     restore(archive, local)
     assert opened_secret(StoppedNode(local.data_dir).view(), OTHER_KEY) == b"hunter2"
     own = Local(tmp_path / "b", [KEY])
-    DataFolder.open(own.data_dir, node_name="node-1", cluster_name=CLUSTER).close()
+    DataDirectory.open(own.data_dir, node_name="node-1", cluster_name=CLUSTER).close()
     generate_key_file(own.data_dir / "cluster.key")
     restore(archive, own)
     key = load_key_file(own.data_dir / "cluster.key")

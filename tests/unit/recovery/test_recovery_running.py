@@ -17,7 +17,7 @@ from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import Busy, CommandRejected, LogFull, OutcomeUnknown, RecoveryError
 from heroctl_core.node import lifecycle, probing
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.runtime import Runtime
 from heroctl_core.recovery.facts import Peer, RestoreOptions
 
@@ -66,7 +66,10 @@ def test_what_was_shown_is_what_is_done(tmp_path: Path, monkeypatch: pytest.Monk
             with pytest.raises(CommandRejected, match=words):
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions(plan=name))
             assert _generation(plane) == 1
-        assert plane._runtime.call(lambda: plane._data_dir.mark("frozen")).result(WAIT_S) is None
+        assert (
+            plane._runtime.call(lambda: plane._data_dir.read_marker("frozen")).result(WAIT_S)
+            is None
+        )
         serving = Peer("127.0.0.1:1", "node-2", shown["cluster_id"], has_quorum=True)
         plane.lifecycle._pending_plans["now"] = plan
         with monkeypatch.context() as patch, pytest.raises(RecoveryError, match="running with a"):
@@ -91,7 +94,10 @@ def test_an_engine_without_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions())
         finally:
             go_on.set()
-        assert plane._runtime.call(lambda: plane._data_dir.mark("frozen")).result(WAIT_S) is None
+        assert (
+            plane._runtime.call(lambda: plane._data_dir.read_marker("frozen")).result(WAIT_S)
+            is None
+        )
         assert _generation(plane) == 1
 
 
@@ -119,7 +125,10 @@ def test_a_freeze_that_takes_too_long(tmp_path: Path, monkeypatch: pytest.Monkey
             with pytest.raises(OutcomeUnknown, match="has not finished the operation"):
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions())
             go_on.set()
-        assert plane._runtime.call(lambda: plane._data_dir.mark("frozen")).result(WAIT_S) is None
+        assert (
+            plane._runtime.call(lambda: plane._data_dir.read_marker("frozen")).result(WAIT_S)
+            is None
+        )
         assert _generation(plane) == 1
         plane.lifecycle.force_bootstrap(archive, RestoreOptions())
         assert _generation(plane) == 2
@@ -130,12 +139,12 @@ def test_a_freeze_without_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     archive, config = _lonely(tmp_path)
     monkeypatch.setattr(probing, "probe_peers", lambda *_: [])
 
-    def full(_: Log) -> None:
+    def full(_: RaftLog) -> None:
         raise LogFull("no space for the log")
 
     with ControlPlane.open(config, wait_s=0) as plane:
         with monkeypatch.context() as patch:
-            patch.setattr(Log, "sync_commit", full)
+            patch.setattr(RaftLog, "sync_commit", full)
             with pytest.raises(LogFull):
                 plane.lifecycle.force_bootstrap(archive, RestoreOptions())
         assert not plane._runtime.call(lambda: plane._runtime._frozen).result(WAIT_S)
