@@ -21,7 +21,7 @@ from benchmarks.report import Line, show
 from heroctl_core.config.model import Backup, Cluster, Config, Node
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
-from heroctl_core.interpreter import leave_out_of_collections, let_threads_alternate
+from heroctl_core.interpreter import freeze_gc, let_threads_alternate
 
 WRITERS: Final = 16
 SAVES: Final = 5
@@ -79,7 +79,7 @@ def _measured(folder: Path, key: Path, jobs: int) -> tuple[dict[str, float], lis
             return plane.snapshot.save(target, overwrite=True).duration_s
 
         wait_until_ready(plane)
-        leave_out_of_collections()
+        freeze_gc()
         idle_mb = resident_mb()
         reset_peak()
         figures = {"save_s": statistics.median(save() for _ in range(SAVES))}

@@ -135,7 +135,7 @@ def _applying() -> dict[str, float]:
         for name in best:
             machine, now_ms = StateMachine(), time.time_ns() // 1_000_000
             if name == "noted_us":
-                machine.keep_journal()
+                machine.ensure_journal()
             envelopes = [
                 encode(Envelope(os.urandom(16), now_ms + n, "bench", "local", put))
                 for n, put in enumerate(puts)

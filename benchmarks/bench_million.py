@@ -23,7 +23,7 @@ from benchmarks.report import Line, show
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
-from heroctl_core.interpreter import leave_out_of_collections, let_threads_alternate
+from heroctl_core.interpreter import freeze_gc, let_threads_alternate
 
 LOGGED: Final = 50_000
 ROUNDS: Final = 3
@@ -66,7 +66,7 @@ def _measured(data_dir: Path, key: Path) -> dict[str, float]:
         wait_until_ready(plane)
         plane.jobs.put(job_name(0), VALUE)
         figures = {"ready_s": time.perf_counter() - started}
-        leave_out_of_collections()
+        freeze_gc()
         rows = plane._runtime.machine.view().items("jobs")
         size = sum(len(name) + len(row) for name, row in rows) / NEARLY_FULL
         figures |= {

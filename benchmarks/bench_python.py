@@ -20,7 +20,7 @@ from benchmarks.load import VALUE, Put, blocking, medians, pipelined
 from benchmarks.report import Line, show
 from heroctl_core.base import codec
 from heroctl_core.control_plane import ControlPlane
-from heroctl_core.interpreter import leave_out_of_collections, let_threads_alternate
+from heroctl_core.interpreter import freeze_gc, let_threads_alternate
 
 ROUNDS: Final = 9
 PIPELINED: Final = 30_000
@@ -46,7 +46,7 @@ def main(as_json: bool) -> int:
         tempfile.TemporaryDirectory(prefix="heroctl-bench-") as folder,
         ControlPlane.open(data_dir=folder) as plane,
     ):
-        leave_out_of_collections()
+        freeze_gc()
         figures = medians([_round(plane) for _ in range(ROUNDS)])
         keep_to_one_core()
         figures["one_core_cpu_us"] = median(_pipelined(plane)[1] for _ in range(ROUNDS))

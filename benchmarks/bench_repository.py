@@ -169,7 +169,7 @@ def _generate_history(directory: Path) -> tuple[list[str], dict[str, bytes]]:
     one, and the later segments by name."""
     placeholders, segments = list[str](), dict[str, bytes]()
     key, machine = load_key_file(directory / "key"), StateMachine()
-    replicator, journal = InMemoryReplicator(machine=machine), machine.keep_journal()
+    replicator, journal = InMemoryReplicator(machine=machine), machine.ensure_journal()
     start_ms = time.time_ns() // 1_000_000 - SEGMENTS * EVERY_S * 1000
     cluster_id, lineage = "0" * 32, ((1, "0" * 16),)
     for number in range(SEGMENTS):

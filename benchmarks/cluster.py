@@ -25,7 +25,7 @@ from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto import pki
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import HeroctlError
-from heroctl_core.interpreter import leave_out_of_collections, let_threads_alternate
+from heroctl_core.interpreter import freeze_gc, let_threads_alternate
 
 T = TypeVar("T")
 Workload = Callable[[ControlPlane], dict[str, Any]]
@@ -183,7 +183,7 @@ def _configs(
 ) -> list[Config]:
     generate_key_file(folder / "key")
     if tls:
-        pki.make_authority(folder, CLUSTER)
+        pki.create_ca(folder, CLUSTER)
     addresses = free_addresses(2 * size)  # in one call: later ones may give a port again
     raft, api = addresses[:size], addresses[size:]
     names = [f"node-{i + 1}" for i in range(size)]
@@ -205,7 +205,7 @@ def _configs(
 
 
 def _certificate(folder: Path, name: str) -> Tls:
-    issued = pki.issue(folder, name, addresses=["127.0.0.1"])
+    issued = pki.issue_certificate(folder, name, addresses=["127.0.0.1"])
     return Tls(folder / pki.CA_CERTIFICATE, issued.cert_file, issued.key_file)
 
 
@@ -219,7 +219,7 @@ def _node(config: Config, workload: Workload, results: Any, done: Any) -> None:
     let_threads_alternate()  # as `heroctl server` does, and as docs/embedding.md says
     with ControlPlane.open(config) as plane:
         wait_until_ready(plane)
-        leave_out_of_collections()
+        freeze_gc()
         time.sleep(1.0)  # the others' start is no part of what is measured
         if plane.status().raft.role == "leader":
             with ThreadPoolExecutor(1) as pool:

@@ -37,7 +37,7 @@ def fill(folder: Path, storage: Storage, per_s: int) -> int:
     open_storage(storage).put(
         build_archive_record(found).name, folder / "archive", build_metadata(found)
     )
-    replicator, journal = InMemoryReplicator(machine=machine), machine.keep_journal()
+    replicator, journal = InMemoryReplicator(machine=machine), machine.ensure_journal()
     changes, start_ms = open_segment_storage(storage), time.time_ns() // 1_000_000 - DAY_S * 1000
     for number in range(DAY_S // EVERY_S):
         before = machine.revision

@@ -108,9 +108,9 @@ class Etcd:
         """Starts the named processes, or all, with their defaults: fsync is on."""
         self._folder.mkdir(exist_ok=True)
         if self._tls and not (self._folder / pki.CA_CERTIFICATE).exists():
-            pki.make_authority(self._folder, "bench")
+            pki.create_ca(self._folder, "bench")
             for name in self._names:
-                pki.issue(self._folder, name, addresses=["127.0.0.1"])
+                pki.issue_certificate(self._folder, name, addresses=["127.0.0.1"])
         for name, client, peer in zip(self._names, self._clients, self._peers, strict=True):
             if names and name not in names:
                 continue

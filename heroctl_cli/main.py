@@ -15,7 +15,7 @@ import click
 
 from heroctl_core.base.redaction import HIDDEN
 from heroctl_core.errors import HeroctlError, Interrupted, UsageError
-from heroctl_core.interpreter import without_collections
+from heroctl_core.interpreter import suspend_gc
 
 from .terminal import output, streams
 
@@ -87,7 +87,7 @@ class LazyGroup(click.Group):
         """Import and return the command `cmd_name`, or return None if it is unknown."""
         if cmd_name not in COMMANDS:
             return None
-        with without_collections():
+        with suspend_gc():
             module = importlib.import_module(f"heroctl_cli.commands.{COMMANDS[cmd_name][0]}")
         command: click.Command = module.command
         return command

@@ -19,7 +19,7 @@ from typing import Any, Final
 import click
 
 from heroctl_core.base.clock import rfc3339
-from heroctl_core.base.formatting import in_command
+from heroctl_core.base.formatting import shell_quote
 from heroctl_core.client.http_client import ServerSentEvent, build_path
 from heroctl_core.errors import (
     CommandRejected,
@@ -411,7 +411,7 @@ def _stream_events(addr: str | None, prefix: str, cursor: str | None) -> Iterato
 def _wait_before_reconnect(error: HeroctlError, disconnected_at_s: float, cursor: str) -> None:
     """Pause before reconnecting, or raise `error` if the reconnect timeout has expired."""
     if time.monotonic() - disconnected_at_s >= PATIENCE_S:
-        error.hint = f"resume with --since {in_command(cursor)}"
+        error.hint = f"resume with --since {shell_quote(cursor)}"
         raise error
     time.sleep(_RECONNECT_DELAY_S)
 

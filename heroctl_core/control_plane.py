@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from .backup.planned import Planned
     from .backup.save import SnapshotSaver as Saving
     from .backup.stored_archives import StoredBackups
-    from .base.periodic import Duties, Duty
+    from .base.periodic import PeriodicRunner, PeriodicTask
     from .catalogue.watching.watch import Watch
     from .config.model import Config
     from .crypto.sealed import Keyring
@@ -67,7 +67,7 @@ class ControlPlane(Coordination):
         """
         # These imports are deferred because a program that imports ControlPlane may never open a
         # node.
-        from .base.periodic import INTERVAL_S, Duties
+        from .base.periodic import INTERVAL_S, PeriodicRunner
         from .catalogue.catalogue import Catalogue
         from .catalogue.rotation import KeyringSource, Rotation
         from .node.backups import NodeBackups
@@ -123,7 +123,7 @@ class ControlPlane(Coordination):
         self._periodic_tasks = self._build_periodic_tasks()
         # Re-encrypting every secret is slow, so it must not share a thread with other periodic
         # tasks.
-        self._reseal_task = Duties(self.rotation.advance, every_s=INTERVAL_S / 5)
+        self._reseal_task = PeriodicRunner(self.rotation.advance, every_s=INTERVAL_S / 5)
         self.alerts = self._build_alerts(clock)
         self._hooks = Hooks(self._runtime, extensions)
 
@@ -352,7 +352,7 @@ class ControlPlane(Coordination):
             The Raft, backup, TLS and alert status.
         """
         from .base.file_limit import accept_failures
-        from .base.files import is_unit
+        from .base.files import runs_in_systemd_unit
         from .base.log_handler import count_dropped_lines, list_drop_warnings
         from .node.keys import tls_status
         from .server.status import Status
@@ -380,7 +380,7 @@ class ControlPlane(Coordination):
             outlook=self._node_backups.outlook,
             recovery_point=self._node_backups.recovery_point,
             tested_ms=self._node_backups.tested_ms,
-            has_unit=is_unit(),
+            has_unit=runs_in_systemd_unit(),
             alerts=self.alerts.current,
             channels=self.alerts.deliveries,
             dropped_log_lines=count_dropped_lines(),
@@ -492,9 +492,9 @@ class ControlPlane(Coordination):
     ) -> None:
         self.close()
 
-    def _build_periodic_tasks(self) -> Duties:
+    def _build_periodic_tasks(self) -> PeriodicRunner:
         """Build the periodic tasks, with an interval short enough to detect a lost node in time."""
-        from .base.periodic import INTERVAL_S, Duties, unless
+        from .base.periodic import INTERVAL_S, PeriodicRunner, skip_while_paused
         from .catalogue.maintenance import CatalogueMaintenance
         from .node.self_metrics import Measures
 
@@ -502,10 +502,10 @@ class ControlPlane(Coordination):
         maintenance = CatalogueMaintenance(self._runtime, self._catalogue, silence_s)
         expiry = (maintenance.expire_metrics, maintenance.expire_tokens)
         leader_tasks = (maintenance.update_nodes, *expiry, self._node_backups.begin_restore_test)
-        pausable_tasks = unless(lambda: self._runtime.machine.is_paused, *leader_tasks)
+        pausable_tasks = skip_while_paused(lambda: self._runtime.machine.is_paused, *leader_tasks)
         name, backup_lag = self.config.node.name, self._node_backups.exposed
         self_metrics = Measures(name, self._data_dir.path, self._runtime, self.metrics, backup_lag)
-        tasks: list[Duty] = [maintenance.record_metrics, self_metrics.record]
+        tasks: list[PeriodicTask] = [maintenance.record_metrics, self_metrics.record]
         tasks += [self._catalogue.restores.drop_abandoned, *pausable_tasks]
         tasks += [
             self._node_backups.look,
@@ -515,7 +515,7 @@ class ControlPlane(Coordination):
         ]
         if self._credentials is not None:
             tasks.append(self._credentials.refresh)
-        return Duties(*tasks, every_s=min(INTERVAL_S, silence_s / 4))
+        return PeriodicRunner(*tasks, every_s=min(INTERVAL_S, silence_s / 4))
 
     def _close_watches_on_fault(self) -> None:
         """Close all watches if the node has stopped itself, so that watchers do not hang."""

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-SWITCH_S: Final = 0.0005
+SWITCH_INTERVAL_S: Final = 0.0005
 _IDLE_STEPS: Final = 16
 # The kernel rounds this up to 50 µs, which is enough to hand over the GIL.
 _YIELD_S: Final = 0.000_001
@@ -28,10 +28,10 @@ def let_threads_alternate() -> None:
     A waiting thread then gets the GIL sooner. The setting affects the whole process, so the library
     leaves the decision to the application. `heroctl server` calls this function.
     """
-    sys.setswitchinterval(SWITCH_S)
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
 
 
-def leave_out_of_collections() -> None:
+def freeze_gc() -> None:
     """Exclude all existing objects from future garbage collections.
 
     Call it from the application once startup is complete. Objects created during startup live until
@@ -41,7 +41,7 @@ def leave_out_of_collections() -> None:
 
 
 @contextmanager
-def without_collections() -> Iterator[None]:
+def suspend_gc() -> Iterator[None]:
     """Disable the garbage collector inside a `with` block.
 
     This saves about a tenth of the time when importing modules, which are never freed, or when
@@ -54,7 +54,7 @@ def without_collections() -> Iterator[None]:
         gc.enable()
 
 
-def let_others_run() -> None:
+def yield_gil() -> None:
     """Release the GIL so that a waiting thread can run.
 
     Call it between the short steps of long work. Otherwise the other thread waits for Python's
@@ -63,7 +63,7 @@ def let_others_run() -> None:
     time.sleep(_YIELD_S)
 
 
-class PausesWhileBusy:
+class AdaptivePause:
     """A callable that pauses between steps of background work while the node is busy.
 
     The node counts as busy while the `activity_counter` callback keeps changing. Other threads then
@@ -83,4 +83,4 @@ class PausesWhileBusy:
         if self._idle_steps < _IDLE_STEPS:
             time.sleep(_BUSY_PAUSE_S)
         elif self._idle_steps % _IDLE_STEPS == 0:
-            let_others_run()
+            yield_gil()

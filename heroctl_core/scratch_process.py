@@ -34,7 +34,7 @@ from .server.wire import build_problem_document
 _NICE: Final = 10  # The live node has priority.
 
 
-def restore_and_ask(path: Path, keys: Sequence[BackupKey], directory: Path) -> DrillResult:
+def restore_and_verify(path: Path, keys: Sequence[BackupKey], directory: Path) -> DrillResult:
     """Test an archive: restore it into `directory`, start a node, write once and verify.
 
     Errors that say nothing about the archive itself, such as WrongKey, are raised instead of being
@@ -80,7 +80,7 @@ def _restore_offline(path: Path, local: offline.Local) -> None:
 
 
 def _handle_restore_test(request: dict[str, Any], keys: Sequence[BackupKey]) -> dict[str, Any]:
-    return asdict(restore_and_ask(Path(request["archive"]), keys, Path(request["folder"])))
+    return asdict(restore_and_verify(Path(request["archive"]), keys, Path(request["folder"])))
 
 
 def _handle_segment_replay(request: dict[str, Any], keys: Sequence[BackupKey]) -> dict[str, Any]:

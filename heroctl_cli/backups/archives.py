@@ -11,8 +11,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, Final
 
-from heroctl_core.base.files import faults
-from heroctl_core.base.formatting import in_command, size
+from heroctl_core.base.files import wrap_os_errors
+from heroctl_core.base.formatting import format_size, shell_quote
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import UsageError
 from heroctl_core.snapshot.archive import Outline, report_errors_as
@@ -88,14 +88,14 @@ def as_file(file: str) -> Iterator[Path]:
             with download_object(storage, source.name, file, TerminalReporter()) as path:
                 yield path
             return
-        with faults(file):
+        with wrap_os_errors(file):
             exists = Path(file).exists()
         if not exists:
             hint = (
                 "check the path; for a backup shown by heroctl snapshot list, use DESTINATION/NAME"
             )
             if _is_destination(file):
-                name = in_command(file)
+                name = shell_quote(file)
                 hint = (
                     f"this is a destination: use {name}/OBJECT, or restore --latest --dest {name}"
                 )
@@ -108,7 +108,7 @@ def as_file(file: str) -> Iterator[Path]:
         )
     with TemporaryDirectory(prefix="heroctl-") as directory:
         path = Path(directory) / "stdin"
-        with faults(path), path.open("xb") as copy:
+        with wrap_os_errors(path), path.open("xb") as copy:
             shutil.copyfileobj(sys.stdin.buffer, copy)
         with report_errors_as("stdin", path):
             yield path
@@ -156,7 +156,7 @@ def tell(metadata: dict[str, Any]) -> None:
         "version": f"heroctl {metadata['heroctl_version']}",
         "key": ", ".join(_format_key(metadata, key_id) for key_id in metadata["key_ids"])
         or "none: not encrypted",
-        "size": size(metadata["size_bytes"]),
+        "size": format_size(metadata["size_bytes"]),
         "sha256": metadata["sha256"],
     }
     for name, value in lines.items():

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from heroctl_core.base.formatting import counted, in_command
+from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, build_path, with_query
 from heroctl_core.errors import ArchiveError, CommandRejected, StorageError, UsageError, WrongKey
 
@@ -98,7 +98,7 @@ def _request_report(addr: str | None, method: str, name: str, dest: str, timeout
             if error.reason != "not_found":
                 raise
             raise UsageError(
-                f"the node is too old for heroctl backup {in_command(name)}",
+                f"the node is too old for heroctl backup {shell_quote(name)}",
                 hint="run this on a machine that has server.yaml and the backup key, or upgrade "
                 "the node",
             ) from error
@@ -143,14 +143,14 @@ def _format_keys(groups: Iterable[Sequence[str]]) -> str:
 def _print_verification(destinations: Sequence[Mapping[str, Any]]) -> None:
     for destination in destinations:
         problems = destination["problems"]
-        result = counted(len(problems), "problem") if problems else "ok"
-        snapshots = counted(destination["snapshots"], "snapshot")
+        result = format_count(len(problems), "problem") if problems else "ok"
+        snapshots = format_count(destination["snapshots"], "snapshot")
         reach = (
             "" if destination["revision"] is None else f", up to revision {destination['revision']}"
         )
         output.line(
             f"{destination['name']}: {result}; {snapshots} and "
-            f"{counted(destination['segments'], 'change segment')} are intact{reach}"
+            f"{format_count(destination['segments'], 'change segment')} are intact{reach}"
         )
         for problem in problems[:_MAX_PROBLEMS_SHOWN]:
             name, text = problem["name"], problem["text"]

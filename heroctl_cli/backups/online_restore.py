@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from heroctl_core.base.files import faults
+from heroctl_core.base.files import wrap_os_errors
 from heroctl_core.client.http_client import Client, build_path, with_query
 from heroctl_core.errors import Interrupted, WrongKey
 
@@ -25,7 +25,7 @@ def uploading(client: Client, archive: Path, key_headers: dict[str, str], *, onl
     """Return a request function that uploads `archive` along with its file key, if any."""
 
     def send_upload_request(query: Mapping[str, object]) -> PlanJson:
-        with faults(archive), archive.open("rb") as source:
+        with wrap_os_errors(archive), archive.open("rb") as source:
             size = archive.stat().st_size
             with progress.shown("upload", size) as bar:
                 path, stream = build_path("snapshot" if online else "restore"), bar.counted(source)

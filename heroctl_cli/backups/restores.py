@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 import click
 
 from heroctl_core.base.files import write_atomic
-from heroctl_core.base.formatting import age, counted, in_command, rows_of
+from heroctl_core.base.formatting import format_age, format_count, format_row_counts, shell_quote
 from heroctl_core.errors import RecoveryError, UsageError
 
 from ..terminal import output
@@ -160,7 +160,7 @@ def typed_name(
     if not (yes and confirm_cluster is not None) and not sys.stdin.isatty():
         raise UsageError(
             "cannot ask for confirmation without a terminal: nothing was changed",
-            hint=f"pass --yes --confirm-cluster {in_command(expected)}",
+            hint=f"pass --yes --confirm-cluster {shell_quote(expected)}",
         )
     show_details()
     if yes and confirm_cluster is not None:
@@ -206,7 +206,7 @@ def tell_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> None
     facts = {
         "archive": plan["archive"],
         **(made_of_lines(plan.get("made_of")) or saved),  # Older nodes omit made_of.
-        "age": age(plan["age_s"]),
+        "age": format_age(plan["age_s"]),
         "sha256": plan["archive_sha256"],
         "cluster": f"{plan['cluster']} ({plan['cluster_id']})",
         "generation": plan["generation"],
@@ -218,7 +218,7 @@ def tell_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> None
     if other_counts := {
         kind: n for kind, n in plan["counts"].items() if kind not in summarized_kinds
     }:
-        facts["other data"] = rows_of(other_counts)
+        facts["other data"] = format_row_counts(other_counts)
     if brief:
         rows = [(name, value) for name, value in facts.items() if name in _BRIEF_FACTS]
     else:
@@ -240,7 +240,9 @@ def tell_report(report: RestoreReportJson, *, with_losses: bool = True) -> None:
     if with_losses:
         if report.get("rehearsal"):
             output.line(_REHEARSAL)
-        output.line(f"the {source} is {age(report['age_s'])} old: {report['archive_created_at']}")
+        output.line(
+            f"the {source} is {format_age(report['age_s'])} old: {report['archive_created_at']}"
+        )
         for line in _describe_changes(report, brief=not is_verbose()):
             output.line(line)
     _print_safety_copy(report)
@@ -256,7 +258,7 @@ def _print_safety_copy(report: RestoreReportJson) -> None:
     if copy:
         output.line(f"safety copy of the previous state: {copy}")
     if copy and is_verbose():
-        command = f"heroctl snapshot restore-object {in_command(copy)} job/NAME"
+        command = f"heroctl snapshot restore-object {shell_quote(copy)} job/NAME"
         output.line(
             f"to restore one object from it, run on {report['evidence']['where']}: {command}"
         )
@@ -282,7 +284,9 @@ def _merge_steps(steps: Sequence[str]) -> list[str]:
 def included(counts: Mapping[str, int]) -> str:
     """Summarize the number of resources of each kind in an archive, on one line."""
     standard = [f"{counts[kind]} {noun}" for kind, noun in _INCLUDED.items()]
-    optional = [counted(counts[k], noun) for k, noun in _INCLUDED_IF_ANY.items() if counts.get(k)]
+    optional = [
+        format_count(counts[k], noun) for k, noun in _INCLUDED_IF_ANY.items() if counts.get(k)
+    ]
     return ", ".join([*standard, *optional])
 
 
@@ -305,11 +309,11 @@ def _describe_changes(plan: PlanJson, *, brief: bool) -> list[str]:
         ]
         lines.append(f"{_SECTION_LABELS.get(loss['kind'], loss['kind'])}: {', '.join(phrases)}")
     if plan["without"]:
-        lines.append(f"excluded: {rows_of(plan['without'])}")
+        lines.append(f"excluded: {format_row_counts(plan['without'])}")
     if plan["revived_tokens"]:
         lines.append(
             "the restore reactivates "
-            f"{counted(plan['revived_tokens'], 'revoked or unknown token')};"
+            f"{format_count(plan['revived_tokens'], 'revoked or unknown token')};"
             " --revoke-tokens revokes all restored tokens"
         )
     if not undo and not brief:

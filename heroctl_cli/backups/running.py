@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from heroctl_core.base.clock import rfc3339
-from heroctl_core.base.files import faults
+from heroctl_core.base.files import wrap_os_errors
 from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.errors import (
     CommandRejected,
@@ -77,7 +77,7 @@ def export(
         "with_key": with_key or None,
     }
     try:
-        with faults(file), file.open("xb") as sink, progress.shown("download") as bar:
+        with wrap_os_errors(file), file.open("xb") as sink, progress.shown("download") as bar:
             path = build_path("backup", "export")
             summary = client.download(path, query, bar.counted(sink), bar.expect).summary
     except CommandRejected as error:

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 
-from heroctl_core.base.files import AtomicFile, faults
-from heroctl_core.base.formatting import counted
+from heroctl_core.base.files import AtomicFile, wrap_os_errors
+from heroctl_core.base.formatting import format_count
 from heroctl_core.catalogue.backup_records import LOCAL_PREFIX
 from heroctl_core.client.http_client import Client, Download, DownloadSink, build_path
 from heroctl_core.client.wire import parse_problem
@@ -100,7 +100,7 @@ def _save_online(
             return client.download(build_path("snapshot"), query, bar.counted(sink), bar.expect)
 
     if file == "-":
-        with faults(gettempdir()), TemporaryFile() as spool:
+        with wrap_os_errors(gettempdir()), TemporaryFile() as spool:
             received = download_snapshot(spool)
             spool.flush()
             summary = _verify_and_summarize(received, spool.fileno())
@@ -116,7 +116,7 @@ def _save_online(
 @contextmanager
 def _open_binary_stdout() -> Iterator[BinaryIO]:
     """Open stdout for an archive. Unlike for text output, a broken pipe is an error."""
-    with faults("<stdout>"), open(sys.stdout.fileno(), "wb", closefd=False) as pipe:
+    with wrap_os_errors("<stdout>"), open(sys.stdout.fileno(), "wb", closefd=False) as pipe:
         yield pipe
 
 
@@ -141,7 +141,7 @@ def _save_offline(
             overwrite=overwrite,
         )
     if result.uncommitted:
-        entries = counted(result.uncommitted, "log entry", "log entries")
+        entries = format_count(result.uncommitted, "log entry", "log entries")
         verb = "includes" if include_uncommitted else "omits"
         advice = "" if include_uncommitted else " (see --include-uncommitted)"
         output.warn(f"the snapshot {verb} {entries} not known to be committed{advice}")

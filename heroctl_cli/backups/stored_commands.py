@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core.base.formatting import counted, in_command, size
+from heroctl_core.base.formatting import format_count, format_size, shell_quote
 from heroctl_core.client.http_client import (
     DESTINATIONS_TIMEOUT_S,
     TRANSFER_TIMEOUT_S,
@@ -65,7 +65,7 @@ def list_(addr: str | None, dest: str) -> int:
     for warning in listing["warnings"]:
         output.warn(warning)
     rows = [
-        [item["name"], item["created_at"], size(item["size_bytes"]), item["copies"]]
+        [item["name"], item["created_at"], format_size(item["size_bytes"]), item["copies"]]
         for item in listing["items"]
     ]
     columns, is_complete = ["NAME", "CREATED", "SIZE", "COPIES"], not listing["warnings"]
@@ -140,7 +140,7 @@ def _print_retention_plans(plans: Mapping[str, Any], empty_message: str) -> None
         if changes := plan.get("changes"):
             output.line(f"{destination}: {_describe_segment_plan(changes)}")
             delete_count += changes["delete"]
-    summary = f"{counted(delete_count, 'object')} would be deleted; pass --yes to delete"
+    summary = f"{format_count(delete_count, 'object')} would be deleted; pass --yes to delete"
     output.say(summary if delete_count else f"nothing to delete at {', '.join(plans)}")
 
 
@@ -192,7 +192,7 @@ def _prune_change_segments(
         if response["warning"] or not response["changes"]["left"]:
             break
         output.say(
-            f"{destination}: {counted(response['changes']['left'], 'change segment')} left to "
+            f"{destination}: {format_count(response['changes']['left'], 'change segment')} left to "
             "delete"
         )
     warning = {"warning": response["warning"]} if response["warning"] else {}
@@ -203,7 +203,7 @@ def _describe_segment_plan(changes: Mapping[str, Any]) -> str:
     """Summarize the plan for change segments on one line, as there may be thousands."""
     delete_count = changes["delete"]
     action = (
-        f"delete {counted(delete_count, 'change segment')}"
+        f"delete {format_count(delete_count, 'change segment')}"
         if delete_count
         else "keep all change segments"
     )
@@ -230,9 +230,9 @@ def delete(addr: str | None, name: str, dest: str, *, newest: bool, yes: bool) -
 
 def _print_deletions(results: Mapping[str, Any]) -> None:
     for destination, response in results.items():
-        output.line(f"{destination}: {counted(len(response['deleted']), 'backup')} deleted")
+        output.line(f"{destination}: {format_count(len(response['deleted']), 'backup')} deleted")
         if response.get("changes", {}).get("deleted"):
-            segments = counted(response["changes"]["deleted"], "change segment")
+            segments = format_count(response["changes"]["deleted"], "change segment")
             output.line(f"{destination}: {segments} deleted")
         if response.get("keeps_versions"):
             output.line(
@@ -246,7 +246,7 @@ def _print_deletions(results: Mapping[str, Any]) -> None:
 
 
 def _format_prune_versions_command(destination: str) -> str:
-    return f"heroctl snapshot prune --dest {in_command(destination)} --versions"
+    return f"heroctl snapshot prune --dest {shell_quote(destination)} --versions"
 
 
 def _report_deletion_warnings(results: Mapping[str, Any]) -> int:
@@ -304,7 +304,7 @@ def _print_backup_status(report: Mapping[str, Any]) -> None:
             [
                 snapshot["created_at"],
                 snapshot["revision"],
-                size(snapshot["size_bytes"]),
+                format_size(snapshot["size_bytes"]),
                 _format_local_copies(snapshot["copies"]),
                 *(_format_copy_state(snapshot, name) for name in destinations),
                 "; ".join(snapshot["lacks"]) or "ok",

@@ -25,7 +25,7 @@ from heroctl_core.client.http_client import Client
 from heroctl_core.config.documents import read_documents, text_of
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.crypto.keys import generate_key_file
-from heroctl_core.crypto.pki import CA_CERTIFICATE, issue, make_authority
+from heroctl_core.crypto.pki import CA_CERTIFICATE, create_ca, issue_certificate
 from heroctl_core.errors import HeroctlError, NodeFault, UsageError
 
 T = TypeVar("T")
@@ -151,7 +151,7 @@ class LocalCluster:
         self._tls = tls
         self._blocks = blocks or {}
         if tls and not (self.tls_dir / CA_CERTIFICATE).exists():
-            make_authority(self.tls_dir, name)
+            create_ca(self.tls_dir, name)
         for node in self.nodes.values():
             if blocks is not None or not node.config_file.exists():
                 self._write_node_config(node, election_timeout_ms)
@@ -367,7 +367,9 @@ class LocalCluster:
     def _prepare_tls_config(self, node: LocalNode) -> dict[str, str]:
         """Return the node's `tls` section, issuing its certificate if it has none yet."""
         if not (self.tls_dir / f"{node.name}.crt").exists():
-            issue(self.tls_dir, node.name, addresses=[node.api.rpartition(":")[0], "localhost"])
+            issue_certificate(
+                self.tls_dir, node.name, addresses=[node.api.rpartition(":")[0], "localhost"]
+            )
         return {
             "ca_file": str(self.tls_dir / CA_CERTIFICATE),
             "cert_file": str(self.tls_dir / f"{node.name}.crt"),

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core.base.files import give_to_owner
+from heroctl_core.base.files import chown_like
 from heroctl_core.client.http_client import build_path
 from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.config.model import Api
@@ -104,7 +104,7 @@ def _reset_tokens_offline(machine: local.Here) -> dict[str, Any]:
             )
             raise
         finally:
-            give_to_owner(directory, directory)
+            chown_like(directory, directory)
 
 
 def _print_bootstrap_token(written: dict[str, Any]) -> None:

@@ -9,7 +9,7 @@ from typing import Final
 
 import click
 
-from heroctl_core.base.formatting import counted, in_command
+from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.client.http_client import Client
 from heroctl_core.errors import HeroctlError, OutcomeUnknown, UsageError
 
@@ -50,7 +50,7 @@ def command(
         name = Path(sources[0]).resolve().stem.strip("-") or "shop"
         hint = (
             "choose a name for these resources and use it on every apply: --prune "
-            f"{in_command(name)}"
+            f"{shell_quote(name)}"
         )
         raise UsageError("--prune needs the name of a set", hint=hint)
     loaded = reading.read(sources, progress=progress.shown("read", unit="documents"))
@@ -89,7 +89,7 @@ def _print_plan(steps: Sequence[Step]) -> None:
 def _confirm_deletions(steps: Sequence[Step], *, yes: bool) -> None:
     deleted = sum(step.action == "delete" for step in steps)
     if deleted:
-        output.confirm(f"delete {counted(deleted, 'resource')}?", yes=yes)
+        output.confirm(f"delete {format_count(deleted, 'resource')}?", yes=yes)
 
 
 def _apply_plan(
@@ -163,4 +163,4 @@ def _format_kind_counts(steps: Sequence[Step]) -> str:
     """Count the steps by resource kind, for example "2 jobs, 1 secret"."""
     singular = {"ingress": "ingress route", "metrics": "metric series"}
     kinds = Counter(step.kind for step in steps)
-    return ", ".join(counted(kinds[k], singular.get(k, k), reading.PLURALS[k]) for k in kinds)
+    return ", ".join(format_count(kinds[k], singular.get(k, k), reading.PLURALS[k]) for k in kinds)

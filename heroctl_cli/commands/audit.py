@@ -11,7 +11,7 @@ from typing import Any, Final
 import click
 
 from heroctl_core import limits
-from heroctl_core.base.formatting import counted
+from heroctl_core.base.formatting import format_count
 from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import UsageError
 
@@ -81,7 +81,7 @@ def briefly(operations: list[str]) -> list[str]:
         return operations
     counts = Counter(tuple(operation.split(" ")[:2]) for operation in operations)
     return [
-        f"{verb} {counted(number, kind, reading.PLURALS.get(kind))}"
+        f"{verb} {format_count(number, kind, reading.PLURALS.get(kind))}"
         for (verb, kind), number in counts.items()
     ]
 

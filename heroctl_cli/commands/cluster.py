@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from heroctl_core.base.formatting import age
+from heroctl_core.base.formatting import format_age
 from heroctl_core.client.http_client import build_path, with_query
 from heroctl_core.errors import RecoveryError, Unreachable
 
@@ -73,7 +73,7 @@ def sync_time(addr: str | None, *, yes: bool) -> None:
     output.confirm("the state time cannot be moved back: are the nodes' clocks correct?", yes=yes)
     with connection.connect(addr) as client:
         result = client.write("POST", build_path("cluster", "sync-time"), {}, retry=False).body
-    moved = age(int(result["moved_s"]))
+    moved = format_age(int(result["moved_s"]))
     output.emit(result, text=lambda: output.line(f"state time moved forward by {moved}"))
 
 

@@ -13,7 +13,7 @@ import click
 from click.core import ParameterSource
 
 from heroctl_core.base.clock import SystemClock, rfc3339
-from heroctl_core.base.formatting import age
+from heroctl_core.base.formatting import format_age
 from heroctl_core.base.json_text import HIDDEN
 from heroctl_core.base.redaction import redact
 from heroctl_core.base.schedule import Schedule
@@ -60,12 +60,14 @@ def _check_config(path: Path) -> None:
     lines = [f"{path}: ok"]
     if config.backup.enabled:
         schedule = Schedule(config.backup.schedule, config.backup.timezone)
-        next_runs = [rfc3339(t) for t in islice(schedule.after(SystemClock().time_ms()), 5)]
-        result["backups"] = {"words": schedule.words(), "next_at": next_runs}
+        next_runs = [
+            rfc3339(t) for t in islice(schedule.iter_due_after(SystemClock().time_ms()), 5)
+        ]
+        result["backups"] = {"words": schedule.describe(), "next_at": next_runs}
         jitter_s = config.backup.jitter_s
         # The exact delay depends on the cluster id.
-        jitter_note = f", each up to {age(jitter_s)} later" if jitter_s else ""
-        lines.append(f"backups {schedule.words()}, next {', '.join(next_runs)}{jitter_note}")
+        jitter_note = f", each up to {format_age(jitter_s)} later" if jitter_s else ""
+        lines.append(f"backups {schedule.describe()}, next {', '.join(next_runs)}{jitter_note}")
     else:
         output.say("automatic backups are off: backup.enabled is not true")
     output.emit(result, text=lambda: output.line("\n".join(lines)))

@@ -12,8 +12,8 @@ from queue import SimpleQueue
 import click
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.base.files import faults, write_atomic
-from heroctl_core.base.formatting import counted, in_command
+from heroctl_core.base.files import wrap_os_errors, write_atomic
+from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.base.secret_files import read_secret
 from heroctl_core.client.dialing import ClientTls
 from heroctl_core.client.http_client import Client, connect_to_first_reachable
@@ -54,10 +54,10 @@ def command(nodes: int, data_dir: Path) -> None:
         data_dir, size=nodes, name="dev", ports=_PORTS, tls=True, blocks=blocks
     ) as cluster:
         if is_new:
-            with faults(backups):
+            with wrap_os_errors(backups):
                 backups.mkdir(mode=0o700, exist_ok=True)
         _check_not_running(cluster)
-        output.say(f"starting {counted(nodes, 'node')} in {cluster.folder}")
+        output.say(f"starting {format_count(nodes, 'node')} in {cluster.folder}")
         cluster.start(bootstrap=nodes == 1)
         cluster.wait_ready()
         cluster.make_token()
@@ -89,7 +89,7 @@ def _check_not_running(cluster: LocalCluster) -> None:
         raise Busy(
             f"{name} in {cluster.folder} is already running",
             hint="choose another --data-dir, or connect to it: "
-            f". {in_command(cluster.folder / _ENV_FILE_NAME)}",
+            f". {shell_quote(cluster.folder / _ENV_FILE_NAME)}",
         )
 
 
@@ -105,7 +105,7 @@ def _monitor_nodes(cluster: LocalCluster, signal_queue: SimpleQueue[int]) -> Non
                 continue
             reported.add(node.name)
             output.warn(f"{node.name} exited with code {node.process.returncode}")
-            config = in_command(node.config_file)
+            config = shell_quote(node.config_file)
             output.say(f"start it again with: heroctl server --config {config}")
 
 
@@ -117,7 +117,7 @@ def _print_instructions(cluster: LocalCluster, link: str) -> None:
         click.echo(f"snapshots and continuous backup go to {cluster.folder / _BACKUP_DIR_NAME}")
     click.echo(f"web console: {link}")
     click.echo("to use the cluster, run in another terminal:")
-    click.echo(f"  . {in_command(_write_env_file(cluster))}")
+    click.echo(f"  . {shell_quote(_write_env_file(cluster))}")
     click.echo("  heroctl status")
     output.say("press Ctrl-C to stop the cluster")
 
@@ -135,9 +135,9 @@ def _write_env_file(cluster: LocalCluster) -> Path:
         "HEROCTL_TOKEN_FILE": cluster.token_file,
         "HEROCTL_CONFIG": nodes[0].config_file,
     }
-    lines = [f"export {name}={in_command(str(value))}\n" for name, value in values.items()]
+    lines = [f"export {name}={shell_quote(str(value))}\n" for name, value in values.items()]
     if sys.prefix != sys.base_prefix:
-        lines.append(f'export PATH={in_command(Path(sys.prefix, "bin"))}:"$PATH"\n')
+        lines.append(f'export PATH={shell_quote(Path(sys.prefix, "bin"))}:"$PATH"\n')
     path = cluster.folder / _ENV_FILE_NAME
     write_atomic(path, "".join(lines).encode())
     return path

@@ -9,7 +9,7 @@ import click
 
 from heroctl_core.base.clock import rfc3339
 from heroctl_core.base.files import AtomicFile
-from heroctl_core.base.formatting import size
+from heroctl_core.base.formatting import format_size
 from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S
 from heroctl_core.errors import UsageError
 
@@ -63,4 +63,4 @@ def export(
         "sha256": written.sha256,
     }
     summary = f"exported revision {header.revision} of {result['state_at']} to {file}"
-    output.emit(result, text=lambda: output.line(f"{summary} ({size(written.size_bytes)})"))
+    output.emit(result, text=lambda: output.line(f"{summary} ({format_size(written.size_bytes)})"))

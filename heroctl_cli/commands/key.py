@@ -16,7 +16,7 @@ from typing import Any, Final
 import click
 
 from heroctl_core import limits
-from heroctl_core.base.formatting import counted
+from heroctl_core.base.formatting import format_count
 from heroctl_core.client.http_client import build_path
 from heroctl_core.crypto.keys import BackupKey, generate_key_file, load_key_file, parse_key
 from heroctl_core.errors import NoKey, UsageError
@@ -137,7 +137,7 @@ def _rotate_secrets_key(addr: str | None) -> None:
     output.emit(
         progress,
         text=lambda: output.line(
-            f"{counted(progress['secrets'], 'secret')} re-encrypted with a new key"
+            f"{format_count(progress['secrets'], 'secret')} re-encrypted with a new key"
         ),
     )
 

@@ -10,8 +10,8 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from heroctl_core.base.clock import rfc3339, span_s
-from heroctl_core.base.formatting import counted
+from heroctl_core.base.clock import parse_duration_s, rfc3339
+from heroctl_core.base.formatting import format_count
 from heroctl_core.client.http_client import with_query
 from heroctl_core.errors import CommandRejected, UsageError
 
@@ -105,7 +105,7 @@ def _parse_time_option(
     """Validate a time option, converting an age such as `6h` to a timestamp."""
     if text is None:
         return text
-    if (span := span_s(text)) is not None:
+    if (span := parse_duration_s(text)) is not None:
         return rfc3339(int((time.time() - span) * 1000))
     try:
         datetime.fromisoformat(text)
@@ -118,7 +118,7 @@ def _parse_time_option(
 def _parse_duration_option(
     _: click.Context, parameter: click.Parameter, text: str | None
 ) -> int | None:
-    span = None if text is None else span_s(text)
+    span = None if text is None else parse_duration_s(text)
     if text is not None and span is None:
         raise UsageError(
             f"--{parameter.name} {text!r}; allowed: a duration such as 60s, 5m, 1h or 1d"
@@ -260,7 +260,8 @@ def _print_written_samples(written: list[dict[str, Any]]) -> None:
     def print_text() -> None:
         for item in written:
             output.line(
-                f"{item['name']}: {counted(item['samples'], 'sample')}, revision {item['revision']}"
+                f"{item['name']}: {format_count(item['samples'], 'sample')}, "
+                f"revision {item['revision']}"
             )
 
     output.emit(written, text=print_text)

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from heroctl_core.base.files import has_unit
+from heroctl_core.base.files import has_systemd_unit
 from heroctl_core.client.http_client import TRANSFER_TIMEOUT_S, Client, connect_to_first_reachable
 from heroctl_core.config.model import SOCKET_NAME
 from heroctl_core.errors import Busy, NoKey, Unreachable, UsageError, WrongKey
-from heroctl_core.interpreter import without_collections
+from heroctl_core.interpreter import suspend_gc
 from heroctl_core.recovery.target import FILE_KEY_HEADER
 from heroctl_core.snapshot.archive import open_archive
 
@@ -135,7 +135,7 @@ def restore(
         paused=paused,
         rehearsal=rehearsal,
         online=online,
-        has_unit=has_unit(),
+        has_unit=has_systemd_unit(),
         without=without,
     )
     with ExitStack() as stack:
@@ -187,7 +187,7 @@ def _select_source(
             return running.find_snapshot_on_old_node(node, requested)
 
 
-@without_collections()
+@suspend_gc()
 def _restore_offline(
     archive: Path,
     machine: local.Here,
@@ -301,7 +301,7 @@ def undo_restore(
         force_bootstrap=force,
         confirm_cluster=confirm_cluster,
         revoke_tokens=revoke_tokens,
-        has_unit=has_unit(),
+        has_unit=has_systemd_unit(),
     )
     try:
         with open_undo(stopped, options, probe=machine.probe(stopped)) as opened:

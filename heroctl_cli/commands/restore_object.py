@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from heroctl_core.base.formatting import as_last_argument, counted
+from heroctl_core.base.formatting import format_count, quote_last_argument
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
 from heroctl_core.snapshot.archive import open_archive
 
@@ -73,7 +73,7 @@ def restore_object(
             output.say(str(step))
         if is_bulk and writes:
             applying.check(client, steps)
-            output.confirm(f"restore {counted(len(writes), 'object')}?", yes=yes or dry_run)
+            output.confirm(f"restore {format_count(len(writes), 'object')}?", yes=yes or dry_run)
         applied = applying.Done()
         try:
             if not dry_run:
@@ -150,7 +150,7 @@ def _load_selected_documents(
                 "not_found",
                 f"{source} has no {selector.kind} {selector.name}",
                 hint="to compare it with the cluster: "
-                f"heroctl snapshot diff live {as_last_argument(file)}"
+                f"heroctl snapshot diff live {quote_last_argument(file)}"
                 if file
                 else "to compare it with the cluster, run heroctl snapshot diff live with the same "
                 "options",

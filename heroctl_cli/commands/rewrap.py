@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from heroctl_core.base.formatting import counted, in_command
+from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.client.http_client import build_path
 from heroctl_core.config.retention_policy import Policy
 from heroctl_core.errors import ArchiveError, HeroctlError, StorageDenied, StorageError, UsageError
@@ -53,7 +53,7 @@ def rewrap(file: Path | None, dest: str | None, key_files: tuple[Path, ...]) -> 
     else:
         renamed = _rewrap_destinations(machine, dest or "")
         lines = [
-            f"{destination}: {counted(len(names), 'archive')} rewrapped for {key}"
+            f"{destination}: {format_count(len(names), 'archive')} rewrapped for {key}"
             for destination, names in renamed.items()
         ]
         result = {"rewrapped": renamed}
@@ -96,7 +96,9 @@ def _rewrap_destinations(machine: local.Here, dest: str) -> dict[str, dict[str, 
     for error in errors:
         output.warn(error.message)
     if errors:
-        message = f"{counted(len(errors), 'archive')} could not be rewrapped: {errors[0].message}"
+        message = (
+            f"{format_count(len(errors), 'archive')} could not be rewrapped: {errors[0].message}"
+        )
         raise type(errors[0])(message, hint=errors[0].hint)
     return renamed
 
@@ -156,6 +158,6 @@ def _rewrap_storage(
     if any(storage.head(name).version for name in [*renamed.values()][:1]):
         output.warn(
             f"{storage.name} keeps old object versions, which the old key can decrypt; to delete "
-            f"them: heroctl snapshot prune --versions --yes --dest {in_command(storage.name)}"
+            f"them: heroctl snapshot prune --versions --yes --dest {shell_quote(storage.name)}"
         )
     return renamed

@@ -21,9 +21,9 @@ from heroctl_core.config.values import changes, reloaded
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import HeroctlError, UsageError
 from heroctl_core.interpreter import (
-    leave_out_of_collections,
+    freeze_gc,
     let_threads_alternate,
-    without_collections,
+    suspend_gc,
 )
 from heroctl_core.limits import RESERVED_FILES
 from heroctl_core.version import __version__
@@ -59,9 +59,9 @@ def _run_node(
     path: Path, settings: output.Settings, signal_queue: SimpleQueue[int], *, bootstrap: bool
 ) -> None:
     """Run the node until a signal in `signal_queue` stops it."""
-    with without_collections():
+    with suspend_gc():
         plane = _open_node(path, settings, bootstrap=bootstrap)
-        leave_out_of_collections()
+        freeze_gc()
     with plane:
         plane.serve()
         config = plane.config

@@ -14,7 +14,7 @@ from typing import Any
 
 import click
 
-from heroctl_core.base.formatting import size
+from heroctl_core.base.formatting import format_size
 from heroctl_core.errors import UsageError
 from heroctl_core.snapshot.archive import open_archive, outline
 
@@ -74,11 +74,11 @@ def _save_snapshot(
 def _print_save_result(file: str, summary: Mapping[str, Any], duration_s: float) -> None:
     result = {"file": file, **summary, "duration_s": round(duration_s, 3)}
     if file == "-":  # Stdout carries the archive.
-        output.say(f"snapshot saved: {size(summary['size_bytes'])}")
+        output.say(f"snapshot saved: {format_size(summary['size_bytes'])}")
         return
 
     def print_text() -> None:
-        output.line(f"snapshot saved: {size(summary['size_bytes'])}")
+        output.line(f"snapshot saved: {format_size(summary['size_bytes'])}")
         output.line(f"included: {restores.included(summary['counts'])}")
         output.line(f"duration: {duration_s:.1f}s")
         if summary.get("copies"):

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core.base.formatting import as_last_argument
+from heroctl_core.base.formatting import quote_last_argument
 from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.client.remote_locks import RemoteLocks, RemoteTasks
 from heroctl_core.errors import HeroctlError, Interrupted, NotApplied, OutcomeUnknown
@@ -98,12 +98,13 @@ def _run_task_now(addr: str | None, name: str) -> None:
             requested = client.write("POST", build_path("task-run", name), {}, retry=False).body
             run = _wait_for_manual_run(client, name, requested["due_at"])
         except KeyboardInterrupt as interrupt:
-            command = f"heroctl task history {as_last_argument(name)}"
+            command = f"heroctl task history {quote_last_argument(name)}"
             hint = f"the requested run is not canceled; see: {command}"
             raise Interrupted("interrupted", hint=hint) from interrupt
         except OutcomeUnknown as error:
             error.hint = (
-                f"heroctl task history {as_last_argument(name)} shows whether the run was requested"
+                f"heroctl task history {quote_last_argument(name)} "
+                "shows whether the run was requested"
             )
             raise
     output.emit(run, text=lambda: output.line(f"task {name}: {run['state']}"))
@@ -219,7 +220,7 @@ def _serve_task(
     signal_queue = signals.queue_of(signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     session = LockSession(locks, process)
     election = Election(session, runner.lock, runner.run_while_held)
-    output.say(f"task {name}: {plan.schedule.words()}; press Ctrl-C to stop serving it")
+    output.say(f"task {name}: {plan.schedule.describe()}; press Ctrl-C to stop serving it")
     while signals.next_of(signal_queue, _SIGNAL_WAIT_S) is None:
         pass
     election.close()

@@ -6,7 +6,13 @@ from pathlib import Path
 
 import click
 
-from heroctl_core.crypto.pki import CA_CERTIFICATE, CA_KEY, Issued, issue, make_authority
+from heroctl_core.crypto.pki import (
+    CA_CERTIFICATE,
+    CA_KEY,
+    IssuedCertificate,
+    create_ca,
+    issue_certificate,
+)
 
 from ..terminal import output
 
@@ -28,7 +34,7 @@ _DIRECTORY = click.Path(path_type=Path, file_okay=False)
 )
 @output.output_option
 def _create_ca(cluster: str, out: Path) -> None:
-    issued = make_authority(out, cluster)
+    issued = create_ca(out, cluster)
     output.say(
         f"keep {issued.key_file} off the nodes: anyone who has it can add a node to the cluster"
     )
@@ -56,7 +62,7 @@ def _create_ca(cluster: str, out: Path) -> None:
 )
 @output.output_option
 def _issue_certificate(node: str, addresses: tuple[str, ...], ca: Path, out: Path | None) -> None:
-    issued = issue(ca, node, addresses=addresses, out=out)
+    issued = issue_certificate(ca, node, addresses=addresses, out=out)
     output.say(
         f"copy {issued.cert_file}, {issued.key_file} and {ca / CA_CERTIFICATE} to {node}, and make "
         "them readable by the user that runs the server"
@@ -64,7 +70,7 @@ def _issue_certificate(node: str, addresses: tuple[str, ...], ca: Path, out: Pat
     _print_certificate({"node": node}, issued)
 
 
-def _print_certificate(subject: dict[str, str], issued: Issued) -> None:
+def _print_certificate(subject: dict[str, str], issued: IssuedCertificate) -> None:
     expires_at = f"{issued.not_after:%Y-%m-%dT%H:%M:%SZ}"
     paths = {"cert_file": str(issued.cert_file), "key_file": str(issued.key_file)}
     output.emit(

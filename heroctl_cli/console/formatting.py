@@ -6,8 +6,8 @@ import re
 from datetime import UTC, datetime
 from urllib.parse import quote, urlencode
 
-from heroctl_core.base.formatting import age
-from heroctl_core.base.schedule import Schedule, complaint
+from heroctl_core.base.formatting import format_age
+from heroctl_core.base.schedule import Schedule, find_cron_error
 
 _DAY_MS = 86_400_000
 _UNBREAKABLE_PART = re.compile(r"(?:^|(?<= ))(?:--?\w[^ ]* (?!-)[^ ]+|[^ ]*)")
@@ -39,7 +39,9 @@ def describe_cron(line: str, zone: str) -> str:
 
     The time zone is only displayed, so this machine does not need to know it.
     """
-    description = line if complaint(line) else Schedule(line).words().removesuffix(" (UTC)")
+    description = (
+        line if find_cron_error(line) else Schedule(line).describe().removesuffix(" (UTC)")
+    )
     return f"{description} ({zone})"
 
 
@@ -65,7 +67,7 @@ def build_query_string(**parameters: object) -> str:
 def format_time_ago(text: str, now_ms: int) -> str:
     """Format how long ago an RFC 3339 time was, such as `4 hours ago`."""
     seconds = now_ms // 1000 - int(datetime.fromisoformat(text).timestamp())
-    return f"{age(max(0, seconds))} ago"
+    return f"{format_age(max(0, seconds))} ago"
 
 
 def lowercase_first(text: str) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from heroctl_core.base.formatting import age, counted
+from heroctl_core.base.formatting import format_age, format_count
 
 from .formatting import format_since_time
 from .page import StatusBadge
@@ -90,15 +90,15 @@ def summarize_health(
         return HealthSummary(StatusBadge("bad", "Not safe"), describe_data_loss(status))
     safe = (*describe_data_loss(status), *_describe_restore_duration(recovery_s))
     if warnings := filter_alerts(status, "warning"):
-        headline = f"Safe, with {counted(len(warnings), 'warning')}"
+        headline = f"Safe, with {format_count(len(warnings), 'warning')}"
         return HealthSummary(StatusBadge("warn", headline), safe)
     if unreachable := sum(not member["is_connected"] for member in status["members"]):
         return HealthSummary(
-            StatusBadge("warn", f"Safe, with {counted(unreachable, 'node')} unreachable"), safe
+            StatusBadge("warn", f"Safe, with {format_count(unreachable, 'node')} unreachable"), safe
         )
     if notices := status.get("warnings"):
         return HealthSummary(
-            StatusBadge("warn", f"Safe, with {counted(len(notices), 'warning')}"), safe
+            StatusBadge("warn", f"Safe, with {format_count(len(notices), 'warning')}"), safe
         )
     return HealthSummary(StatusBadge("ok", "Healthy"), safe)
 
@@ -147,7 +147,7 @@ def describe_data_loss(status: Status) -> Sentence:
     if not point["seconds"]:
         return prefix, SentencePart("nothing", is_bold=True), SentencePart(end)
     bound = "at most " if point["at_most"] else ""
-    lost = SentencePart(age(point["seconds"], round_up=point["at_most"]), is_bold=True)
+    lost = SentencePart(format_age(point["seconds"], round_up=point["at_most"]), is_bold=True)
     return prefix, SentencePart(f"{bound}the last "), lost, SentencePart(f" of changes{end}")
 
 
@@ -160,7 +160,7 @@ def _describe_restore_duration(recovery_s: int | None) -> Sentence:
         return ()
     return (
         SentencePart(" The last successful restore test took "),
-        SentencePart(age(recovery_s), is_bold=True),
+        SentencePart(format_age(recovery_s), is_bold=True),
         SentencePart("."),
     )
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from heroctl_core.base.formatting import counted
+from heroctl_core.base.formatting import format_count
 
 from .health_summary import filter_alerts, summarize_health
 from .page import StatusBadge
@@ -59,13 +59,13 @@ def describe_copy_age(age_s: float | None) -> str:
         return ""
     if math.isinf(age_s):
         return "The age of its data is unknown."
-    return f"Its data is {counted(int(age_s), 'second')} old."
+    return f"Its data is {format_count(int(age_s), 'second')} old."
 
 
 def build_sidebar(status: Mapping[str, Any], now_ms: int) -> Sidebar:
     """Build the sidebar from the response of /v1/status."""
     rows, alerts = status["rows"], status.get("alerts", ())
-    alarm = counted(len(alerts), "alert") if alerts else ""
+    alarm = format_count(len(alerts), "alert") if alerts else ""
     links = (
         MenuEntry(
             f"/{path}",

@@ -12,7 +12,7 @@ from typing import Any
 
 import jinja2
 
-from heroctl_core.base.formatting import counted, size
+from heroctl_core.base.formatting import format_count, format_size
 
 from ..terminal import output
 from . import formatting
@@ -50,12 +50,12 @@ def _create_environment() -> jinja2.Environment:
     )
     environment.filters |= {
         "ago": _format_ago_filter,
-        "counted": counted,
+        "counted": format_count,
         "format_time": _format_time_filter,
         "lowercase_first": formatting.lowercase_first,
         "number": formatting.format_number,
         "query": lambda parameters: formatting.build_query_string(**parameters),
-        "size": size,
+        "size": format_size,
         "split_for_wrapping": formatting.split_for_wrapping,
     }
     return environment

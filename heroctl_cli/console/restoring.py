@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from threading import Lock
 from typing import Any, Final
 
-from heroctl_core.base.formatting import age, in_command
+from heroctl_core.base.formatting import format_age, shell_quote
 from heroctl_core.errors import HeroctlError
 
 from .cluster import ClusterApi
@@ -120,11 +120,11 @@ def build_restore_panel(
 
     The commands select the backup by its time, which is shorter than its name.
     """
-    seconds, at = find_last_recovery_time_s(tests), in_command(backup.created_at)
+    seconds, at = find_last_recovery_time_s(tests), shell_quote(backup.created_at)
     return RestorePanel(
         backup,
         plan,
-        "" if seconds is None else f"about {age(seconds)}",
+        "" if seconds is None else f"about {format_age(seconds)}",
         (
             RestoreMethod(
                 "Preview the restore",

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence, Set
 from typing import Any, Final
 
 from heroctl_core import limits
-from heroctl_core.base.formatting import counted
+from heroctl_core.base.formatting import format_count
 from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.client.wire import parse_problem
 from heroctl_core.errors import CommandRejected, HeroctlError
@@ -166,7 +166,7 @@ def put_all(
     except HeroctlError as error:
         if len(documents) > 1:
             error.message = (
-                f"{document}: {error.message} ({counted(len(written), 'document')} written)"
+                f"{document}: {error.message} ({format_count(len(written), 'document')} written)"
             )
         elif error.reason == "invalid":
             error.message = f"{document.place}: {error.message}"

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from heroctl_core import limits
-from heroctl_core.base.formatting import counted
+from heroctl_core.base.formatting import format_count
 from heroctl_core.errors import ConfigError
 
 _SUFFIXES: Final = (".yaml", ".yml", ".json")
@@ -40,7 +40,7 @@ class Skipped:
 
 def summary(files: int, skipped: Sequence[Skipped]) -> str:
     """Summarize the files read and skipped, listing those that affect --prune first."""
-    text = f"{counted(files, 'file')} read"
+    text = f"{format_count(files, 'file')} read"
     if not skipped:
         return text
     names = [str(entry) for entry in sorted(skipped, key=lambda entry: not entry.may_hold)]

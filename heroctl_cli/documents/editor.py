@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core.base.formatting import as_last_argument, in_command
+from heroctl_core.base.formatting import quote_last_argument, shell_quote
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.errors import HeroctlError, UsageError
 
@@ -86,12 +86,12 @@ class Text:
         group = click.get_current_context().parent
         command = group.command_path if group else "heroctl"
         if is_conflict:
-            edit_command = f"{command} edit {as_last_argument(self._name)}"
+            edit_command = f"{command} edit {quote_last_argument(self._name)}"
             return (
                 f"your edits are saved in {self._path}; reapply them to the latest version: "
                 f"{edit_command}"
             )
-        put_command = f"{command} put -f {in_command(self._path)} --expect {self._revision:d}"
+        put_command = f"{command} put -f {shell_quote(self._path)} --expect {self._revision:d}"
         return f"your edits are saved; correct the file, then run: {put_command}"
 
 

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Final, Literal
 
-from heroctl_core.base.clock import unix_ms
-from heroctl_core.base.json_text import HIDDEN, differences, is_same
+from heroctl_core.base.clock import to_unix_ms
+from heroctl_core.base.json_text import HIDDEN, diff_fields, is_same_json
 from heroctl_core.base.text import from_base64
 
 from ..terminal.output import in_one_line
@@ -81,9 +81,9 @@ def step_for(document: Document, current: Mapping[str, Any] | None) -> Step:
         return Step("create", *key, 0, document)
     before, after = meaning(current), meaning(document.body)
     revision = current["meta"]["revision"]
-    if is_same(before, after) and "problem" not in current["meta"]:
+    if is_same_json(before, after) and "problem" not in current["meta"]:
         return Step("unchanged", *key, revision, document)
-    fields = differences(before, after, hidden=("value",) if document.kind == "secret" else ())
+    fields = diff_fields(before, after, hidden=("value",) if document.kind == "secret" else ())
     return Step("change", *key, revision, document, fields)
 
 
@@ -143,7 +143,7 @@ def _normalize_timestamp(text: Any) -> Any:
     try:
         return int(datetime.fromisoformat(text).timestamp())
     except (TypeError, ValueError):
-        return unix_ms(text) // 1000 if isinstance(text, int) else text
+        return to_unix_ms(text) // 1000 if isinstance(text, int) else text
 
 
 def changed(path: str, pair: tuple[Any, Any], *, max_length: int | None = None) -> str:

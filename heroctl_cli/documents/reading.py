@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from heroctl_core.base.formatting import counted, did_you_mean, type_of
+from heroctl_core.base.formatting import describe_type, did_you_mean, format_count
 from heroctl_core.base.redaction import HIDDEN
 from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import ConfigError
@@ -256,7 +256,7 @@ def _format_error_location(name: str, text: str, numbers: list[int]) -> str:
 
     Errors are grouped because passing the wrong directory causes the same one in every document.
     """
-    more = f" and {counted(len(numbers) - 1, 'document')} more" if len(numbers) > 1 else ""
+    more = f" and {format_count(len(numbers) - 1, 'document')} more" if len(numbers) > 1 else ""
     return f"{name}:{_find_document_lines(text)[numbers[0]]}{more}"
 
 
@@ -307,7 +307,7 @@ def _build_document(
 def _quote_safely(value: object) -> str:
     """Quote a refused kind or name, unless a typo may have put a secret's value into it."""
     if isinstance(value, dict | list):
-        return type_of(value)
+        return describe_type(value)
     return HIDDEN if isinstance(value, str) and " " in value.strip() else repr(value)
 
 

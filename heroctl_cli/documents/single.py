@@ -15,10 +15,10 @@ import click
 
 from heroctl_core import limits
 from heroctl_core.base import json_text
-from heroctl_core.base.files import faults
-from heroctl_core.base.formatting import in_command
+from heroctl_core.base.files import wrap_os_errors
+from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.secret_files import check_is_path
-from heroctl_core.base.text import Unreadable
+from heroctl_core.base.text import TextParseError
 from heroctl_core.client.http_client import Client
 from heroctl_core.errors import CommandRejected, UsageError
 
@@ -121,12 +121,12 @@ def _parse_setting_value(text: str) -> Any:
 
     Raise UsageError if the stored value would probably not be what the user intended.
     """
-    as_text = f"text: {in_command(json.dumps(text, ensure_ascii=False))}"
+    as_text = f"text: {shell_quote(json.dumps(text, ensure_ascii=False))}"
     if len(text) > _MAX_QUOTED_LENGTH:
         as_text = "text: write it as a JSON string"
     try:
         value = json_text.load(text)
-    except Unreadable as error:
+    except TextParseError as error:
         if _is_wrapped_json(text):
             message = "VALUE is JSON with a comment, quotes or other text around it: remove that"
             raise UsageError(message, hint=f"or store it as {as_text}") from error
@@ -156,8 +156,8 @@ def _is_wrapped_json(text: str) -> bool:
         return False
     try:
         json_text.load(inner.rstrip("'`\r\n "))
-    except Unreadable:
-        return inner.startswith(("{", "[")) and json_text.is_meant(inner)
+    except TextParseError:
+        return inner.startswith(("{", "[")) and json_text.looks_like_json(inner)
     return True
 
 
@@ -175,7 +175,7 @@ def _read_secret_value(file: str) -> bytes:
     if file == "-":
         value = sys.stdin.buffer.read(limits.ROW_BYTES + 1)
     else:
-        with faults(file), Path(file).open("rb") as opened:
+        with wrap_os_errors(file), Path(file).open("rb") as opened:
             value = opened.read(limits.ROW_BYTES + 1)
     if not value:
         raise UsageError(

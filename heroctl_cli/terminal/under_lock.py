@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from heroctl_core.base.clock import awake_s
+from heroctl_core.base.clock import seconds_since_boot
 from heroctl_core.errors import LockLost
 from heroctl_core.locks.lock import RENEWALS_PER_TTL, Lock
 
@@ -57,7 +57,7 @@ def code_of(
     # SIGTERM is sent this long before the lease expires.
     terminate_margin_s, is_terminating = lock.ttl_s / RENEWALS_PER_TTL, False
     while (code := child.poll()) is None:
-        remaining_s = lock.until_s - awake_s()
+        remaining_s = lock.until_s - seconds_since_boot()
         if remaining_s <= _KILL_MARGIN_S:
             send(signal.SIGKILL)
         elif not is_terminating and (remaining_s <= terminate_margin_s or not lock.is_held):

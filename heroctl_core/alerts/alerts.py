@@ -21,7 +21,7 @@ from typing import Final
 from ..backup.rehearsal import refuse_in_rehearsal
 from ..base.clock import Clock
 from ..base.deprecation import warn_renamed
-from ..base.periodic import INTERVAL_S, Duties, Duty
+from ..base.periodic import INTERVAL_S, PeriodicRunner, PeriodicTask
 from ..catalogue.access_control.authorization import OPERATOR, Actor, check_permission
 from ..errors import CommandRejected
 from ..raft.interface import RaftStatus, Replicator
@@ -114,10 +114,10 @@ class Alerts:
         self._notifiers = [Notifier(c, cluster, node, folder / f"{c.name}.json") for c in channels]
         self._last_evaluation = Evaluation(0, (), "", None)
         delivery_threads = [
-            Duties(self._make_delivery_task(notifier), every_s=every_s)
+            PeriodicRunner(self._make_delivery_task(notifier), every_s=every_s)
             for notifier in self._notifiers
         ]
-        evaluation_thread = Duties(
+        evaluation_thread = PeriodicRunner(
             self.evaluate, self._end_resolved_acknowledgements, every_s=every_s
         )
         self._threads = [evaluation_thread, *delivery_threads]
@@ -277,7 +277,7 @@ class Alerts:
             for notifier, thread in threads.items()
         }
 
-    def _make_delivery_task(self, notifier: Notifier) -> Duty:
+    def _make_delivery_task(self, notifier: Notifier) -> PeriodicTask:
         def deliver_due() -> None:
             if self._last_evaluation.now_ms and not self._replicator.machine.is_rehearsal:
                 notifier.notify(self._last_evaluation)

@@ -7,8 +7,8 @@ from itertools import chain
 from typing import Final
 
 from ..backup.recovery_point import find_last_verified_ms
-from ..base.clock import is_misdated, rfc3339
-from ..base.formatting import age, counted
+from ..base.clock import is_future_dated, rfc3339
+from ..base.formatting import format_age, format_count
 from ..catalogue.backup_records import Archive, Copy, CopyState, RunState, Verdict
 from .alert import AlertProblem, ProblemsBySubject
 from .facts import HOUR_MS, AlertFacts, BackupFacts
@@ -54,7 +54,7 @@ def check_restore_test_overdue(facts: AlertFacts) -> ProblemsBySubject:
     if tests is None or tests.max_age_ms is None:
         return {}
     passed = (test.ended_ms for test in tests.ended if test.verdict is Verdict.PASSED)
-    plausible = (ended_ms for ended_ms in passed if not is_misdated(ended_ms, facts.now_ms))
+    plausible = (ended_ms for ended_ms in passed if not is_future_dated(ended_ms, facts.now_ms))
     return _check_overdue(
         facts, max(plausible, default=None), tests.max_age_ms, "restore test passed"
     )
@@ -68,7 +68,7 @@ def _check_overdue(
     if facts.now_ms - since_ms <= max_age_ms:
         return {}
     last = "" if last_ms is None else f", the last one was at {rfc3339(last_ms)}"
-    message = f"no {event} for {age((facts.now_ms - since_ms) // 1000)}{last}"
+    message = f"no {event} for {format_age((facts.now_ms - since_ms) // 1000)}{last}"
     return {"": AlertProblem(message, cause, since_ms + max_age_ms)}
 
 
@@ -108,7 +108,7 @@ def find_failed_uploads(facts: AlertFacts) -> ProblemsBySubject:
                 f"{last.name} could not be stored at {name}", str(copy.error), since_ms
             )
         elif late_ms > backups.max_age_ms:
-            message = f"no snapshot was verified at {name} for {age(late_ms // 1000)}"
+            message = f"no snapshot was verified at {name} for {format_age(late_ms // 1000)}"
             problems[name] = AlertProblem(message, since_ms=from_ms + backups.max_age_ms)
     return problems
 
@@ -119,7 +119,9 @@ def _estimate_added_ms(destination: str, facts: AlertFacts, archives: Iterable[A
     The last archive that has no copy planned for the destination was made before it was added.
     """
     others = (archive.created_ms for archive in archives if destination not in archive.copies)
-    return max([facts.since_ms, *(time for time in others if not is_misdated(time, facts.now_ms))])
+    return max(
+        [facts.since_ms, *(time for time in others if not is_future_dated(time, facts.now_ms))]
+    )
 
 
 def _is_upload_failing(copy: Copy, archive: Archive, now_ms: int) -> bool:
@@ -133,7 +135,7 @@ def find_lagging_destinations(facts: AlertFacts) -> ProblemsBySubject:
     lag_s = facts.backups.lag_s if facts.backups else {}
     return {
         name: AlertProblem(
-            f"{name} is missing the changes of the last {age(int(seconds))}",
+            f"{name} is missing the changes of the last {format_age(int(seconds))}",
             since_ms=facts.now_ms - int(seconds * 1000),
         )
         for name, seconds in lag_s.items()
@@ -163,7 +165,7 @@ def find_missing_copies(facts: AlertFacts) -> ProblemsBySubject:
                 missing_counts[destination] = missing_counts.get(destination, 0) + 1
     return {
         name: AlertProblem(
-            f"{counted(count, 'snapshot')} previously stored at {name} cannot be found there"
+            f"{format_count(count, 'snapshot')} previously stored at {name} cannot be found there"
         )
         for name, count in missing_counts.items()
     }

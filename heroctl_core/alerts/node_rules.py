@@ -8,7 +8,7 @@ from typing import Final
 from .. import limits
 from ..base.clock import rfc3339
 from ..base.files import is_nearly_full
-from ..base.formatting import age, size
+from ..base.formatting import format_age, format_size
 from .alert import AlertProblem, ProblemsBySubject
 from .facts import DAY_MS, AlertFacts
 
@@ -40,7 +40,7 @@ def find_unresponsive_members(facts: AlertFacts) -> ProblemsBySubject:
 def _describe_unresponsive_member(name: str, now_ms: int, seconds: float) -> AlertProblem:
     if math.isinf(seconds):
         return AlertProblem(f"{name} has not responded")
-    message = f"{name} has not responded for {age(int(seconds))}"
+    message = f"{name} has not responded for {format_age(int(seconds))}"
     return AlertProblem(message, since_ms=now_ms - int(seconds * 1000))
 
 
@@ -48,7 +48,7 @@ def find_wrong_clocks(facts: AlertFacts) -> ProblemsBySubject:
     """Report members whose clocks differ from the majority's."""
     return {
         name: AlertProblem(
-            f"the clock of {name} is {age(int(abs(ahead_s)))} "
+            f"the clock of {name} is {format_age(int(abs(ahead_s)))} "
             f"{'ahead of' if ahead_s > 0 else 'behind'} the others"
         )
         for name, ahead_s in facts.clocks.items()
@@ -60,7 +60,7 @@ def check_state_time_ahead(facts: AlertFacts) -> ProblemsBySubject:
     """Report a state time that a wrong clock has pushed into the future."""
     if facts.state_ahead_s <= STATE_AHEAD_S:
         return {}
-    ahead = f"the state's time is {age(int(facts.state_ahead_s))} ahead of the clocks"
+    ahead = f"the state's time is {format_age(int(facts.state_ahead_s))} ahead of the clocks"
     return {"": AlertProblem(ahead, "tokens expire early, and writes get future timestamps")}
 
 
@@ -68,7 +68,7 @@ def check_state_time_behind(facts: AlertFacts) -> ProblemsBySubject:
     """Report a state time that has not yet followed clocks that were set forward."""
     if -facts.state_ahead_s <= STATE_AHEAD_S:
         return {}
-    behind = f"the state's time is {age(int(-facts.state_ahead_s))} behind the clocks"
+    behind = f"the state's time is {format_age(int(-facts.state_ahead_s))} behind the clocks"
     return {
         "": AlertProblem(behind, "writes get old dates, and current metric samples may be refused")
     }
@@ -89,7 +89,7 @@ def find_expiring_certificates(facts: AlertFacts) -> ProblemsBySubject:
     """Report certificates that expire within CERTIFICATE_WARNING_MS."""
     return {
         path: AlertProblem(
-            f"{path} of {facts.node} expires in {age((end_ms - facts.now_ms) // 1000)}",
+            f"{path} of {facts.node} expires in {format_age((end_ms - facts.now_ms) // 1000)}",
             since_ms=end_ms - CERTIFICATE_WARNING_MS,
         )
         for path, end_ms in facts.certificates.items()
@@ -114,7 +114,9 @@ def check_disk_space(facts: AlertFacts) -> ProblemsBySubject:
     if not is_nearly_full(free, total):
         return {}
     where = f"the disk of {facts.data_dir} on {facts.node}"
-    return {facts.node: AlertProblem(f"{where} has {size(free)} left of {size(total)}")}
+    return {
+        facts.node: AlertProblem(f"{where} has {format_size(free)} left of {format_size(total)}")
+    }
 
 
 def find_evaluation_failures(facts: AlertFacts) -> ProblemsBySubject:

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from ..base.files import faults, read_private, write_atomic
+from ..base.files import read_private, wrap_os_errors, write_atomic
 from ..errors import FileFault, HeroctlError
 from .alert import Alert, Severity
 from .message import (
@@ -235,7 +235,7 @@ def save_episodes(path: Path, episodes: Episodes) -> None:
         for episode in episodes.values()
         if episode.notified_ms is not None
     ]
-    with faults(path.parent):
+    with wrap_os_errors(path.parent):
         path.parent.mkdir(mode=0o700, exist_ok=True)
     write_atomic(path, json.dumps(records, indent=1).encode())
 

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ..backup.restore_test_history import filter_readable, find_failures
-from ..base.clock import is_misdated
-from ..base.files import faults, is_unit
+from ..base.clock import is_future_dated
+from ..base.files import runs_in_systemd_unit, wrap_os_errors
 from ..base.isolation import Isolation
 from ..catalogue.backup_records import filter_copies, list_active_locations
 from ..catalogue.backups import CONFLICT, PROBLEM_PREFIX
@@ -20,7 +20,7 @@ from ..catalogue.tasks import Tasks
 from ..config.model import Backup
 from ..raft.interface import Mode, Replicator
 from ..state.rows import LOCKS
-from ..state.tasks import LOCK
+from ..state.tasks import TASK_LOCK_PREFIX
 from .facts import DAY_MS, HOUR_MS, AlertFacts, BackupFacts, RestoreTestFacts
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ class Observer:
         if since_ms is None:
             return None
         status, now_ms = self.replicator.status(), self.replicator.clock_ms()
-        if is_misdated(since_ms, now_ms):
+        if is_future_dated(since_ms, now_ms):
             since_ms = now_ms - int(self.uptime_s() * 1000)
         isolation = Isolation()
 
@@ -86,7 +86,7 @@ class Observer:
             certificates=gather("certificates", self.certificates, {}),
             disk=gather("disk", self._measure_disk, (1, 1)),
             data_dir=str(self.data_dir),
-            has_unit=is_unit(),
+            has_unit=runs_in_systemd_unit(),
             failing=failing,
             backups=gather("backups", self._gather_backup_facts, None),
             tests=gather("restore tests", self._gather_restore_test_facts, None),
@@ -97,7 +97,7 @@ class Observer:
         )
 
     def _measure_disk(self) -> tuple[int, int]:
-        with faults(self.data_dir):
+        with wrap_os_errors(self.data_dir):
             disk = os.statvfs(self.data_dir)
         return disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
 
@@ -105,7 +105,9 @@ class Observer:
         """Return the seconds for which this node has seen each task without a holder."""
         now_s, machine = self.uptime_s(), self.replicator.machine
         names = [task.name for task in self.scheduled.list_local()]
-        unheld_names = [name for name in names if machine.get(LOCKS, LOCK + name) is None]
+        unheld_names = [
+            name for name in names if machine.get(LOCKS, TASK_LOCK_PREFIX + name) is None
+        ]
         since = {name: self._unheld_since_s.get(name, now_s) for name in unheld_names}
         self._unheld_since_s.clear()
         self._unheld_since_s.update(since)
@@ -185,7 +187,7 @@ class Observer:
 
         schedule, now_ms = Schedule(cron, self.plan().timezone), self.replicator.clock_ms()
         max_age_ms = INTERVALS_MAX * _longest_gap_ms(schedule)
-        return max_age_ms + schedule.repeated_ms(now_ms - max_age_ms - HOUR_MS, now_ms)
+        return max_age_ms + schedule.clock_setback_ms(now_ms - max_age_ms - HOUR_MS, now_ms)
 
 
 @cache

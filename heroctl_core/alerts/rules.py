@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from ..base.formatting import as_last_argument
+from ..base.formatting import quote_last_argument
 from ..base.isolation import Isolation
 from . import backup_rules as backups
 from . import node_rules as nodes
@@ -45,7 +45,7 @@ class AlertRule:
             _START_MANUALLY if template == _START_WITH_SYSTEMD and not has_unit else template
             for template in self.commands
         ]
-        rendered = tuple(command.format(as_last_argument(subject)) for command in commands)
+        rendered = tuple(command.format(quote_last_argument(subject)) for command in commands)
         return Alert(
             self.name,
             subject,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from ..base.clock import rfc3339
-from ..base.formatting import age
+from ..base.formatting import format_age
 from ..values.tasks import TaskRun, TaskRunState
 from .alert import AlertProblem, ProblemsBySubject
 from .facts import AlertFacts
@@ -73,7 +73,7 @@ def find_unheld_tasks(facts: AlertFacts) -> ProblemsBySubject:
     paused = {task.name for task in facts.tasks if task.paused_by is not None}
     return {
         name: AlertProblem(
-            f"no process has held task {name} for {age(int(seconds))}",
+            f"no process has held task {name} for {format_age(int(seconds))}",
             "the task is not running",
             facts.now_ms - int(seconds * 1000),
         )

@@ -18,8 +18,8 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.clock import rfc3339
-from ..base.files import faults
-from ..base.formatting import counted
+from ..base.files import wrap_os_errors
+from ..base.formatting import format_count
 from ..catalogue.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
 from ..catalogue.backups import Backups
 from ..config import model
@@ -244,7 +244,7 @@ def identify_archive(storage: Storage, name: str, head: ObjectHead) -> Archive |
     # A node's data may be on the same disk.
     if head.size_bytes > disk_usage(gettempdir()).free // 2:
         return None
-    with faults(gettempdir()), TemporaryFile() as copy:
+    with wrap_os_errors(gettempdir()), TemporaryFile() as copy:
         storage.get(name, copy)
         copy.flush()
         try:
@@ -345,7 +345,7 @@ def check_redundancy(
     if len(good) < _REQUIRED_COPIES:
         lacks.append(f"{len(good)} of {_REQUIRED_COPIES} copies")
     if len(media) < _REQUIRED_MEDIA:
-        lacks.append(f"{counted(len(media), 'medium', 'media')} of {_REQUIRED_MEDIA}")
+        lacks.append(f"{format_count(len(media), 'medium', 'media')} of {_REQUIRED_MEDIA}")
     if not any(traits.offsite for traits in good):
         lacks.append("no copy offsite")
     return CopyRedundancy(archive, copies, tuple(lacks))

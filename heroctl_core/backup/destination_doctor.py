@@ -20,9 +20,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
-from ..base.clock import Clock, is_misdated, rfc3339
-from ..base.files import faults, is_nearly_full
-from ..base.formatting import age, counted, size
+from ..base.clock import Clock, is_future_dated, rfc3339
+from ..base.files import is_nearly_full, wrap_os_errors
+from ..base.formatting import format_age, format_count, format_size
 from ..base.schedule import Schedule
 from ..catalogue.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
 from ..config.model import Backup
@@ -154,7 +154,10 @@ def _warn_if_denied(destination: str, check: Callable[[], list[Finding]]) -> lis
 
 def _upload_probe(storage: Storage, name: str, data: bytes) -> float:
     """Upload the probe object and return the elapsed seconds."""
-    with faults(tempfile.gettempdir()), tempfile.NamedTemporaryFile(prefix="heroctl-") as file:
+    with (
+        wrap_os_errors(tempfile.gettempdir()),
+        tempfile.NamedTemporaryFile(prefix="heroctl-") as file,
+    ):
         file.write(data)
         file.flush()
         started_s = time.monotonic()
@@ -248,13 +251,14 @@ def _check_newest_snapshot(
     named = [(parsed, name) for name in names if (parsed := parse_archive_name(name))]
     archives = [(parsed.created_ms, name) for parsed, name in named if is_ours(parsed)]
     others = len(named) - len(archives)
-    others_text = f", and {counted(others, 'backup')} of other clusters" if others else ""
+    others_text = f", and {format_count(others, 'backup')} of other clusters" if others else ""
     if not archives:
         return [ok_finding(destination, f"list works; no backup is there yet{others_text}")]
-    present = [archive for archive in archives if not is_misdated(archive[0], now_ms)]
+    present = [archive for archive in archives if not is_future_dated(archive[0], now_ms)]
     created_ms, newest = max(present or archives)
     needed = storage.head(newest).metadata.get(KEY_IDS, "")
-    text = f"list works: {counted(len(archives), 'backup')}, the newest from {rfc3339(created_ms)}"
+    count = format_count(len(archives), "backup")
+    text = f"list works: {count}, the newest from {rfc3339(created_ms)}"
     text += others_text
     findings = [ok_finding(destination, text)]
     if needed and not key_ids & set(needed.split(",")):
@@ -300,17 +304,21 @@ def check_schedule(
     """
     schedule = Schedule(backup.schedule, backup.timezone)
     if backup.enabled:
-        next_run = rfc3339(next_ms or next(schedule.after(now_ms)))
+        next_run = rfc3339(next_ms or next(schedule.iter_due_after(now_ms)))
         jitter_text = (
-            f", or up to {age(backup.jitter_s)} later" if backup.jitter_s and not next_ms else ""
+            f", or up to {format_age(backup.jitter_s)} later"
+            if backup.jitter_s and not next_ms
+            else ""
         )
-        findings = [ok_finding("schedule", f"{schedule.words()}, next at {next_run}{jitter_text}")]
+        findings = [
+            ok_finding("schedule", f"{schedule.describe()}, next at {next_run}{jitter_text}")
+        ]
     else:
         off = "automatic backups are off: no scheduled backups are made"
         findings = [Finding(Level.WARN, "schedule", off, "set backup.enabled: true")]
     gap_ms = schedule.longest_gap_ms()
     kept_days = Policy.of(backup).days
-    text = f"{kept_days} days, with up to {age(gap_ms // 1000)} between two backups"
+    text = f"{kept_days} days, with up to {format_age(gap_ms // 1000)} between two backups"
     if kept_days * _DAY_MS < 2 * gap_ms:
         action = "keep backups for at least two runs: raise backup.retention_days"
         findings.append(Finding(Level.WARN, "retention", text, action))
@@ -336,11 +344,11 @@ def check_space(directory: Path, backup: Backup) -> Finding:
     free = disk.free
     sizes = [path.stat().st_size for path in (directory / "backups").glob("heroctl-*.tar.gz")]
     newest = max(sizes, default=0)
-    first_ms, *_, last_ms = islice(Schedule(backup.schedule).after(0), _SAMPLED_RUNS + 1)
+    first_ms, *_, last_ms = islice(Schedule(backup.schedule).iter_due_after(0), _SAMPLED_RUNS + 1)
     kept_ms = Policy.of(backup).days * _DAY_MS
     kept = max(kept_ms * _SAMPLED_RUNS // (last_ms - first_ms), backup.keep_at_least)
     needed = newest * (max(kept - len(sizes), 0) + _SPOOL_COPIES)
-    text = f"{size(free)} free in {directory}, backups will take {size(needed)} more"
+    text = f"{format_size(free)} free in {directory}, backups will take {format_size(needed)} more"
     if free >= needed and not is_nearly_full(free, disk.total):
         return ok_finding("disk", text)
     level = Level.FAIL if free <= newest * _SPOOL_COPIES else Level.WARN
@@ -412,7 +420,7 @@ def check_segment_storage(storage: Storage, backup: Backup) -> Finding:
         return Finding(Level.FAIL, destination, text, "correct the prefix of this storage")
     if not missing and deleted.level is Level.OK:
         return ok_finding(destination, "changes can be stored, listed and deleted")
-    days = counted(required_segment_retention_days(backup), "day")
+    days = format_count(required_segment_retention_days(backup), "day")
     action = f"add a lifecycle rule that deletes objects in changes/ after {days}, no earlier"
     if missing and deleted.level is not Level.OK:
         return Finding(

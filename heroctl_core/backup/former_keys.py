@@ -10,7 +10,7 @@ from typing import Final
 
 from .. import limits
 from ..base.clock import rfc3339
-from ..base.formatting import counted
+from ..base.formatting import format_count
 from ..errors import ArchiveError, ObjectMissing
 from ..snapshot.change_segment import read_key_ids
 from .names import ArchiveName, parse_archive_name, parse_segment_name, segment_listing_marker
@@ -38,7 +38,7 @@ class FormerKeyUse:
         if self.replaced_ms is None:
             return (
                 f"the newest changes need {key}: run heroctl backup run, then keep that key for "
-                f"{counted(keep_days, 'more day')}"
+                f"{format_count(keep_days, 'more day')}"
             )
         until = rfc3339(self.replaced_ms + keep_days * DAY_MS)
         return f"changes before {rfc3339(self.replaced_ms)} need {key}: keep it until {until}"

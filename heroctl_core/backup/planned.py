@@ -145,7 +145,7 @@ class Planned:
         return Timetable(
             config.enabled,
             config.schedule,
-            schedule.words(),
+            schedule.describe(),
             config.jitter_s,
             upcoming,
             self._next_test_ms(),
@@ -161,7 +161,7 @@ class Planned:
         if not tests.enabled:
             return None
         schedule = Schedule(tests.schedule, self._config.timezone)
-        return next(schedule.after(self._replicator.clock_ms()), None)
+        return next(schedule.iter_due_after(self._replicator.clock_ms()), None)
 
     def request_run(
         self,
@@ -200,7 +200,7 @@ class Planned:
         now_ms = self._replicator.clock_ms()
         if request_id is not None:
             request_id = parse_request_id(request_id)
-            first = self._replicator.machine.first_outcome(scope_request_id(request_id, actor))
+            first = self._replicator.machine.remembered_outcome(scope_request_id(request_id, actor))
             if isinstance(first, Applied) and (run := self._backups.run_created_at(first.revision)):
                 return RunProgress(run)
             now_ms = request_stamp_ms(request_id, now_ms)

@@ -13,8 +13,8 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Any, Final
 
-from ..base.clock import is_misdated, rfc3339
-from ..base.formatting import counted
+from ..base.clock import is_future_dated, rfc3339
+from ..base.formatting import format_count
 from ..catalogue.access_control.authorization import LEADER, Actor
 from ..catalogue.backup_records import LOCAL_PREFIX, Archive, CopyState, Pruned, RetentionHold, Run
 from ..catalogue.backups import (
@@ -131,7 +131,7 @@ class Retention:
         looks old then is not. A clock that shows less than the last run's did is behind."""
         state_ms, clock_ms = self._replicator.time_ms(), self._replicator.clock_ms()
         last = self._last_run()
-        is_behind = last is not None and is_misdated(last.started_ms, clock_ms)
+        is_behind = last is not None and is_future_dated(last.started_ms, clock_ms)
         return state_ms if is_behind else min(state_ms, clock_ms)
 
     def plan(self, lost: Iterable[str] = (), *, manual: bool = False) -> Plan:
@@ -240,7 +240,7 @@ class Retention:
                 reason = reason or self._delete(name, by, now_ms)
             except StorageDenied as error:
                 left = f"may not be deleted with these credentials: {error}"
-                stay = counted(len(names) - len(gone), "old backup")
+                stay = format_count(len(names) - len(gone), "old backup")
                 return Deleted(tuple(gone), skipped, f"{stay} {left}")
             if reason is None:
                 gone.append(name)
@@ -261,7 +261,7 @@ class Retention:
             if self._changes is not None:
                 delete_within_time_limit(self._changes, names)
         except StorageDenied as error:
-            left = counted(len(names), "old piece")
+            left = format_count(len(names), "old piece")
             warning = f"{left} of changes may not be deleted with these credentials: {error}"
         if len(names) < there:
             log.info("%s: %d old pieces of changes deleted", self.name, there - len(names))
@@ -363,7 +363,8 @@ def _describe_hold(plan: Plan) -> str | None:
     if not plan.held:
         return None
     return (
-        f"keeping {counted(len(plan.held), 'backup')} from before the restore that the current "
+        f"keeping {format_count(len(plan.held), 'backup')} from before the restore "
+        "that the current "
         "policy would delete; correct the retention settings in server.yaml, or review them with "
         "heroctl snapshot prune"
     )

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any, Final
 
-from ..base.clock import is_misdated
-from ..base.formatting import age
+from ..base.clock import is_future_dated
+from ..base.formatting import format_age
 from ..catalogue.backup_records import Archive, CopyState
 from ..config.model import Storage
 from .restore_test_history import is_write_only
@@ -52,7 +52,7 @@ class RecoveryPoint:
             return "everything: no destination has a backup"
         if not self.seconds:
             return "nothing"
-        rounded = age(self.seconds, round_up=self.at_most)
+        rounded = format_age(self.seconds, round_up=self.at_most)
         duration = f"{self.seconds} s" if self.seconds < _EXACT_SECONDS_BELOW else rounded
         return f"at most {duration}" if self.at_most else duration
 
@@ -112,7 +112,7 @@ def find_last_verified_ms(
             for name, copy in archive.copies.items()
             if copy.state is CopyState.OK
             and (not destinations or name in destinations)
-            and not is_misdated(archive.created_ms, now_ms)
+            and not is_future_dated(archive.created_ms, now_ms)
         ),
         default=None,
     )

@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from ..base.clock import SLACK_MS, is_misdated, rfc3339
-from ..base.formatting import counted
+from ..base.clock import CLOCK_SKEW_MS, is_future_dated, rfc3339
+from ..base.formatting import format_count
 from ..catalogue.backup_records import RestoreTest, RetentionHold, Run
 from ..config.model import Keep
 from ..config.retention_policy import Policy
@@ -130,7 +130,7 @@ def plan_retention(
         else:
             ours.append(_Ours(name, named, name in verified))
     ours.sort(key=lambda archive: archive.time, reverse=True)
-    present = [archive for archive in ours if not is_misdated(archive.facts.created_ms, now_ms)]
+    present = [archive for archive in ours if not is_future_dated(archive.facts.created_ms, now_ms)]
     kept = {archive.name: "dated in the future" for archive in ours[: len(ours) - len(present)]}
     kept |= _kept(present, policy, now_ms)
     needed_here = [archive for archive in ours if archive.name not in stored_elsewhere]
@@ -138,10 +138,12 @@ def plan_retention(
     kept = doubted | kept
     base = _base(present, doubted, now_ms - policy.changes_days * DAY_MS)
     if base and policy.changes_days:
-        kept.setdefault(base, f"changes of {counted(policy.changes_days, 'day')} begin with it")
+        kept.setdefault(
+            base, f"changes of {format_count(policy.changes_days, 'day')} begin with it"
+        )
     held = {name: why for name, why in _held(present, hold, now_ms) if name not in kept}
     kept |= held
-    age = f"older than {counted(policy.days, 'day')}"
+    age = f"older than {format_count(policy.days, 'day')}"
     verdicts = [Verdict(a.name, a.name not in kept, kept.get(a.name, age)) for a in ours]
     going = [archive for archive in ours if archive.name not in kept]
     wrong = _blocked(ours, now_ms, verified, last_run) if ours else "there is no backup"
@@ -152,7 +154,7 @@ def plan_retention(
     unsure = None if wrong else _dates(ours) or _share(present, going)
     waits = wrong or unsure
     if base is None and not waits:
-        waits = f"no verified backup is older than {counted(policy.changes_days, 'day')}"
+        waits = f"no verified backup is older than {format_count(policy.changes_days, 'day')}"
     blocked, doubt = (wrong, unsure) if going else (None, None)
     if blocked:
         verdicts = [replace(verdict, delete=False) for verdict in verdicts]
@@ -204,7 +206,7 @@ def _kept(present: list[_Ours], policy: Policy, now_ms: int) -> dict[str, str]:
         # While a clock was wrong the newest state may have got an old date.
         for archive in (verified[0], max(verified, key=lambda a: a.facts.state)):
             kept[archive.name] = "the newest verified one"
-    days = counted(policy.days, "day")
+    days = format_count(policy.days, "day")
     for archive in present:
         if archive.facts.created_ms > now_ms - policy.days * DAY_MS:
             kept.setdefault(archive.name, f"not older than {days}")
@@ -293,9 +295,9 @@ def _blocked(
 ) -> str | None:
     """Why nothing may be deleted now, whatever its age."""
     newest_ms = max(ours, key=lambda archive: archive.facts.state).facts.created_ms
-    if is_misdated(newest_ms, now_ms):
+    if is_future_dated(newest_ms, now_ms):
         return f"a clock is wrong: the newest backup is dated {rfc3339(newest_ms)}"
-    if last_run is not None and is_misdated(last_run.started_ms, now_ms):
+    if last_run is not None and is_future_dated(last_run.started_ms, now_ms):
         return f"a clock is wrong: the last run began at {rfc3339(last_run.started_ms)}"
     if not any(archive.verified for archive in ours):
         return "no backup is verified here yet"
@@ -310,7 +312,7 @@ def _dates(ours: list[_Ours]) -> str | None:
     then, or it went back since; what is made afterwards shows which, once it is the larger part."""
     made = sorted(ours, key=lambda a: (a.facts.state, a.facts.created_ms))
     newest_ms = made[-1].facts.created_ms
-    later = [at for at, a in enumerate(made) if a.facts.created_ms > newest_ms + SLACK_MS]
+    later = [at for at, a in enumerate(made) if a.facts.created_ms > newest_ms + CLOCK_SKEW_MS]
     if not later or len(made) - 1 - later[-1] > len(later):
         return None
     return (

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from ..base.clock import Clock
-from ..base.files import faults
+from ..base.files import wrap_os_errors
 from ..catalogue.access_control.authorization import LEADER
 from ..catalogue.backup_records import Archive, Copy, CopyState, Run, RunState, with_copy
 from ..catalogue.backups import Backups
@@ -240,7 +240,7 @@ def rewrap_object(
         return None
     with tempfile.TemporaryDirectory(prefix="heroctl-") as directory:
         path = Path(directory) / name
-        with faults(path), path.open("wb") as sink:
+        with wrap_os_errors(path), path.open("wb") as sink:
             storage.get(name, sink, progress)
         try:
             saved = rewrap(path, keys, wrappers)

@@ -25,7 +25,7 @@ from ..config.retention_policy import Policy
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, Damaged, HeroctlError, NoKey, NotApplied, ReadOnly, UsageError
-from ..interpreter import PausesWhileBusy, let_others_run
+from ..interpreter import AdaptivePause, yield_gil
 from ..raft.interface import RaftStatus, Replicator
 from ..snapshot.archive import KeyWrapper, Pause, SavedArchive, Section, no_pause, write_archive
 from ..snapshot.manifest import DIGESTS, SECTIONS, ManifestHeader
@@ -35,7 +35,7 @@ from ..state.extensions import Extension, is_extension
 from ..state.machine import View
 from ..state.permissions import POLICY_PREFIX
 from ..state.rows import BACKUPS
-from ..state.secrets import KEYRING_KEY, sealed_texts
+from ..state.secrets import KEYRING_KEY, list_ciphertexts
 from ..state.versions import HISTORY
 from .timelines import format_timeline_id, read_replaces
 
@@ -161,11 +161,11 @@ class SnapshotSaver:
             self._spool_dir,
             audit.head(),
             overwrite=overwrite,
-            pause=PausesWhileBusy(lambda: self._replicator.machine.revision),
+            pause=AdaptivePause(lambda: self._replicator.machine.revision),
         )
         tables = {kind: view.count(kind) for kind in view.kinds if is_extension(kind)}
         counts = count_objects(view) | {kind: count for kind, count in tables.items() if count}
-        view.release(let_others_run)
+        view.release(yield_gil)
         for extension in self._extensions:
             try:
                 extension.after_save(view.revision)
@@ -328,7 +328,7 @@ def make_secret_check(keyring: Keyring | None) -> Callable[[str, bytes], None]:
             error.hint = "put this secret again: heroctl secret put -f FILE"
             raise
         if HISTORY in fields:
-            _, *former = sealed_texts(fields)
+            _, *former = list_ciphertexts(fields)
             if not all(_can_decrypt(keyring, name, sealed) for sealed in former):
                 raise UndecryptableVersion(name)
 

@@ -17,7 +17,7 @@ from itertools import takewhile
 from typing import Final
 
 from .. import limits
-from ..base.clock import is_misdated
+from ..base.clock import is_future_dated
 from ..base.schedule import Schedule, jitter_ms
 from ..catalogue.backup_records import (
     LOCAL_PREFIX,
@@ -57,7 +57,7 @@ def next_test_retry_ms(tests: Sequence[RestoreTest]) -> int | None:
 
 def latest_due_time_ms(schedule: Schedule, cluster_id: str, jitter_s: int, now_ms: int) -> int:
     """Return the latest scheduled time that is due after jitter. Earlier ones are not caught up."""
-    times = schedule.until(now_ms)
+    times = schedule.iter_due_backward(now_ms)
     return next(time for time in times if time + jitter_ms(cluster_id, time, jitter_s) <= now_ms)
 
 
@@ -65,7 +65,7 @@ def iter_upcoming_times(
     schedule: Schedule, cluster_id: str, jitter_s: int, now_ms: int
 ) -> Iterator[int]:
     """Yield the start times of the upcoming scheduled runs, including jitter."""
-    for time in schedule.after(latest_due_time_ms(schedule, cluster_id, jitter_s, now_ms)):
+    for time in schedule.iter_due_after(latest_due_time_ms(schedule, cluster_id, jitter_s, now_ms)):
         yield time + jitter_ms(cluster_id, time, jitter_s)
 
 
@@ -85,7 +85,7 @@ def choose_next_run(runs: Sequence[Run], due_ms: int, now_ms: int) -> Run | None
         if run.attempt < _MANUAL_ATTEMPTS_MAX:
             return _build_next_attempt(run)
     last = next((newest[run.scheduled_ms] for run in runs if not run.by_hand), None)
-    if last is None or last.scheduled_ms < due_ms or is_misdated(last.scheduled_ms, now_ms):
+    if last is None or last.scheduled_ms < due_ms or is_future_dated(last.scheduled_ms, now_ms):
         new = Run(due_ms, now_ms, "", "", state=RunState.REQUESTED)
         # A wrong clock may already have produced a run for this time.
         return replace(new, attempt=newest[due_ms].attempt + 1) if due_ms in newest else new
@@ -160,7 +160,7 @@ def is_full_verification_due(archives: Iterable[Archive], destination: str, now_
     """
     copies = (archive.copies.get(destination) for archive in archives)
     opened = (copy.opened_ms or 0 for copy in copies if copy is not None)
-    last_ms = max((time for time in opened if not is_misdated(time, now_ms)), default=0)
+    last_ms = max((time for time in opened if not is_future_dated(time, now_ms)), default=0)
     return now_ms - last_ms >= VERIFY_INTERVAL_MS
 
 

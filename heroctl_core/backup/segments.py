@@ -18,7 +18,7 @@ from shutil import disk_usage
 from typing import Final
 
 from .. import limits
-from ..base.files import faults
+from ..base.files import wrap_os_errors
 from ..crypto.keys import BackupKey
 from ..errors import (
     ArchiveError,
@@ -242,7 +242,7 @@ class SegmentStore:
         """
         order = list(names)
         size = sum(self._stored[name].size_bytes for name in order)
-        with faults(folder):
+        with wrap_os_errors(folder):
             if size > disk_usage(folder).free // 2:
                 raise FileFault(f"{folder}: there is no ample room for {size} bytes of changes")
             with ThreadPoolExecutor(_THREADS, "heroctl-pieces") as pool:

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from ..base.clock import Clock, rfc3339
-from ..base.files import faults
+from ..base.files import wrap_os_errors
 from ..catalogue.backup_records import Archive, Copy, CopyState
 from ..catalogue.backups import Backups
 from ..crypto.keys import BackupKey
@@ -263,7 +263,7 @@ class SnapshotUploader:
         """Download and decrypt a copy and check every record. Raises ArchiveError if it is bad."""
         path = self._spool_dir / f"opened-{self.name}"
         try:
-            with faults(path), path.open("wb") as file:
+            with wrap_os_errors(path), path.open("wb") as file:
                 self._storage.get(archive.name, file, self._abort_if_closing)
             with open_archive(path, self._keys) as opened:
                 opened.verify()

@@ -19,7 +19,7 @@ _CHECK: Final[ContextVar[Callable[[], None]]] = ContextVar("check", default=lamb
 
 
 @contextmanager
-def awaited(check: Callable[[], None]) -> Iterator[None]:
+def cancellation_scope(check: Callable[[], None]) -> Iterator[None]:
     """Make long loops in this block cancellable.
 
     `check` is called on entry and then periodically by `iter_cancellable`. It raises to cancel.
@@ -32,7 +32,7 @@ def awaited(check: Callable[[], None]) -> Iterator[None]:
         _CHECK.reset(reset_token)
 
 
-def while_awaited(items: Iterable[T]) -> Iterator[T]:
+def iter_cancellable(items: Iterable[T]) -> Iterator[T]:
     """Yield `items`, periodically calling the check of the enclosing `cancellation_scope`."""
     check = _CHECK.get()
     try:

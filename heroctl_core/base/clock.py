@@ -8,8 +8,8 @@ import time
 from datetime import UTC, datetime
 from typing import Final, Protocol
 
-SLACK_MS: Final = 3_600_000  # the tolerated difference between clocks
-LAST_MS: Final = 253_402_300_799_999  # the end of the year 9999, the limit of RFC 3339
+CLOCK_SKEW_MS: Final = 3_600_000  # the tolerated difference between clocks
+MAX_TIME_MS: Final = 253_402_300_799_999  # the end of the year 9999, the limit of RFC 3339
 _MIN_TIME_MS: Final = -30_610_224_000_000  # the start of the first four-digit year
 _SECONDS_PER_UNIT: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _DURATION: Final = re.compile(r"([0-9]{1,6})([smhd])")
@@ -47,7 +47,7 @@ def is_seconds(value: object) -> bool:
     return type(value) is float and value >= 0
 
 
-def awake_s() -> float:
+def seconds_since_boot() -> float:
     """Return the seconds since boot, including time that the machine spent suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
@@ -57,51 +57,51 @@ def rfc3339(time_ms: int) -> str:
 
     A time outside the years 1000 to 9999 is clamped to that range.
     """
-    time_ms = min(max(time_ms, _MIN_TIME_MS), LAST_MS)
+    time_ms = min(max(time_ms, _MIN_TIME_MS), MAX_TIME_MS)
     return datetime.fromtimestamp(time_ms / 1000, tz=UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def rfc3339_ms(time_ms: int) -> str:
     """Format a time as RFC 3339 with milliseconds, such as 2026-04-26T03:00:00.125Z."""
-    time_ms = min(max(time_ms, _MIN_TIME_MS), LAST_MS)
+    time_ms = min(max(time_ms, _MIN_TIME_MS), MAX_TIME_MS)
     iso_text = datetime.fromtimestamp(time_ms // 1000, UTC).isoformat()  # faster than strftime
     return f"{iso_text[:19]}.{time_ms % 1000:03d}Z"
 
 
-def time_as_given(time_ms: int) -> str:
+def format_timestamp(time_ms: int) -> str:
     """Format a time as RFC 3339, including milliseconds only if they are not zero."""
     return rfc3339_ms(time_ms) if time_ms % 1000 else rfc3339(time_ms)
 
 
-def span_s(text: str) -> int | None:
+def parse_duration_s(text: str) -> int | None:
     """Parse a duration such as 90s, 30m, 24h or 7d into seconds; return None if invalid."""
     match = _DURATION.fullmatch(text)
     return None if match is None else int(match[1]) * _SECONDS_PER_UNIT[match[2]]
 
 
-def unix_ms(number: int) -> int:
+def to_unix_ms(number: int) -> int:
     """Convert a Unix timestamp in either seconds or milliseconds to milliseconds."""
     return number * 1000 if number in _UNIX_SECONDS_RANGE else number
 
 
-def is_misdated(time_ms: int, now_ms: int) -> bool:
+def is_future_dated(time_ms: int, now_ms: int) -> bool:
     """Check whether a recorded time is too far in the future to be explained by clock skew.
 
     Such a time came from a clock that was ahead and has since been corrected, so it does not show
     when the event happened.
     """
-    return time_ms > now_ms + SLACK_MS
+    return time_ms > now_ms + CLOCK_SKEW_MS
 
 
-def is_by_date(verify_message: str) -> bool:
+def is_certificate_date_error(verify_message: str) -> bool:
     """Check whether an OpenSSL message reports an expired or not yet valid certificate.
 
     A wrong system clock causes the same messages.
     """
-    return plain_refusal(verify_message) in (EXPIRED, NOT_YET_VALID)
+    return strip_clock_advice(verify_message) in (EXPIRED, NOT_YET_VALID)
 
 
-def plain_refusal(verify_message: str) -> str:
+def strip_clock_advice(verify_message: str) -> str:
     """Remove the advice about the system clock that OpenSSL 3.6 appends to its messages.
 
     `add_clock_hint` gives more specific advice.
@@ -109,9 +109,9 @@ def plain_refusal(verify_message: str) -> str:
     return verify_message.removesuffix(" or the system clock is incorrect")
 
 
-def clock_first(verify_message: str, hint: str) -> str:
+def add_clock_hint(verify_message: str, hint: str) -> str:
     """Prefix `hint` with advice to check the clock if a certificate's dates were rejected."""
-    if not is_by_date(verify_message):
+    if not is_certificate_date_error(verify_message):
         return hint
     now = rfc3339(SystemClock().time_ms())
     return f"this machine's clock shows {now}: correct it if it is wrong; otherwise {hint}"

@@ -26,7 +26,9 @@ class NotCanonical(ValueError):
     """A value has no canonical form. The message gives the path within it and the reason."""
 
 
-def canonical(value: object, *, place: str = "value", depth: int = 0, binary: bool = True) -> Any:
+def canonicalize(
+    value: object, *, place: str = "value", depth: int = 0, binary: bool = True
+) -> Any:
     """Return a copy of `value` with its map keys in canonical order.
 
     Raises:
@@ -59,11 +61,15 @@ def _canonicalize_value(value: object, steps: list[str | int], depth: int, *, bi
         return value
     if kind is float:
         if not math.isfinite(value):  # type: ignore[arg-type]
-            raise NotCanonical(f"is {value}, which JSON cannot hold: {advice(value)}")
+            raise NotCanonical(
+                f"is {value}, which JSON cannot hold: {suggest_json_alternative(value)}"
+            )
         return value
     if kind is bytes:
         if not binary:
-            raise NotCanonical(f"is bytes, which JSON cannot hold: {advice(value)}")
+            raise NotCanonical(
+                f"is bytes, which JSON cannot hold: {suggest_json_alternative(value)}"
+            )
         return value
     if depth >= limits.NESTING:
         raise NotCanonical(f"is nested deeper than {limits.NESTING} levels")
@@ -76,7 +82,9 @@ def _canonicalize_value(value: object, steps: list[str | int], depth: int, *, bi
         return items
     if isinstance(value, dict | Mapping):  # Most are dicts, which are faster to check.
         return _canonicalize_map(value, steps, depth, binary=binary)
-    raise NotCanonical(f"is a {kind.__name__}, which JSON cannot hold: {advice(value)}")
+    raise NotCanonical(
+        f"is a {kind.__name__}, which JSON cannot hold: {suggest_json_alternative(value)}"
+    )
 
 
 def is_canonical_json(value: Any, depth: int = 0) -> bool:
@@ -105,7 +113,7 @@ def is_canonical_json(value: Any, depth: int = 0) -> bool:
     return value is None or kind is bool or kind is str
 
 
-def advice(value: object) -> str:
+def suggest_json_alternative(value: object) -> str:
     """Return a hint on how to replace a value or key that JSON cannot represent."""
     if isinstance(value, Enum):
         return f"pass {type(value).__name__}.{value.name}.value"
@@ -122,7 +130,9 @@ def _canonicalize_map(
     """Copy a map with its keys in code point order, which is also UTF-8 byte order."""
     for key in value:
         if type(key) is not str:
-            raise NotCanonical(f"has the key {quote(key)}, which is not text: {advice(key)}")
+            raise NotCanonical(
+                f"has the key {quote(key)}, which is not text: {suggest_json_alternative(key)}"
+            )
     result: dict[str, Any] = {}
     for key in sorted(value):
         item = value[key]
@@ -146,7 +156,7 @@ def _require_valid_unicode(text: str) -> str:
 
 def pack_canonical(value: object) -> bytes:
     """Encode an untrusted value as canonical msgpack, or raise NotCanonical."""
-    return pack(canonical(value))
+    return pack(canonicalize(value))
 
 
 # A pool of idle packers, because creating one takes as long as packing a row. Only one call uses a
@@ -250,12 +260,12 @@ class RecordUnpacker:
         return records
 
     @property
-    def rest(self) -> int:
+    def incomplete_bytes(self) -> int:
         """The number of buffered bytes that belong to an incomplete record."""
         return self._fed_bytes - int(self._unpacker.tell())
 
 
-def shard_of(key: str) -> int:
+def shard_for_key(key: str) -> int:
     """Return the shard number of a key, which is the same on every node and in every release."""
     return zlib.crc32(key.encode()) % limits.SHARDS
 

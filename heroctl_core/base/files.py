@@ -23,17 +23,17 @@ from weakref import WeakSet
 
 from .. import limits
 from ..errors import Busy, FileFault, UsageError
-from .formatting import in_command
-from .mounts import NETWORK_FILE_SYSTEMS, file_system_of, is_open_to_others
+from .formatting import shell_quote
+from .mounts import NETWORK_FILE_SYSTEMS, detect_file_system, is_accessible_to_others
 
-PARTIAL: Final = ".partial"
+PARTIAL_SUFFIX: Final = ".partial"
 LOCK_NAME: Final = "lock"
 UNSYNCED_BYTES_MAX: Final = limits.MIB  # An fsync of another file may have to wait for these.
 _SYSTEMD_UNIT: Final = "heroctl-server.service"
 KEPT_COPIES: Final = 3
 KEPT_S: Final = 7 * 24 * 3600
-FREE_PART: Final = 0.1
-FREE_BYTES: Final = 5 * 1024**3  # This much free space is enough on a disk of any size.
+MIN_FREE_FRACTION: Final = 0.1
+AMPLE_FREE_BYTES: Final = 5 * 1024**3  # This much free space is enough on a disk of any size.
 
 _HINTS: Final = {
     errno.ENOSPC: "free some space or choose another directory, then try again",
@@ -47,7 +47,7 @@ _HINTS: Final = {
 
 
 @contextmanager
-def faults(path: Path | str) -> Iterator[None]:
+def wrap_os_errors(path: Path | str) -> Iterator[None]:
     """Convert an OSError raised in this block to a FileFault that names `path`."""
     try:
         yield
@@ -58,7 +58,7 @@ def faults(path: Path | str) -> Iterator[None]:
 
 def fsync_dir(path: Path | str) -> None:
     """Fsync a directory so that changes to its entries are durable."""
-    with faults(path):
+    with wrap_os_errors(path):
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             os.fsync(fd)
@@ -88,14 +88,14 @@ class AtomicFile:
                 f"{str(path)!r} is not a file name",
                 hint="specify a file name; ~ is expanded only by a shell",
             )
-        self.partial = self.path.with_name(self.path.name + PARTIAL)
+        self.partial = self.path.with_name(self.path.name + PARTIAL_SUFFIX)
         self._mode = mode
         self._overwrite = overwrite
         self._unsynced_bytes = 0
         self.fd = -1
 
     def __enter__(self) -> Self:
-        with faults(self.path):
+        with wrap_os_errors(self.path):
             if self.path.is_dir():
                 raise UsageError(f"{self.path} is a directory", hint="specify a file name")
             if self.path.exists() and not self.path.is_file():
@@ -111,7 +111,7 @@ class AtomicFile:
         If a whole archive were synced at the end, the Raft log's next fsync would have to wait for
         it.
         """
-        with faults(self.path):
+        with wrap_os_errors(self.path):
             write_all(self.fd, data)
             self._unsynced_bytes += len(data)
             if self._unsynced_bytes >= UNSYNCED_BYTES_MAX:
@@ -120,7 +120,7 @@ class AtomicFile:
 
     def sync(self) -> None:
         """Sync the data written so far and evict it from the page cache, so reads hit the disk."""
-        with faults(self.path):
+        with wrap_os_errors(self.path):
             os.fsync(self.fd)
             os.posix_fadvise(self.fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
@@ -132,7 +132,7 @@ class AtomicFile:
     ) -> None:
         try:
             if error is None:
-                with faults(self.path):
+                with wrap_os_errors(self.path):
                     os.fsync(self.fd)
                     self._move_into_place()
         finally:
@@ -243,17 +243,17 @@ def read_private(path: Path | str, *, max_bytes: int, any_mode: bool = False) ->
     `any_mode` skips the permission check. Use it for directories that are private themselves, such
     as systemd's credentials directory.
     """
-    with faults(path):
+    with wrap_os_errors(path):
         fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         with os.fdopen(fd, "rb") as file:
             status = os.fstat(fd)
             if not stat.S_ISREG(status.st_mode):
                 raise FileFault(f"{path} is not a regular file", hint="check the path")
-            if not any_mode and is_open_to_others(path, status):
+            if not any_mode and is_accessible_to_others(path, status):
                 mode = stat.S_IMODE(status.st_mode)
                 raise FileFault(
                     f"{path} can be read or written by others (mode {mode:04o}, must be 0600)",
-                    hint=f"chmod 600 {in_command(Path(path))}",
+                    hint=f"chmod 600 {shell_quote(Path(path))}",
                 )
             data = file.read(max_bytes + 1)
     if len(data) > max_bytes:
@@ -261,16 +261,16 @@ def read_private(path: Path | str, *, max_bytes: int, any_mode: bool = False) ->
     return data
 
 
-class Holder(Protocol):
+class DescriptorOwner(Protocol):
     """An object that owns file descriptors which a forked child must not keep."""
 
-    def leave_to_parent(self) -> None: ...
+    def reset_after_fork(self) -> None: ...
 
 
-_DESCRIPTOR_OWNERS: Final[WeakSet[Holder]] = WeakSet()
+_DESCRIPTOR_OWNERS: Final[WeakSet[DescriptorOwner]] = WeakSet()
 
 
-def tell_of_forks(owner: Holder) -> None:
+def register_fork_cleanup(owner: DescriptorOwner) -> None:
     """Arrange for `owner.reset_after_fork()` to be called in every forked child.
 
     A child must not keep a lock, port or connection open after its parent has exited. The registry
@@ -281,7 +281,7 @@ def tell_of_forks(owner: Holder) -> None:
 
 def _reset_all_after_fork() -> None:
     for owner in list(_DESCRIPTOR_OWNERS):
-        owner.leave_to_parent()
+        owner.reset_after_fork()
 
 
 os.register_at_fork(after_in_child=_reset_all_after_fork)
@@ -293,7 +293,7 @@ class DirLock:
     def __init__(self, path: Path, fd: int) -> None:
         self.path = path
         self._fd = fd
-        tell_of_forks(self)
+        register_fork_cleanup(self)
 
     def release(self) -> None:
         """Release the lock. A second call does nothing."""
@@ -304,7 +304,7 @@ class DirLock:
             os.close(self._fd)
             self._fd = -1
 
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         """Close the descriptor in a forked child, so that the lock ends when the parent exits."""
         if self._fd >= 0:
             os.close(self._fd)
@@ -325,7 +325,7 @@ def lock_dir(path: Path | str) -> DirLock:
     directory = Path(path)
     require_local_disk(directory)
     lock_file = directory / LOCK_NAME
-    with faults(lock_file):
+    with wrap_os_errors(lock_file):
         fd = os.open(lock_file, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -342,7 +342,7 @@ def lock_dir(path: Path | str) -> DirLock:
     return DirLock(directory, fd)
 
 
-def process_in(directory: Path) -> str | None:
+def describe_lock_holder(directory: Path) -> str | None:
     """Describe the process that has a data directory open, such as `uvicorn (pid 7817)`.
 
     Return None if there is no such process or the lock file does not identify it. The result is
@@ -373,13 +373,13 @@ def _build_in_use_error(directory: Path, owner: list[str]) -> Busy:
 
 def is_nearly_full(free_bytes: int, total_bytes: int) -> bool:
     """Check whether a disk is so low on free space that the operator should act."""
-    return free_bytes < min(total_bytes * FREE_PART, FREE_BYTES)
+    return free_bytes < min(total_bytes * MIN_FREE_FRACTION, AMPLE_FREE_BYTES)
 
 
 def require_local_disk(path: Path | str) -> None:
     """Raise UsageError if `path` is on a network file system."""
-    with faults("/proc/self/mounts"):
-        kind = file_system_of(path)
+    with wrap_os_errors("/proc/self/mounts"):
+        kind = detect_file_system(path)
     if kind in NETWORK_FILE_SYSTEMS:
         raise UsageError(
             f"{path} is on a network file system ({kind}), whose locks and fsync are not safe",
@@ -387,7 +387,7 @@ def require_local_disk(path: Path | str) -> None:
         )
 
 
-def give_to_owner(path: Path | str, like: Path | str) -> None:
+def chown_like(path: Path | str, like: Path | str) -> None:
     """Recursively change the owner of `path` to the owner of `like`, if running as root.
 
     When root runs a command on a service's directory, the service must be able to read what the
@@ -396,7 +396,7 @@ def give_to_owner(path: Path | str, like: Path | str) -> None:
     """
     if os.geteuid() != 0:
         return
-    with faults(path):
+    with wrap_os_errors(path):
         owner = Path(like).stat()
         _chown_entry(os.fspath(path), owner)
         # Walk by descriptor, because the owner could replace a directory with a link during the
@@ -423,7 +423,7 @@ def _chown_entry(name: str, owner: os.stat_result, directory_fd: int | None = No
         os.close(fd)
 
 
-def old_copies(paths: Iterable[Path]) -> list[Path]:
+def select_expired_copies(paths: Iterable[Path]) -> list[Path]:
     """Return the copies of earlier states that may be deleted.
 
     The newest three copies are kept, as are all copies from the last week.
@@ -433,14 +433,14 @@ def old_copies(paths: Iterable[Path]) -> list[Path]:
     return [path for path in copies[KEPT_COPIES:] if path.stat().st_mtime < oldest_s]
 
 
-def has_unit() -> bool:
+def has_systemd_unit() -> bool:
     """Check whether HeroCtl's systemd unit is installed on this machine, for use in hints."""
     directories = ("/etc/systemd/system", "/usr/lib/systemd/system")
     return any(Path(directory, _SYSTEMD_UNIT).exists() for directory in directories)
 
 
 @cache
-def is_unit() -> bool:
+def runs_in_systemd_unit() -> bool:
     """Check whether this process runs in HeroCtl's systemd unit, for use in hints."""
     try:
         return _SYSTEMD_UNIT in Path("/proc/self/cgroup").read_text(

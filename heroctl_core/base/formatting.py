@@ -19,7 +19,7 @@ _TYPE_DESCRIPTIONS: Final = {
 _DURATION_UNITS: Final = ((86_400, "days"), (3600, "hours"), (60, "minutes"))
 
 
-def counted(number: int, singular: str, plural: str | None = None) -> str:
+def format_count(number: int, singular: str, plural: str | None = None) -> str:
     """Format a count with its noun, such as "1 row" or "2 rows".
 
     Pass `plural` if it is not formed by adding an s.
@@ -27,17 +27,17 @@ def counted(number: int, singular: str, plural: str | None = None) -> str:
     return f"{number} {singular if number == 1 else plural or singular + 's'}"
 
 
-def named(number: int, names: Sequence[str]) -> str:
+def format_count_with_names(number: int, names: Sequence[str]) -> str:
     """Format a count followed by the counted names, if any, such as "2 (a, b)"."""
     return f"{number} ({', '.join(names)})" if names else str(number)
 
 
-def rows_of(counts: Mapping[str, int]) -> str:
+def format_row_counts(counts: Mapping[str, int]) -> str:
     """Format the row count of each section, such as "metrics (13 rows)"."""
-    return ", ".join(f"{name} ({counted(counts[name], 'row')})" for name in sorted(counts))
+    return ", ".join(f"{name} ({format_count(counts[name], 'row')})" for name in sorted(counts))
 
 
-def type_of(value: object) -> str:
+def describe_type(value: object) -> str:
     """Describe the type of a value in JSON or YAML terms, such as "a map" or "text"."""
     return _TYPE_DESCRIPTIONS.get(type(value)) or f"a {type(value).__name__}"
 
@@ -50,7 +50,7 @@ def did_you_mean(word: object, known: Iterable[str]) -> str:
     return f"; did you mean {matches[0]}?" if matches else ""
 
 
-def size(count: int) -> str:
+def format_size(count: int) -> str:
     """Format a byte count in decimal units with one decimal place, such as "4.2 MB"."""
     amount = float(count)
     for unit in ("B", "kB", "MB"):
@@ -60,7 +60,7 @@ def size(count: int) -> str:
     return f"{amount:.1f} GB"
 
 
-def age(seconds: int, *, round_up: bool = False) -> str:
+def format_age(seconds: int, *, round_up: bool = False) -> str:
     """Format a duration in the largest unit that fits at least twice, such as "3 hours".
 
     Set `round_up` if the duration is an upper bound.
@@ -68,10 +68,10 @@ def age(seconds: int, *, round_up: bool = False) -> str:
     for unit_s, name in _DURATION_UNITS:
         if seconds >= 2 * unit_s:
             return f"{(seconds + (unit_s - 1 if round_up else 0)) // unit_s} {name}"
-    return counted(seconds, "second")
+    return format_count(seconds, "second")
 
 
-def in_command(word: str | os.PathLike[str]) -> str:
+def shell_quote(word: str | os.PathLike[str]) -> str:
     """Quote a path or name for a shell command that a message suggests to the user.
 
     A path that starts with a dash is prefixed with "./", and unprintable bytes are hex-escaped.
@@ -85,6 +85,6 @@ def in_command(word: str | os.PathLike[str]) -> str:
     return "$'" + "".join("\\" + c if c in "\\'" else c for c in escaped) + "'"
 
 
-def as_last_argument(name: str) -> str:
+def quote_last_argument(name: str) -> str:
     """Quote `name` as the last argument of a heroctl command, after -- if it begins with a dash."""
-    return ("-- " if name.startswith("-") else "") + in_command(name)
+    return ("-- " if name.startswith("-") else "") + shell_quote(name)

@@ -18,10 +18,10 @@ from typing import Any, Final, NamedTuple, Never
 from .. import limits
 from .redaction import HIDDEN as HIDDEN
 from .redaction import is_plain_word
-from .text import Unreadable, place
+from .text import TextParseError, position_after
 
 Path = tuple[str | int, ...]
-Place = tuple[int, int]  # line and column, both starting at 1
+TextPosition = tuple[int, int]  # line and column, both starting at 1
 
 _SPACE: Final = re.compile(r"[ \t\r\n]*")
 _JSON_START: Final = re.compile(r'[\[{][\[{\s]*(?:"|//|/\*)|//|/\*')
@@ -29,10 +29,10 @@ _CONSTANT: Final = re.compile(r"NaN|-?Infinity")
 _ALLOWED_VALUES: Final = (
     "allowed: text in double quotes, a number, true, false, null, {...} and [...]"
 )
-Pair = tuple[Any, Any]  # the old and new value; None if absent
+ValuePair = tuple[Any, Any]  # the old and new value; None if absent
 
 
-def is_meant(text: str, offset: int = 0) -> bool:
+def looks_like_json(text: str, offset: int = 0) -> bool:
     """Check whether the text starts like JSON rather than like handwritten YAML."""
     return bool(_JSON_START.match(text, skip_space(text, offset)))
 
@@ -46,7 +46,7 @@ def load(text: str) -> Any:
     """Parse text that contains exactly one JSON value, or raise TextParseError."""
     value, end = load_next(text, 0)
     if end < len(text):
-        raise Unreadable("there is extra text after the value", *place(text[:end]))
+        raise TextParseError("there is extra text after the value", *position_after(text[:end]))
     return value
 
 
@@ -60,17 +60,19 @@ def load_next(text: str, offset: int) -> tuple[Any, int]:
     except json.JSONDecodeError as error:
         raise _convert_syntax_error(text, error) from error
     except (ValueError, RecursionError) as error:
-        locate(text, offset)
-        raise Unreadable("this JSON value cannot be stored", *place(text[:offset])) from error
+        find_positions(text, offset)
+        raise TextParseError(
+            "this JSON value cannot be stored", *position_after(text[:offset])
+        ) from error
     return value, skip_space(text, end)
 
 
 @dataclass(slots=True)
-class Located:
+class JsonPositions:
     """The line and column of each value and each key in a JSON document."""
 
-    places: dict[Path, Place] = field(default_factory=dict)
-    keys: dict[Path, Place] = field(default_factory=dict)
+    values: dict[Path, TextPosition] = field(default_factory=dict)
+    keys: dict[Path, TextPosition] = field(default_factory=dict)
 
 
 def find_line_starts(text: str) -> list[int]:
@@ -78,7 +80,9 @@ def find_line_starts(text: str) -> list[int]:
     return [0, *(match.end() for match in re.finditer("\n", text))]
 
 
-def locate(text: str, offset: int = 0, line_starts: list[int] | None = None) -> Located:
+def find_positions(
+    text: str, offset: int = 0, line_starts: list[int] | None = None
+) -> JsonPositions:
     """Return the positions of all values and keys in the JSON value at `offset`.
 
     Raise TextParseError at the first violation of strict JSON. The syntax must be valid up to that
@@ -93,14 +97,14 @@ class _PositionScanner:
     """A scanner that records positions in text that the standard JSON parser has accepted."""
 
     def __init__(self, text: str, line_starts: list[int]) -> None:
-        self.positions = Located()
+        self.positions = JsonPositions()
         self._text = text
         self._line_starts = line_starts
 
     def scan_value(self, offset: int, path: Path) -> int:
         """Record the positions within the value at `offset`, and return where it ends."""
         offset = skip_space(self._text, offset)
-        self.positions.places[path] = self._position_at(offset)
+        self.positions.values[path] = self._position_at(offset)
         if self._text[offset] not in "[{":
             return self._scan_scalar(offset)[1]
         if len(path) >= limits.NESTING:
@@ -141,15 +145,15 @@ class _PositionScanner:
             )
         return value, end
 
-    def _position_at(self, offset: int) -> Place:
+    def _position_at(self, offset: int) -> TextPosition:
         line = bisect(self._line_starts, offset)
         return line, offset - self._line_starts[line - 1] + 1
 
-    def _build_error(self, problem: str, offset: int) -> Unreadable:
-        return Unreadable(problem, *self._position_at(offset))
+    def _build_error(self, problem: str, offset: int) -> TextParseError:
+        return TextParseError(problem, *self._position_at(offset))
 
 
-def _convert_syntax_error(text: str, error: json.JSONDecodeError) -> Unreadable:
+def _convert_syntax_error(text: str, error: json.JSONDecodeError) -> TextParseError:
     """Describe a syntax error in our own words, because json's messages vary by version."""
     offset = skip_space(text, error.pos)
     before = text[:offset].rstrip()
@@ -181,7 +185,7 @@ def _convert_syntax_error(text: str, error: json.JSONDecodeError) -> Unreadable:
         problem = "a comma is missing before this"
     else:
         problem = f"this is not a JSON value; {_ALLOWED_VALUES}"
-    return Unreadable(problem, *place(text[:offset]))
+    return TextParseError(problem, *position_after(text[:offset]))
 
 
 def _build_unique_dict(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -201,15 +205,15 @@ _STRICT_DECODER: Final = json.JSONDecoder(
 )
 
 
-def differences(
+def diff_fields(
     before: Mapping[str, Any], after: Mapping[str, Any], *, hidden: Container[str] = ()
-) -> dict[str, Pair]:
+) -> dict[str, ValuePair]:
     """Return both values of each changed field by its path, such as `spec.ports[1]`.
 
     The values of the top-level fields in `hidden` are withheld. A list or map whose changed paths
     would exceed DIFF_PATH_BYTES counts as one change, so the result is linear in the input.
     """
-    result: dict[str, Pair] = {}
+    result: dict[str, ValuePair] = {}
     for key in sorted({*before, *after}):
         changes = _find_changes(before.get(key), after.get(key), (key,), len(key))
         if changes and key in hidden:
@@ -224,19 +228,19 @@ class _FieldChange(NamedTuple):
 
     steps: tuple[str, ...]
     path_length: int
-    values: Pair
+    values: ValuePair
 
 
 def _find_changes(
     old: Any, new: Any, steps: tuple[str, ...], path_length: int
 ) -> list[_FieldChange]:
-    children: Iterator[tuple[str, Pair]]
+    children: Iterator[tuple[str, ValuePair]]
     if isinstance(old, dict) and isinstance(new, dict):
         children = ((f".{key}", (old.get(key), new.get(key))) for key in sorted({*old, *new}))
     elif isinstance(old, list) and isinstance(new, list):
         children = ((f"[{index}]", pair) for index, pair in enumerate(zip_longest(old, new)))
     else:
-        return [] if is_same(old, new) else [_FieldChange(steps, path_length, (old, new))]
+        return [] if is_same_json(old, new) else [_FieldChange(steps, path_length, (old, new))]
     changes: list[_FieldChange] = []
     total_length = 0
     for step, pair in children:
@@ -260,7 +264,7 @@ def replace_non_json(value: Any, depth: int = 0) -> Any:
     return [replace_non_json(item, depth + 1) for item in value]
 
 
-def is_same(old: Any, new: Any) -> bool:
+def is_same_json(old: Any, new: Any) -> bool:
     """Compare two JSON values strictly. Unlike `==`, treat 1, 1.0 and true as different."""
     if type(old) is type(new) is str:  # This is the common case.
         return bool(old == new)

@@ -17,13 +17,13 @@ _IN_MEMORY: Final = frozenset({"ramfs", "tmpfs"})
 _ESCAPES: Final = (("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\"))
 
 
-def file_system_of(path: Path | str) -> str:
+def detect_file_system(path: Path | str) -> str:
     """Return the type of the file system that contains `path` on this machine."""
     mounts = Path("/proc/self/mounts").read_text(encoding="utf-8", errors="surrogateescape")
-    return file_system(Path(path).resolve(), mounts)
+    return find_mounted_file_system(Path(path).resolve(), mounts)
 
 
-def is_open_to_others(path: Path | str, status: os.stat_result) -> bool:
+def is_accessible_to_others(path: Path | str, status: os.stat_result) -> bool:
     """Check whether users other than the owner can read or write a file.
 
     Secrets that Kubernetes or Swarm mounts into a container are exempt: they are owned by root, in
@@ -34,10 +34,10 @@ def is_open_to_others(path: Path | str, status: os.stat_result) -> bool:
         return False
     only_root_can_write = status.st_uid == 0 and not status.st_mode & 0o022
     is_read_only = os.statvfs(path).f_flag & os.ST_RDONLY
-    return not (only_root_can_write and is_read_only and file_system_of(path) in _IN_MEMORY)
+    return not (only_root_can_write and is_read_only and detect_file_system(path) in _IN_MEMORY)
 
 
-def file_system(path: Path, mounts: str) -> str:
+def find_mounted_file_system(path: Path, mounts: str) -> str:
     """Look up the file system type of an absolute path in a mount table, or return "unknown"."""
     deepest, kind = 0, "unknown"
     for line in mounts.splitlines():

@@ -14,25 +14,25 @@ INTERVAL_S: Final = 5.0
 
 log = logging.getLogger("heroctl.duties")
 
-Duty = Callable[[], object]
+PeriodicTask = Callable[[], object]
 
 
-def unless(is_paused: Callable[[], bool], *tasks: Duty) -> list[Duty]:
+def skip_while_paused(is_paused: Callable[[], bool], *tasks: PeriodicTask) -> list[PeriodicTask]:
     """Wrap `tasks` so that they do nothing while `is_paused()` returns True."""
 
-    def make_pausable(task: Duty) -> Duty:
+    def make_pausable(task: PeriodicTask) -> PeriodicTask:
         return wraps(task)(lambda: None if is_paused() else task())
 
     return [make_pausable(task) for task in tasks]
 
 
-class Duties:
+class PeriodicRunner:
     """A background thread that calls each of its tasks every `every_s` seconds."""
 
-    def __init__(self, *tasks: Duty, every_s: float = INTERVAL_S) -> None:
+    def __init__(self, *tasks: PeriodicTask, every_s: float = INTERVAL_S) -> None:
         self._tasks = tasks
         self._every_s = every_s
-        self._failures: dict[Duty, Exception] = {}  # the error of each task's last call
+        self._failures: dict[PeriodicTask, Exception] = {}  # the error of each task's last call
         self._stopped = threading.Event()
         self._thread = threading.Thread(
             target=self._run_until_stopped, name="heroctl-duties", daemon=True
@@ -71,7 +71,7 @@ class Duties:
             if not isinstance(error, HeroctlError)
         ]
 
-    def _record_failure(self, task: Duty, error: Exception) -> bool:
+    def _record_failure(self, task: PeriodicTask, error: Exception) -> bool:
         """Record a failure, and return whether it differs from that of the previous call."""
         previous, self._failures[task] = self._failures.get(task), error
         return repr(previous) != repr(error)

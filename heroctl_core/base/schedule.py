@@ -36,7 +36,7 @@ _RANGE: Final = re.compile(r"([0-9a-z]+)-([0-9a-z]+)(?:/0*([1-9][0-9]*))?")
 _SAMPLED_DAYS: Final = 40  # enough to estimate the gaps between runs
 
 
-def complaint(line: str) -> str | None:
+def find_cron_error(line: str) -> str | None:
     """Return what is wrong with a cron expression and what is allowed, or None if it is valid.
 
     Only the five-field form is accepted. `R` (random) and `H` (hashed) are rejected, because a
@@ -63,7 +63,7 @@ def complaint(line: str) -> str | None:
     return None
 
 
-def zone_complaint(name: str) -> str | None:
+def find_timezone_error(name: str) -> str | None:
     """Return what is wrong with a time zone name and what is allowed, or None if it is valid."""
     try:
         ZoneInfo(name)
@@ -80,7 +80,7 @@ class Schedule:
     line: str
     timezone: str = "UTC"
 
-    def after(self, time_ms: int) -> Iterator[int]:
+    def iter_due_after(self, time_ms: int) -> Iterator[int]:
         """Yield every due time after `time_ms`, earliest first."""
         wall = self._to_wall_clock(time_ms)
         times = _build_croniter(self.line, wall.timestamp())
@@ -92,7 +92,7 @@ class Schedule:
                 last_ms = due_ms
                 yield due_ms
 
-    def until(self, time_ms: int) -> Iterator[int]:
+    def iter_due_backward(self, time_ms: int) -> Iterator[int]:
         """Yield every due time up to and including `time_ms`, latest first."""
         # During the repeat of an hour, use the offset from before the change, because every time in
         # that hour was already due during its first occurrence.
@@ -105,7 +105,7 @@ class Schedule:
                 last_ms = due_ms
                 yield due_ms
 
-    def elapsed(self, time_ms: int) -> Iterator[int]:
+    def iter_with_repeated_hour(self, time_ms: int) -> Iterator[int]:
         """Yield every due time after `time_ms`, including those in the repeat of an hour.
 
         The repeat counts only if the hour field is `*` or a step such as `*/2`.
@@ -114,7 +114,7 @@ class Schedule:
         return (
             self._iter_wall_clock_matches(time_ms, hour)
             if hour.startswith("*")
-            else self.after(time_ms)
+            else self.iter_due_after(time_ms)
         )
 
     def _iter_wall_clock_matches(self, time_ms: int, hour: str) -> Iterator[int]:
@@ -137,7 +137,7 @@ class Schedule:
     def longest_gap_ms(self) -> int:
         """Return the longest gap between two runs, estimated from a sample of days."""
         *_, day, month, weekday = self.line.split()
-        days = islice(Schedule(f"0 0 {day} {month} {weekday}").after(0), _SAMPLED_DAYS)
+        days = islice(Schedule(f"0 0 {day} {month} {weekday}").iter_due_after(0), _SAMPLED_DAYS)
         minutes, hours, *_ = _build_croniter(self.line).expanded
         times = [
             (60 * hour + minute) * 60_000
@@ -147,12 +147,12 @@ class Schedule:
         longest_between_days = max(b - a for a, b in pairwise(days)) - times[-1] + times[0]
         return max([longest_between_days, *(b - a for a, b in pairwise(times))])
 
-    def repeated_ms(self, since_ms: int, until_ms: int) -> int:
+    def clock_setback_ms(self, since_ms: int, until_ms: int) -> int:
         """Return how far the wall clock was set back between `since_ms` and `until_ms`."""
         wall_elapsed = self._to_wall_clock(until_ms) - self._to_wall_clock(since_ms)
         return max(until_ms - since_ms - int(wall_elapsed.total_seconds()) * 1000, 0)
 
-    def words(self) -> str:
+    def describe(self) -> str:
         """Describe the schedule in English, such as `every day at 03:00 (UTC)`."""
         minute, hour, day, month, weekday = self.line.split()
         days, times = _describe_days(day, month, weekday), _describe_times(minute, hour)

@@ -14,14 +14,14 @@ from typing import Final
 from .. import limits
 from ..errors import FileFault
 from .files import read_private
-from .mounts import is_open_to_others
+from .mounts import is_accessible_to_others
 from .redaction import HIDDEN, looks_like_path
-from .text import Unreadable, decode, typed_fault
+from .text import TextParseError, decode, find_character_error
 
 _QUOTES: Final = ("'", '"', "`")
 
 
-def credential_path(path: Path | str, environ: Mapping[str, str] | None = None) -> Path:
+def resolve_credential_path(path: Path | str, environ: Mapping[str, str] | None = None) -> Path:
     """Return the systemd credential with the same base name as `path`, or else `path`.
 
     A credential that is just an empty line is ignored. The systemd unit passes one when the file
@@ -35,14 +35,14 @@ def credential_path(path: Path | str, environ: Mapping[str, str] | None = None) 
     return Path(path)
 
 
-def is_exposed(path: Path | str) -> bool:
+def is_secret_file_exposed(path: Path | str) -> bool:
     """Check whether other users can read the secret file that `path` resolves to.
 
     Return False if the file is inaccessible. The code that needs the file reports that error.
     """
-    resolved = credential_path(path)
+    resolved = resolve_credential_path(path)
     try:
-        return resolved.parent != _find_credentials_dir(None) and is_open_to_others(
+        return resolved.parent != _find_credentials_dir(None) and is_accessible_to_others(
             resolved, resolved.stat()
         )
     except OSError:
@@ -51,7 +51,7 @@ def is_exposed(path: Path | str) -> bool:
 
 def read_bytes(path: Path | str, environ: Mapping[str, str] | None = None) -> bytes:
     """Return the raw content of a secret file, or raise FileFault if others can read it."""
-    resolved = credential_path(path, environ)
+    resolved = resolve_credential_path(path, environ)
     # The credentials directory is private itself, and systemd chooses the mode of its files.
     is_credential = resolved.parent == _find_credentials_dir(environ)
     check_is_path(path, resolved)
@@ -67,7 +67,7 @@ def check_is_path(given: Path | str, resolved: Path | None = None) -> None:
         )
 
 
-def read_secret(path: Path | str, *, has_any_text: bool = False) -> str:
+def read_secret(path: Path | str, *, allow_any_text: bool = False) -> str:
     """Read a secret from a file, without any byte order mark or surrounding whitespace.
 
     Set `allow_any_text` for a secret such as a user-chosen password, in which quotes and invisible
@@ -77,28 +77,28 @@ def read_secret(path: Path | str, *, has_any_text: bool = False) -> str:
         FileFault: Other users can read the file, it is empty, or the secret is enclosed in quotes
             or contains invisible characters. The message never quotes the secret.
     """
-    return secret_in(read_bytes(path), str(path), has_any_text=has_any_text)
+    return parse_secret(read_bytes(path), str(path), allow_any_text=allow_any_text)
 
 
-def secret_in(data: bytes, name: str, *, has_any_text: bool = False) -> str:
+def parse_secret(data: bytes, name: str, *, allow_any_text: bool = False) -> str:
     """Extract a secret from file content as `read_secret` does. Errors refer to it as `name`."""
     try:
         text = decode(data).strip()
-    except Unreadable:
+    except TextParseError:
         raise FileFault(f"{name} is not valid text", hint="save it as UTF-8") from None
     if not text:
         raise FileFault(f"{name} is empty", hint="write the secret to it, or specify another file")
-    problem = None if has_any_text else around(text)
+    problem = None if allow_any_text else find_paste_error(text)
     if problem is not None:
         raise FileFault(f"{name} {problem}")
     return text
 
 
-def around(text: str) -> str | None:
+def find_paste_error(text: str) -> str | None:
     """Describe quotes or stray characters that were pasted along with a secret, if any."""
     if len(text) > 1 and text[0] == text[-1] and text[0] in _QUOTES:
         return "has quotes around the secret: remove them"
-    return typed_fault(" ".join(text.split()))
+    return find_character_error(" ".join(text.split()))
 
 
 def _find_credentials_dir(environ: Mapping[str, str] | None) -> Path | None:

@@ -40,12 +40,12 @@ _NAME: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
 NAME_RULE: Final = "1 to 63 letters, digits, '.', '-' and '_', with a letter or digit at both ends"
 
 
-class Unreadable(ValueError):
+class TextParseError(ValueError):
     """Text cannot be decoded or parsed. `line` and `column` both start at 1."""
 
     def __init__(self, problem: str, line: int = 1, column: int = 1) -> None:
         super().__init__(f"line {line}, column {column}: {problem}")
-        self.what, self.line, self.column = problem, line, column
+        self.problem, self.line, self.column = problem, line, column
 
 
 def decode(data: bytes) -> str:
@@ -60,16 +60,18 @@ def decode(data: bytes) -> str:
     )
     data = data[len(mark) :]
     if data and not data.strip(b"\0"):
-        raise Unreadable("contains only zero bytes, which a power failure can cause")
+        raise TextParseError("contains only zero bytes, which a power failure can cause")
     encoding = encoding or _guess_encoding(data)
     try:
         return data.decode(encoding)
     except UnicodeDecodeError as error:
         if encoding != "utf-8":
-            raise Unreadable(f"is not valid {encoding[:6].upper()}: save it as UTF-8") from error
+            raise TextParseError(
+                f"is not valid {encoding[:6].upper()}: save it as UTF-8"
+            ) from error
         before = data[: error.start].decode()
-        raise Unreadable(
-            "contains a byte that is not valid UTF-8: save it as UTF-8", *place(before)
+        raise TextParseError(
+            "contains a byte that is not valid UTF-8: save it as UTF-8", *position_after(before)
         ) from error
 
 
@@ -82,7 +84,7 @@ def from_base64(text: str) -> bytes:
     return base64.b64decode("".join(text.split()), validate=True)
 
 
-def place(before: str) -> tuple[int, int]:
+def position_after(before: str) -> tuple[int, int]:
     """Return the line and column, both starting at 1, of the character that follows `before`."""
     return before.count("\n") + 1, len(before) - before.rfind("\n")
 
@@ -103,7 +105,7 @@ def check_name(name: str) -> str:
     return name
 
 
-def stray_unquoted(text: str) -> str | None:
+def find_stray_character(text: str) -> str | None:
     """Return the first probably unintended character in an unquoted document value, if any.
 
     That is an invisible character, a leading or trailing space, or a leading typographic quote or
@@ -113,21 +115,22 @@ def stray_unquoted(text: str) -> str | None:
     return None if match is None else match[0]
 
 
-def called(character: str) -> str:
+def describe_character(character: str) -> str:
     """Describe a character by its code point and name, such as `U+00A0 (no-break space)`."""
     name = unicodedata.name(character, "control character").lower()
     return f"U+{ord(character):04X} ({name})"
 
 
-def typed_fault(text: str) -> str | None:
+def find_character_error(text: str) -> str | None:
     """Explain why a name, label, host or pattern differs from how it looks, or return None."""
     if text.isascii() and text.isprintable() and " " not in (text[:1], text[-1:]):
         return None  # This is the fast path; every write calls this function.
     stray = _STRAY.search(text)
     if stray is not None:
-        return f"has {called(stray[0])} in it: remove that character"
+        return f"has {describe_character(stray[0])} in it: remove that character"
     normalized = unicodedata.normalize("NFC", text)
     if normalized != text:
         composed = next(new for old, new in zip(text, normalized, strict=False) if old != new)
-        return f"has a decomposed character, as in macOS file names: write {called(composed)}"
+        replacement = describe_character(composed)
+        return f"has a decomposed character, as in macOS file names: write {replacement}"
     return None

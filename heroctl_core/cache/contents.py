@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from typing import Generic, TypeVar
 
-from ..base.clock import awake_s
+from ..base.clock import seconds_since_boot
 from ..errors import HeroctlError
 
 T = TypeVar("T")
@@ -45,7 +45,7 @@ class CacheContents(Generic[T]):
     @property
     def age_s(self) -> float:
         """The maximum staleness: every write older than this many seconds is in `rows`."""
-        return max(0.0, awake_s() - self._as_of_s)
+        return max(0.0, seconds_since_boot() - self._as_of_s)
 
     def deny_reads(self, error: HeroctlError) -> None:
         """Deny reads with `error` until the next full reload.
@@ -89,7 +89,7 @@ class CacheContents(Generic[T]):
             self.rows, self._reloading, self.refused = self._reloading, None, None
         self._commit_pending(cursor)
         self.is_current |= age_s < math.inf
-        self._as_of_s = max(self._as_of_s, awake_s() - age_s)
+        self._as_of_s = max(self._as_of_s, seconds_since_boot() - age_s)
 
     def _commit_pending(self, cursor: str) -> None:
         if self._pending and _parse_revision(cursor) >= self._pending_revision:

@@ -8,8 +8,8 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Final, Generic, Protocol, TypeVar
 
-from ..base.clock import awake_s
-from ..base.files import tell_of_forks
+from ..base.clock import seconds_since_boot
+from ..base.files import register_fork_cleanup
 from ..errors import CommandRejected, HeroctlError, NodeFault, NotApplied, UsageError
 from .contents import CacheContents
 
@@ -59,8 +59,8 @@ class CacheUpdater(Generic[T]):
         self._contents: CacheContents[T] = CacheContents()
         self._fatal_error: HeroctlError | None = None  # Why the cache can no longer be read.
         self._stream_error: HeroctlError | None = None  # Why the stream last broke.
-        self.leave_to_parent()
-        tell_of_forks(self)
+        self.reset_after_fork()
+        register_fork_cleanup(self)
 
     def load_initial_rows(self) -> Iterator[float]:
         """Start the stream and yield delays until the initial load succeeds or fails."""
@@ -118,7 +118,7 @@ class CacheUpdater(Generic[T]):
         self._updated.set()
         self._source.close()
 
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         """Reset the thread state after a fork. The next read resumes the stream."""
         self._contents.begin_stream()
         self._is_started = False
@@ -127,8 +127,8 @@ class CacheUpdater(Generic[T]):
         self._ended = threading.Event()
 
     def _poll_until(self, is_ready: Callable[[], object], timeout_s: float) -> Iterator[float]:
-        until_s, delay_s = awake_s() + timeout_s, _POLL_INTERVALS_S[0]
-        while not is_ready() and (left_s := until_s - awake_s()) > 0:
+        until_s, delay_s = seconds_since_boot() + timeout_s, _POLL_INTERVALS_S[0]
+        while not is_ready() and (left_s := until_s - seconds_since_boot()) > 0:
             self._updated.clear()
             self._source.wake()
             yield min(left_s, delay_s)

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from ..base.clock import rfc3339
 from ..errors import Damaged, UsageError
-from ..state.audit import Audit, words_of
+from ..state.audit import Audit, describe_action
 from .access_control.authorization import OPERATOR, Actor, check_actor, check_permission
 from .reads import Consistency, StateReader, check_limit, check_type, document_read
 
@@ -94,7 +94,7 @@ class AuditLog:
         check_type("after", after, int | None)
         check_type("contains", contains, str)
         audit = self._read_log(consistency, actor)
-        newest = audit.rights.newest() if rights else audit.newest()
+        newest = audit.security.iter_newest_first() if rights else audit.iter_newest_first()
         if after is not None:
             newest = takewhile(lambda record: record[0] > after, newest)
         if contains:
@@ -122,7 +122,7 @@ class AuditLog:
         oldest = min(wanted)
         for _, _, revision, author, _, _, _, reason in self._reader.read_audit_log(
             "stale"
-        ).newest():
+        ).iter_newest_first():
             if revision < oldest or len(authors) == len(wanted):
                 break
             if reason is None and revision in wanted:
@@ -161,8 +161,8 @@ def verify_chain(chain: bytes, head: bytes = b"") -> int:
     """
     try:
         audit = Audit.from_bytes(chain)
-        problem = audit.fault(head)
-        is_head_too_old = bool(head) and not audit.reaches(head)
+        problem = audit.find_chain_error(head)
+        is_head_too_old = bool(head) and not audit.can_verify_head(head)
     except (ValueError, TypeError, IndexError) as error:
         problem = f"it cannot be read: {error}"
     if problem is not None:
@@ -184,5 +184,5 @@ def _build_record(
     subject: object,
     reason: str | None,
 ) -> AuditRecord:
-    what = tuple(words_of(kind, subject))
+    what = tuple(describe_action(kind, subject))
     return AuditRecord(number, time_ms, actor, source, what, reason or "applied", revision)

@@ -15,7 +15,7 @@ from typing import Any
 
 from ..base.quoting import escape_surrogates
 from ..config.retention_policy import Policy
-from ..values.value import record_of
+from ..values.value import build_dataclass
 
 # Followed by the name of the node that has the archive in its data directory.
 LOCAL_PREFIX = "local@"
@@ -337,43 +337,43 @@ def to_json(value: object) -> Any:
 
 def parse_run(record: Mapping[str, Any]) -> Run:
     """Parse a stored backup run. Raise KeyError, TypeError or ValueError if it is malformed."""
-    return record_of(Run, {**record, "state": RunState(record["state"])})
+    return build_dataclass(Run, {**record, "state": RunState(record["state"])})
 
 
 def parse_archive(record: Mapping[str, Any]) -> Archive:
     """Parse a stored archive record. Raise KeyError, TypeError or ValueError if malformed."""
     copies = {
-        destination: record_of(Copy, {**copy, "state": CopyState(copy["state"])})
+        destination: build_dataclass(Copy, {**copy, "state": CopyState(copy["state"])})
         for destination, copy in record["copies"].items()
     }
-    return record_of(Archive, {**record, "copies": copies})
+    return build_dataclass(Archive, {**record, "copies": copies})
 
 
 def parse_pruned(record: Mapping[str, Any]) -> Pruned:
     """Parse a stored retention result. Raise KeyError, TypeError or ValueError if malformed."""
-    return record_of(Pruned, record)
+    return build_dataclass(Pruned, record)
 
 
 def parse_hold(record: Mapping[str, Any]) -> RetentionHold:
     """Read a hold from the form that `to_json` gives it."""
     policy = None if record["policy"] is None else Policy.parse(record["policy"])
     ended_at = tuple(record["ended_at"])
-    return record_of(RetentionHold, {**record, "policy": policy, "ended_at": ended_at})
+    return build_dataclass(RetentionHold, {**record, "policy": policy, "ended_at": ended_at})
 
 
 def parse_uploaded_changes(record: Mapping[str, Any]) -> UploadedChanges:
     """Parse a stored upload range. Raise KeyError, TypeError or ValueError if it is malformed."""
-    return record_of(UploadedChanges, record)
+    return build_dataclass(UploadedChanges, record)
 
 
 def parse_acknowledgement(record: Mapping[str, Any]) -> Acknowledgement:
     """Parse a stored acknowledgement. Raise KeyError, TypeError or ValueError if malformed."""
-    return record_of(Acknowledgement, record)
+    return build_dataclass(Acknowledgement, record)
 
 
 def parse_restore_test(record: Mapping[str, Any]) -> RestoreTest:
     """Parse a stored restore test. Raise KeyError, TypeError or ValueError if it is malformed."""
-    checks = tuple(record_of(Check, check) for check in record.get("checks", ()))
-    return record_of(
+    checks = tuple(build_dataclass(Check, check) for check in record.get("checks", ()))
+    return build_dataclass(
         RestoreTest, {**record, "verdict": Verdict(record["verdict"]), "checks": checks}
     )

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
-from ..base.clock import is_misdated
+from ..base.clock import is_future_dated
 from ..base.codec import pack_canonical, unpack
 from ..errors import CommandRejected
 from ..state.cluster_commands import DeleteBackupRecord, PutBackupRecord
@@ -80,7 +80,7 @@ class Backups:
         now_ms = self._reader.clock_ms()
 
         def sort_key(archive: Archive) -> tuple[bool, int]:
-            return is_misdated(archive.created_ms, now_ms), -archive.created_ms
+            return is_future_dated(archive.created_ms, now_ms), -archive.created_ms
 
         return sorted(self._load_records(ARCHIVE_PREFIX, parse_archive).values(), key=sort_key)
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from ..crypto.sealed import Keyring
 from ..locks.lock import FencedLock, Lock
 from ..raft.interface import WRITE_TIMEOUT_S, Replicator
-from ..state.command_kinds import operation
+from ..state.command_kinds import to_operation
 from ..state.commands import AppendMetrics, Command, Transaction
 from ..state.extensions import Extension
 from ..state.lock_commands import TakeLock
@@ -129,7 +129,7 @@ class Catalogue:
             under.check()
             parts = [*parts, self.locks.expectation(under.name, under.fence)]
         try:
-            command = Transaction([operation(part) for part in parts])
+            command = Transaction([to_operation(part) for part in parts])
         except TypeError as error:
             raise invalid_input(
                 f"a transaction consists of commands and expectations: {error}"

@@ -13,7 +13,7 @@ from ..cache.blocking_cache import LocalCopy
 from ..errors import UsageError
 from ..raft.interface import Replicator
 from ..state.commands import CallExtension, Command
-from ..state.extensions import CallStamp, Extension, answer_of
+from ..state.extensions import CallStamp, Extension, run_extension
 from ..state.table_view import TableView
 from ..values.rows import ExtensionRow as ExtensionRow
 from ..values.rows import Written
@@ -171,7 +171,9 @@ class ExtensionTable:
         revision = self._replicator.machine.revision + 1
         stamp = CallStamp(revision, self._replicator.time_ms(), self._extension.version)
         try:
-            _call_deeper(_RESERVED_FRAMES, lambda: answer_of(self._extension, rows, payload, stamp))
+            _call_deeper(
+                _RESERVED_FRAMES, lambda: run_extension(self._extension, rows, payload, stamp)
+            )
         except Exception as error:  # noqa: BLE001 – user code; the caller receives the error
             return error
         return None

@@ -19,7 +19,7 @@ from ..state.outcome import Outcome
 from ..state.rows import LOCKS
 from ..values.rows import HeldLock as HeldLock
 from ..values.rows import Written
-from ..values.value import value_of
+from ..values.value import build_row_value
 from .access_control.authorization import OPERATOR, Actor, check_actor, check_permission
 from .reads import Consistency, Fields, StateReader
 from .resources.base import ReadOnlyResource
@@ -87,7 +87,9 @@ class Locks(ReadOnlyResource[HeldLock]):
     def build_value(self, name: str, fields: Fields) -> HeldLock:
         """Build the lock called `name` from the decoded `fields` of its row."""
         ttl_s, is_broken = fields["ttl_ms"] / 1000, "broken_ms" in fields
-        return value_of(HeldLock, {**fields, "name": name, "ttl_s": ttl_s, "is_broken": is_broken})
+        return build_row_value(
+            HeldLock, {**fields, "name": name, "ttl_s": ttl_s, "is_broken": is_broken}
+        )
 
     def _add_live_fields(
         self, locks: builtins.list[HeldLock], consistency: Consistency

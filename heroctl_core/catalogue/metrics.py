@@ -13,13 +13,19 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from .. import limits
-from ..base.cancellation import while_awaited
+from ..base.cancellation import iter_cancellable
 from ..base.codec import unpack
 from ..base.quoting import as_text, quote
 from ..errors import CommandRejected
 from ..raft.interface import Replicator
 from ..state.commands import AppendMetrics, Command, DeleteMetrics, ExpireMetrics
-from ..state.metrics import BLOCK_MS, block_start_ms, samples_of, series_key, series_of
+from ..state.metrics import (
+    BLOCK_MS,
+    block_start_ms,
+    decode_block_samples,
+    series_key,
+    series_key_of_block,
+)
 from ..state.points import Sample, first_time_ms
 from ..values.rows import MetricSeries as MetricSeries
 from ..values.rows import Written
@@ -167,7 +173,7 @@ class Metrics:
         check_steps(step_ms, aggregate)
         terms = parse_selector(labels)
         view, results, count = self._reader.view(consistency), [], 0
-        for blocks in while_awaited(_find_series(view, f"{series}/")):
+        for blocks in iter_cancellable(_find_series(view, f"{series}/")):
             series_labels = blocks.labels
             if not all(term.matches(series_labels) for term in terms):
                 continue
@@ -213,7 +219,7 @@ class Metrics:
         check_list_permission(actor, "metrics")
         check_page(prefix, after, limit)
         view, summaries = self._reader.view(consistency), []
-        for blocks in while_awaited(_find_series(view, prefix)):
+        for blocks in iter_cancellable(_find_series(view, prefix)):
             series = blocks.prefix.partition("/")[0]
             if (after is None or series > after) and actor.may_see("metrics", series):
                 summaries.append(blocks.summarize())
@@ -320,7 +326,7 @@ class _SeriesBlocks:
         last_block = math.inf if end_ms is None else (end_ms - 1) // BLOCK_MS
         numbers = (n for n in self.numbers if start_ms // BLOCK_MS <= int(n) <= last_block)
         for key, fields in self.decode_blocks(numbers):
-            samples += samples_of(key, fields)
+            samples += decode_block_samples(key, fields)
         begin = bisect_left(samples, start_ms, key=_get_time_ms)
         end = len(samples) if end_ms is None else bisect_left(samples, end_ms, key=_get_time_ms)
         return samples[begin:end]
@@ -335,7 +341,9 @@ class _SeriesBlocks:
             samples=(),
             first_ms=first_time_ms(first["points"], start_ms=block_start_ms(oldest)),
             last_ms=fields["last_ms"],
-            last=fields["last"] if "last" in fields else samples_of(newest, fields)[-1][1],
+            last=fields["last"]
+            if "last" in fields
+            else decode_block_samples(newest, fields)[-1][1],
         )
 
 
@@ -344,7 +352,10 @@ def _find_series(view: View, prefix: str) -> Iterator[_SeriesBlocks]:
     parts = view.tables["metrics"].parts
     keys = [key for part in parts for key in part if key.startswith(prefix)]
     numbers = sorted({key.rpartition("/")[2] for key in keys})
-    return (_SeriesBlocks(view, series, numbers) for series in {series_of(key) for key in keys})
+    return (
+        _SeriesBlocks(view, series, numbers)
+        for series in {series_key_of_block(key) for key in keys}
+    )
 
 
 def _compute_mean(values: list[float]) -> float:
@@ -433,13 +444,15 @@ class SeriesShares:
         # The command is malformed and will be rejected.
         except (AttributeError, TypeError, ValueError):
             return 0
-        return len(written.difference(self._replicator.machine.series))
+        return len(written.difference(self._replicator.machine.metric_series_keys))
 
     def _check_share(self, actor: Actor, new_count: int) -> None:
         # Copy this first: a write that is applied meanwhile is then counted twice rather than
         # missed.
         pending = list(self._pending)
-        names = Counter(key.partition("/")[0] for key in self._replicator.machine.series)
+        names = Counter(
+            key.partition("/")[0] for key in self._replicator.machine.metric_series_keys
+        )
         own = sum(count for name, count in names.items() if actor.may("write", "metrics", name))
         own += sum(count for name, count in pending if name == actor.name)
         free = limits.METRIC_SERIES - names.total() - sum(count for _, count in pending)

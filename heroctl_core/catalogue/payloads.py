@@ -15,7 +15,7 @@ from ..base.codec import is_canonical_json, pack, pack_canonical, unpack
 from ..errors import CommandRejected
 from ..state import commands as c
 from ..state.cluster_commands import PutBackupRecord, StageRows
-from ..state.extensions import OWN
+from ..state.extensions import BUILTIN_SECTIONS
 from ..state.invariants import has_required_fields
 from ..state.rows import KINDS
 from ..tasks.records import TaskRecord
@@ -86,7 +86,7 @@ def _check_backup_record(body: list[Any]) -> None:
 
 def _check_staged_rows(body: list[Any]) -> None:
     _, table, rows = body
-    if table in KINDS or table in OWN:
+    if table in KINDS or table in BUILTIN_SECTIONS:
         for key, row in rows:
             if not has_required_fields(table, key, row):
                 raise _build_encoding_error(f"row of {table}", key)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
-from ..base.cancellation import while_awaited
+from ..base.cancellation import iter_cancellable
 from ..base.codec import unpack
 from ..base.quoting import quote
 from ..errors import NoLeader, NotApplied, UsageError
@@ -122,7 +122,9 @@ class StateReader:
         before that key.
         """
         values: list[T] = []
-        for key, row in while_awaited(self.view(consistency).by_name(kind, prefix, after, before)):
+        for key, row in iter_cancellable(
+            self.view(consistency).by_name(kind, prefix, after, before)
+        ):
             value = convert(key, row)
             if value is not None:
                 values.append(value)

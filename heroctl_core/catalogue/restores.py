@@ -64,7 +64,7 @@ class Restores:
 
     def drop_abandoned(self) -> None:
         """Discard the staged rows of a restore that is no longer being sent."""
-        restoring = self._replicator.machine.restoring
+        restoring = self._replicator.machine.active_restore
         if restoring is None:
             return
         name, newest_ms = restoring
@@ -96,7 +96,7 @@ class Restores:
 
     def _build_conflict_hint(self) -> str | None:
         """Return a hint that says how long the restore in progress may block a new one."""
-        restoring = self._replicator.machine.restoring
+        restoring = self._replicator.machine.active_restore
         if restoring is None:
             return "the other restore has just ended; try again"
         name, newest_ms = restoring

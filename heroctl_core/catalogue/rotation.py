@@ -22,7 +22,7 @@ from ..errors import CommandRejected
 from ..raft.interface import WRITE_TIMEOUT_S, Replicator
 from ..state.commands import CloseKeyring, PutKeyring, ResealSecret
 from ..state.machine import View
-from ..state.secrets import KEYRING_KEY, data_key_of, sealed_texts
+from ..state.secrets import KEYRING_KEY, list_ciphertexts, read_data_key_id
 from .access_control.authorization import OPERATOR, Actor, check_permission
 from .reads import Fields, StateReader
 from .writes import CommandWriter
@@ -155,7 +155,7 @@ class Rotation:
         keyring, row = self._read_keyring(view)
         if not keyring.has_old_keys:
             for name, fields in _decode_secrets(view):
-                for sealed in sealed_texts(fields):
+                for sealed in list_ciphertexts(fields):
                     keyring.open(name, sealed)
             wrapped = self._keyring.wrap(keyring.with_new_key())
             self._writer.write(PutKeyring(wrapped, row["revision"]), actor, request_id)
@@ -242,10 +242,10 @@ def _decode_secrets(view: View) -> Iterator[tuple[str, Fields]]:
 def _find_outdated_secrets(view: View, keyring: Keyring) -> Iterator[tuple[str, Fields]]:
     """Yield the secrets that have a version encrypted with an old data key."""
     for name, fields in _decode_secrets(view):
-        if any(data_key_of(sealed) != keyring.active for sealed in sealed_texts(fields)):
+        if any(read_data_key_id(sealed) != keyring.active for sealed in list_ciphertexts(fields)):
             yield name, fields
 
 
 def _build_reseal_command(keyring: Keyring, name: str, fields: Fields) -> ResealSecret:
-    texts = [keyring.seal(name, keyring.open(name, sealed)) for sealed in sealed_texts(fields)]
+    texts = [keyring.seal(name, keyring.open(name, sealed)) for sealed in list_ciphertexts(fields)]
     return ResealSecret(name, texts, fields["revision"])

@@ -15,18 +15,18 @@ from typing import TYPE_CHECKING, Final
 from .. import limits
 from ..base.codec import NotCanonical, unpack
 from ..base.deprecation import DeprecatedAlias
-from ..base.formatting import as_last_argument
+from ..base.formatting import quote_last_argument
 from ..errors import CommandRejected, OutcomeUnknown, RecoveryError
 from ..raft.interface import Replicator
 from ..state.commands import DeleteTask, NoteTask, PutTask
 from ..state.extensions import TASKS
 from ..state.rows import LOCKS
-from ..state.tasks import LOCK
+from ..state.tasks import TASK_LOCK_PREFIX
 from ..tasks.records import TaskRecord
 from ..values.rows import Written
 from ..values.tasks import Task as Task
 from ..values.tasks import TaskRun, TaskRunState
-from ..values.value import value_of
+from ..values.value import build_row_value
 from .access_control.authorization import OPERATOR, Actor, check_actor
 from .reads import Consistency, Fields, StateReader
 from .resources.base import Resource
@@ -171,7 +171,7 @@ class Tasks(Resource[Task]):
                 "conflict",
                 f"task {name} is held by {holder}, which would recreate it",
                 hint="stop the processes that register it, or run: "
-                f"heroctl task pause {as_last_argument(name)}",
+                f"heroctl task pause {quote_last_argument(name)}",
             )
         return super().delete(name, expect=expect, request_id=request_id, actor=actor)
 
@@ -290,7 +290,7 @@ class Tasks(Resource[Task]):
         return [replace(task, process=self._find_holder(task.name)) for task in tasks]
 
     def _find_holder(self, name: str) -> str | None:
-        row = self._replicator.machine.get(LOCKS, LOCK + name)
+        row = self._replicator.machine.get(LOCKS, TASK_LOCK_PREFIX + name)
         return None if row is None else str(unpack(row)["holder"])
 
     def build_value(self, name: str, fields: Fields) -> Task:
@@ -308,7 +308,7 @@ class Tasks(Resource[Task]):
             for field in ("cron", "zone", "paused_by", "done_ms", "runs")
         }
         due = {"next_ms": None if problem else get_next_due_ms(record), "problem": problem}
-        return value_of(Task, {**fields, **stored, **due, "name": name, "process": None})
+        return build_row_value(Task, {**fields, **stored, **due, "name": name, "process": None})
 
     here = DeprecatedAlias("list_local")
     note_end = DeprecatedAlias("record_end")
@@ -321,7 +321,7 @@ def _decode_record(name: str, row: Fields) -> TaskRecord:
         raise CommandRejected(
             "invalid",
             f"task {name}: {_UNREADABLE}",
-            hint=f"upgrade this node, or: heroctl task delete {as_last_argument(name)}",
+            hint=f"upgrade this node, or: heroctl task delete {quote_last_argument(name)}",
         ) from error
 
 

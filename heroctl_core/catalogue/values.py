@@ -7,12 +7,12 @@ from types import NoneType, UnionType
 from typing import Any, Final
 
 from .. import limits
-from ..base.codec import NotCanonical, advice, canonical, pack, unpack
-from ..base.formatting import type_of
+from ..base.codec import NotCanonical, canonicalize, pack, suggest_json_alternative, unpack
+from ..base.formatting import describe_type
 from ..base.quoting import as_text, quote
-from ..base.text import typed_fault
+from ..base.text import find_character_error
 from ..errors import CommandRejected, UsageError
-from ..state.names import name_fault
+from ..state.names import find_name_error
 
 # The types that JSON and YAML have besides strings.
 _DOCUMENT_TYPES: Final[tuple[type, ...]] = (bool, int, float, list, dict, NoneType)
@@ -36,14 +36,14 @@ def check_unambiguous(field: str, text: object) -> None:
     Otherwise two rows could appear to have the same name, or a deny rule could match nothing.
     Values that are not strings are left for other checks to reject.
     """
-    problem = typed_fault(text) if isinstance(text, str) else None
+    problem = find_character_error(text) if isinstance(text, str) else None
     if problem is not None:
         raise invalid_input(f"{field} {as_text(text)[:40]!r} {problem}")
 
 
 def check_new_name(noun: str, name: object) -> None:
     """Raise CommandRejected if `name` is not allowed for a new row."""
-    if isinstance(name, str) and name.isascii() and name_fault(name) is None:
+    if isinstance(name, str) and name.isascii() and find_name_error(name) is None:
         return  # This is the common case.
     check_unambiguous(f"{noun} name", name)
     check_name(noun, name)
@@ -51,7 +51,7 @@ def check_new_name(noun: str, name: object) -> None:
 
 def check_name(noun: str, name: object) -> str:
     """Return `name` if an existing row could have it; otherwise raise CommandRejected."""
-    problem = name_fault(name)
+    problem = find_name_error(name)
     if noun == "secret" and not isinstance(name, str):  # Name and value may have been swapped.
         raise invalid_input(f"secret name {problem}")
     if problem is not None or not isinstance(name, str):
@@ -63,14 +63,14 @@ def check_name(noun: str, name: object) -> str:
 def encode_json_map(field: str, value: object) -> bytes:
     """Encode a JSON-compatible mapping canonically, enforcing the row size limit."""
     if type(value) is not dict and not isinstance(value, Mapping):  # The Mapping check is slow.
-        raise invalid_input(f"{field} is {type_of(value)}, not a map")
+        raise invalid_input(f"{field} is {describe_type(value)}, not a map")
     return encode_json(field, value)
 
 
 def encode_json(field: str, value: object) -> bytes:
     """Encode a JSON-compatible value canonically, enforcing the row size limit."""
     try:
-        data = pack(canonical(value, place=field, binary=False))
+        data = pack(canonicalize(value, place=field, binary=False))
     except NotCanonical as error:
         raise invalid_input(str(error)) from error
     if len(data) > limits.ROW_BYTES:
@@ -100,7 +100,9 @@ def decode_stored(fields: dict[str, Any], name: str, *, is_map: bool) -> None:
     except ValueError:
         value, fields["problem"] = None, f"its {name} cannot be decoded and is left out"
     if is_map and type(value) is not dict:
-        fields.setdefault("problem", f"its {name} is {type_of(value)}, not a map, and is left out")
+        fields.setdefault(
+            "problem", f"its {name} is {describe_type(value)}, not a map, and is left out"
+        )
         value = {}
     fields[name] = value
 
@@ -110,17 +112,20 @@ def validate_text_map(field: str, value: Mapping[str, str] | None) -> dict[str, 
     if value is None:
         return {}
     if not isinstance(value, Mapping):
-        raise invalid_input(f"{field} is {type_of(value)}, not a map of text to text")
+        raise invalid_input(f"{field} is {describe_type(value)}, not a map of text to text")
     for key, text in value.items():
         if type(key) is not str:
             raise invalid_input(
-                f"{field} has the key {quote(key)}, which is not text: {advice(key)}"
+                f"{field} has the key {quote(key)}, which is not text: "
+                f"{suggest_json_alternative(key)}"
             )
         if not key:
             raise invalid_input(f"{field} has an empty key")
         if type(text) is not str:
-            remedy = "quote this" if type(text) in _DOCUMENT_TYPES else advice(text)
-            raise invalid_input(f"{field}.{key} is {type_of(text)}, not text: {remedy}")
+            remedy = (
+                "quote this" if type(text) in _DOCUMENT_TYPES else suggest_json_alternative(text)
+            )
+            raise invalid_input(f"{field}.{key} is {describe_type(text)}, not text: {remedy}")
     return dict(value)
 
 

@@ -17,7 +17,7 @@ from ..errors import CommandRejected, NotApplied, OutcomeUnknown
 from ..raft.interface import WRITE_TIMEOUT_S, Replicator
 from ..state import envelope as envelopes
 from ..state.acl_commands import DeleteToken
-from ..state.command_kinds import fills, operation
+from ..state.command_kinds import can_grow_state, to_operation
 from ..state.commands import Command, Expectation
 from ..state.envelope import REQUEST_ID_BYTES, encode_parts, request_stamp_ms
 from ..state.outcome import Outcome, Rejected
@@ -127,7 +127,7 @@ class CommandWriter:
         if not actor.operator:
             check_command(actor, command, self._find_token_name(command))
             if (bound := check_escalation(actor, command, self._read_acl_row)) is not command:
-                kind, body = operation(bound)
+                kind, body = to_operation(bound)
         validate_payloads(kind, body)
         now_ms = self._replicator.time_ms()
         if request_id is None:
@@ -141,7 +141,7 @@ class CommandWriter:
         scoped_id = scope_request_id(request_id, actor)
         machine = self._replicator.machine
         is_full = machine.size_bytes >= limits.STATE_BYTES
-        if is_full and fills(command) and not machine.has_answered(scoped_id):
+        if is_full and can_grow_state(command) and not machine.has_outcome(scoped_id):
             raise _build_state_full_error(machine.size_bytes)
         envelope = encode_parts(scoped_id, stamp_ms, actor.name, actor.source, kind, body)
         check_command_size(envelope)
@@ -225,7 +225,7 @@ def _validate_fields(command: Command, actor: Actor) -> tuple[int, list[Any]]:
     if isinstance(command, Expectation):
         raise CommandRejected("invalid", "an expectation is only valid as a part of a transaction")
     try:
-        kind, body = operation(command)
+        kind, body = to_operation(command)
     except TypeError as error:
         raise CommandRejected("invalid", str(error)) from None
     validate_command(kind, body, actor.name, actor.source)

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ..base.addresses import API_PORT, ApiUrl, check_loopback, parse_api_url, split_address
-from ..base.clock import EXPIRED, NOT_YET_VALID, clock_first, plain_refusal
+from ..base.clock import EXPIRED, NOT_YET_VALID, add_clock_hint, strip_clock_advice
 from ..crypto import pem
 from ..errors import CommandRejected, ConfigError, HeroctlError, Unreachable, UsageError
 
@@ -66,7 +66,7 @@ class ClientTls:
             files = ", ".join(str(f) for f in (self.ca_file, self.cert_file, self.key_file) if f)
             expected = [("", f, pem.CERTIFICATE) for f in (self.ca_file, self.cert_file) if f]
             expected += [("", self.key_file, pem.PRIVATE_KEY)] if self.key_file else []
-            cause = pem.cause_in(expected)
+            cause = pem.diagnose_pem_files(expected)
             raise ConfigError(
                 cause or f"not a PEM certificate with a matching key: {files}"
             ) from error
@@ -155,10 +155,10 @@ def convert_connect_error(error: OSError, target: NodeAddress, tls: ClientTls) -
             hint="run as root or as the server's user, or use --addr and a token",
         )
     if isinstance(error, ssl.SSLCertVerificationError):
-        advice = _VERIFY_HINTS.get(plain_refusal(error.verify_message), _HOST_MISMATCH_HINT)
+        advice = _VERIFY_HINTS.get(strip_clock_advice(error.verify_message), _HOST_MISMATCH_HINT)
         return Unreachable(
             f"the certificate at {target.text} was rejected: {error.verify_message}",
-            hint=clock_first(error.verify_message, advice.format(tls.named_in)),
+            hint=add_clock_hint(error.verify_message, advice.format(tls.named_in)),
         )
     if isinstance(error, ssl.SSLError):
         hint = (
@@ -175,9 +175,9 @@ def convert_connect_error(error: OSError, target: NodeAddress, tls: ClientTls) -
 
 def _build_missing_socket_hint(path: Path) -> str | None:
     """Return a hint if a service embeds the node in this directory but opened no socket."""
-    from ..base.files import process_in
+    from ..base.files import describe_lock_holder
 
-    if path.exists() or (process := process_in(path.parent)) is None:
+    if path.exists() or (process := describe_lock_holder(path.parent)) is None:
         return None
     return f"{process} runs the node without a socket; use ControlPlane.open(..., socket=True)"
 

@@ -203,13 +203,13 @@ def find_socket_paths(data_dir: Path | None = None) -> Iterator[Path]:
 
 def read_env_token() -> str | None:
     """Return the token from HEROCTL_TOKEN or HEROCTL_TOKEN_FILE, or None."""
-    from ..base.secret_files import secret_in
+    from ..base.secret_files import parse_secret
 
     value = os.environ.get("HEROCTL_TOKEN")
     path = os.environ.get("HEROCTL_TOKEN_FILE")
     if value:
         try:  # Containers may pass it with a newline, or with the quotes of an env file.
-            return secret_in(os.fsencode(value), "HEROCTL_TOKEN")
+            return parse_secret(os.fsencode(value), "HEROCTL_TOKEN")
         except FileFault as error:
             raise ConfigError(error.message, hint=error.hint) from error
     return read_token_file(Path(path), "HEROCTL_TOKEN_FILE") if path else None

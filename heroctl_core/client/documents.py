@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from ..base.codec import NotCanonical, canonical
-from ..base.formatting import type_of
+from ..base.codec import NotCanonical, canonicalize
+from ..base.formatting import describe_type
 from ..base.quoting import quote
 from ..errors import CommandRejected
 from ..tasks.records import parse_task_run
-from ..values.permissions import Policy, Role, Token, rules_of
+from ..values.permissions import Policy, Role, Token, parse_stored_rules
 from ..values.rows import (
     Change,
     ExtensionRow,
@@ -26,7 +26,7 @@ from ..values.rows import (
     Setting,
 )
 from ..values.tasks import Task, TaskRun
-from ..values.value import V, value_of
+from ..values.value import V, build_row_value
 
 Document = Mapping[str, Any]
 
@@ -53,7 +53,7 @@ class Part:
 def serialize_part(part: object) -> dict[str, Any]:
     """Convert a Part to an operation of POST /v1/transaction, or raise CommandRejected."""
     if not isinstance(part, Part):
-        message = f"a transaction consists of commands and expectations, not {type_of(part)}"
+        message = f"a transaction consists of commands and expectations, not {describe_type(part)}"
         raise CommandRejected("invalid", message)
     document = {"action": part.action, "kind": part.kind, "name": part.name, **part.document}
     return document if part.expect is None else {**document, "expect": part.expect}
@@ -62,7 +62,7 @@ def serialize_part(part: object) -> dict[str, Any]:
 def to_plain_json(field: str, value: object) -> Any:
     """Return `value` as plain JSON data, or raise a CommandRejected that names `field`."""
     try:
-        return canonical(value, place=field, binary=False)
+        return canonicalize(value, place=field, binary=False)
     except NotCanonical as error:
         raise CommandRejected("invalid", str(error)) from error
 
@@ -72,7 +72,7 @@ def parse_value(kind: type[V], document: Document) -> V:
     row = _convert_times({**document, **document.get("meta", {})})
     if kind in _FIELD_CONVERTERS:
         row |= _FIELD_CONVERTERS[kind](row)
-    return value_of(kind, row)
+    return build_row_value(kind, row)
 
 
 def parse_time_ms(text: str | None) -> int | None:
@@ -161,7 +161,7 @@ def _convert_task_fields(row: Document) -> Document:
 # Converters for the fields whose JSON form differs from that of the value type.
 _FIELD_CONVERTERS: Final[Mapping[type[Any], Callable[[Document], Document]]] = {
     Secret: _convert_secret_fields,
-    Policy: lambda row: {"rules": rules_of(row["rules"])},
+    Policy: lambda row: {"rules": parse_stored_rules(row["rules"])},
     Role: lambda row: {"policies": tuple(row["policies"])},
     Token: lambda row: {
         "policies": tuple(row["policies"]),

@@ -14,7 +14,7 @@ from time import monotonic, sleep
 from typing import Any, Final, Protocol, Self
 
 from .. import limits
-from ..base.files import faults
+from ..base.files import wrap_os_errors
 from ..errors import Damaged, HeroctlError, OutcomeUnknown, RightsChanged, Unreachable
 from . import wire
 from .blocking.calls import ClientTransport, HttpConnection
@@ -327,5 +327,5 @@ def connect_to_first_reachable(
 
 def _read_chunk(source: UploadSource) -> bytes:
     """Read the next chunk to upload, reporting a disk error as a file error, not a network one."""
-    with faults(getattr(source, "name", "the archive")):
+    with wrap_os_errors(getattr(source, "name", "the archive")):
         return source.read(limits.MIB)

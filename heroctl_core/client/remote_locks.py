@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final, TypeVar
 
-from ..base.files import tell_of_forks
+from ..base.files import register_fork_cleanup
 from ..errors import UsageError
 from ..raft.interface import Renewal, Waiter
 from ..tasks.records import parse_task_run
@@ -28,10 +28,10 @@ class RemoteLocks:
 
     def __init__(self, calls: ClientTransport, within_s: float = REQUEST_TIMEOUT_S) -> None:
         self._calls, self._timeout_s = calls, within_s
-        self.leave_to_parent()
-        tell_of_forks(self)
+        self.reset_after_fork()
+        register_fork_cleanup(self)
 
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         """Create a new thread pool, because the parent's threads do not survive a fork."""
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="heroctl-locks")
 

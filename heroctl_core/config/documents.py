@@ -14,9 +14,9 @@ from typing import BinaryIO, Final
 
 from .. import limits
 from ..base import json_text
-from ..base.json_text import Path, Place
+from ..base.json_text import Path, TextPosition
 from ..base.redaction import is_plain_word
-from ..base.text import Unreadable, decode, place
+from ..base.text import TextParseError, decode, position_after
 from ..errors import ConfigError
 from . import yaml_text
 from .secret_paths import is_secret_path
@@ -52,7 +52,7 @@ def text_from(file: BinaryIO, *, name: str) -> str:
         raise ConfigError(f"{name} has more than {limits.TEXT_BYTES} bytes: split it up")
     try:
         return decode(data)
-    except Unreadable as error:
+    except TextParseError as error:
         raise _to_config_error(name, error) from error
 
 
@@ -113,7 +113,7 @@ def values_of(
             yield document.value
 
 
-def places_of(text: str, *, name: str) -> Iterator[Place]:
+def places_of(text: str, *, name: str) -> Iterator[TextPosition]:
     """Yield the line and column of each value that `parse_values` yields."""
     for document in read_documents(text, name=name):
         if isinstance(document.value, list):
@@ -134,7 +134,7 @@ def _hide_secret_keys(path: Path) -> Path:
 
 def _find_commented_values(
     document: Document, lines: list[str]
-) -> Iterator[tuple[Place, Path, str]]:
+) -> Iterator[tuple[TextPosition, Path, str]]:
     """Report each value that begins with #, which YAML would silently replace with null."""
     for path, value in leaves(document.value) if lines else ():
         if value is None and path in document.keys:
@@ -147,7 +147,7 @@ def _find_commented_values(
 
 def _find_altered_numbers(
     document: Document, *, has_secrets: bool
-) -> Iterator[tuple[Place, Path, str]]:
+) -> Iterator[tuple[TextPosition, Path, str]]:
     """Report each number that may be meant as text, such as version 3.10 becoming 3.1."""
     for path, value in leaves(document.value) if document.typed else ():
         spelling = document.typed.get(path)
@@ -168,7 +168,7 @@ def _parse_documents(
 ) -> list[Document]:
     try:
         return list(_iter_documents(text, with_places=with_places, has_secrets=has_secrets))
-    except Unreadable as error:
+    except TextParseError as error:
         raise _to_config_error(name, error) from error
 
 
@@ -177,18 +177,19 @@ def _iter_documents(text: str, *, with_places: bool, has_secrets: bool) -> Itera
     line_starts = json_text.find_line_starts(text) if with_places else None
     while end < len(text):
         start = _DOCUMENT_GAP.match(text, end).end()  # type: ignore[union-attr]
-        if json_text.is_meant(text, start):
+        if json_text.looks_like_json(text, start):
             value, end = json_text.load_next(text, start)
             if with_places or _is_deeper_than(value, limits.NESTING):
-                located = json_text.locate(text, start, line_starts)
-                yield Document(value, located.places, located.keys)
+                located = json_text.find_positions(text, start, line_starts)
+                yield Document(value, located.values, located.keys)
             else:
                 yield Document(value)
             _check_text_after_json(text, end)
         else:
             following = (match.start() for match in _DOCUMENT_MARKER.finditer(text, start))
             stop = next(
-                (offset for offset in following if json_text.is_meant(text, offset + 3)), len(text)
+                (offset for offset in following if json_text.looks_like_json(text, offset + 3)),
+                len(text),
             )
             plain = None if with_places else yaml_text.plain_values(text[end:stop])
             if plain is None:
@@ -202,9 +203,13 @@ def _iter_documents(text: str, *, with_places: bool, has_secrets: bool) -> Itera
 def _check_text_after_json(text: str, end: int) -> None:
     """Check that a JSON document is followed only by more JSON, a --- line, or nothing."""
     start = _DOCUMENT_GAP.match(text, end).end()  # type: ignore[union-attr]
-    if start < len(text) and "---" not in text[end:start] and not json_text.is_meant(text, start):
+    if (
+        start < len(text)
+        and "---" not in text[end:start]
+        and not json_text.looks_like_json(text, start)
+    ):
         message = "unexpected text after the JSON; separate documents with a --- line"
-        raise Unreadable(message, *place(text[:start]))
+        raise TextParseError(message, *position_after(text[:start]))
 
 
 def _is_deeper_than(value: Value, levels: int) -> bool:
@@ -215,5 +220,5 @@ def _is_deeper_than(value: Value, levels: int) -> bool:
     return levels == 0 or any(_is_deeper_than(item, levels - 1) for item in items)
 
 
-def _to_config_error(name: str, error: Unreadable) -> ConfigError:
-    return ConfigError(complaint(name, (error.line, error.column), (), error.what))
+def _to_config_error(name: str, error: TextParseError) -> ConfigError:
+    return ConfigError(complaint(name, (error.line, error.column), (), error.problem))

@@ -10,7 +10,7 @@ from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
 from ..base.formatting import did_you_mean
-from ..base.json_text import Path, Place
+from ..base.json_text import Path, TextPosition
 from ..base.redaction import HIDDEN, is_plain_word, looks_like_path
 from .secret_paths import SECRET_KEYS, is_secret_path
 from .yaml_text import Document
@@ -42,7 +42,7 @@ _HARMLESS_TEXT: Final = re.compile(r"[a-z0-9._:/\[\]-]{0,48}|[A-Za-z -]{1,16}")
 
 def problems(
     error: ValidationError, document: Document, root: type[BaseModel]
-) -> Iterator[tuple[Place, Path, str]]:
+) -> Iterator[tuple[TextPosition, Path, str]]:
     """Yield the position, key path and message of each validation error in `error`."""
     for details in error.errors(include_url=False):
         path = _to_document_path(details["loc"], document)

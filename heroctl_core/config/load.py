@@ -17,11 +17,11 @@ from typing import Any, Final, get_args, get_type_hints
 from pydantic import ValidationError
 
 from ..base.addresses import is_loopback
-from ..base.formatting import in_command
+from ..base.formatting import shell_quote
 from ..base.json_text import HIDDEN
 from ..base.json_text import Path as KeyPath
 from ..base.schedule import Schedule
-from ..base.secret_files import is_exposed
+from ..base.secret_files import is_secret_file_exposed
 from ..base.text import check_name
 from ..errors import ConfigError
 from . import explain, model, schema, values
@@ -149,7 +149,7 @@ def _check_inline_secrets(
         if is_secret and value not in (None, HIDDEN):
             message = (
                 "this is a secret, and others can read this file; allowed: ${VARIABLE}, or the "
-                f"key {path[-1]}_file, or chmod o= {in_command(Path(name))}"
+                f"key {path[-1]}_file, or chmod o= {shell_quote(Path(name))}"
             )
             document.problems.append((document.place(path), path, message))
 
@@ -223,8 +223,10 @@ def _find_exposed_files(document: Document) -> list[tuple[tuple[int, int], KeyPa
         key = next((p for p in reversed(path) if isinstance(p, str)), "")
         if not key.endswith("_file") or key in _PUBLIC_FILES or not isinstance(value, str):
             continue
-        if is_exposed(value):
-            message = f"{value} can be read by others; allowed: chmod 600 {in_command(Path(value))}"
+        if is_secret_file_exposed(value):
+            message = (
+                f"{value} can be read by others; allowed: chmod 600 {shell_quote(Path(value))}"
+            )
             problems.append((document.place(path), path, message))
     return problems
 

@@ -107,7 +107,7 @@ class Limits:
     api_threads: int = 16
     api_connections: int = limits.API_CONNECTIONS
     api_requests_per_s: int = limits.API_REQUESTS_PER_S
-    api_strangers_per_s: int = limits.API_STRANGERS_PER_S
+    api_strangers_per_s: int = limits.API_UNAUTHENTICATED_PER_S
     # A catalog node is marked as lost after this long without a heartbeat.
     node_silence_s: int = 60
 

@@ -47,14 +47,14 @@ def _validate_api_address(text: str) -> str:
 
 
 def _validate_cron(line: str) -> str:
-    problem = schedule.complaint(line)
+    problem = schedule.find_cron_error(line)
     if problem:
         raise ValueError(f"{line!r} {problem}")
     return line
 
 
 def _validate_time_zone(name: str) -> str:
-    problem = schedule.zone_complaint(name)
+    problem = schedule.find_timezone_error(name)
     if problem:
         raise ValueError(f"{name!r} {problem}")
     return name
@@ -128,7 +128,9 @@ class Limits(Block):
     api_threads: Annotated[int, Field(ge=2, le=256)] = 16
     api_connections: Annotated[int, Field(ge=16, le=100_000)] = limits.API_CONNECTIONS
     api_requests_per_s: Annotated[int, Field(ge=1, le=1_000_000)] = limits.API_REQUESTS_PER_S
-    api_strangers_per_s: Annotated[int, Field(ge=1, le=1_000_000)] = limits.API_STRANGERS_PER_S
+    api_strangers_per_s: Annotated[int, Field(ge=1, le=1_000_000)] = (
+        limits.API_UNAUTHENTICATED_PER_S
+    )
     node_silence_s: Annotated[int, Field(ge=1, le=86_400)] = 60
 
 

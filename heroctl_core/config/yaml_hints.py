@@ -8,9 +8,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ..base.formatting import type_of
-from ..base.json_text import Place
-from ..base.text import Unreadable, called, place
+from ..base.formatting import describe_type
+from ..base.json_text import TextPosition
+from ..base.text import TextParseError, describe_character, position_after
 
 LINE_BREAK: Final = re.compile("\r\n|[\n\r\x85\u2028\u2029]")
 _ASSIGNMENT: Final = re.compile(r"^(?:export +)?[A-Za-z_][\w.-]* *=")
@@ -27,7 +27,9 @@ _NON_YAML_PATTERNS: Final = (  # Patterns that show that a line is not YAML at a
 _LOOKALIKE_CHARACTER: Final = re.compile(r"(?:^ *|(?<=:) *|(?<=\w)(?=\uff1a))([^\S \t\r]|\uff1a)")
 
 
-def mistake(text: str, parser_message: str, at: Place, begin: Place | None) -> Unreadable:
+def mistake(
+    text: str, parser_message: str, at: TextPosition, begin: TextPosition | None
+) -> TextParseError:
     """Build a helpful error from a YAML parser's message.
 
     `at` is where the parser noticed the problem, and `begin` is where the enclosing construct
@@ -41,7 +43,9 @@ def mistake(text: str, parser_message: str, at: Place, begin: Place | None) -> U
     if error := _detect_non_yaml(begin[0], first_line) or _detect_non_yaml(at[0], line):
         return error
     if "flow " in parser_message and not "".join([line[at[1] - 1 :], *lines[at[0] :]]).strip():
-        return Unreadable("the text ends here, inside unclosed brackets", *place(text.rstrip()))
+        return TextParseError(
+            "the text ends here, inside unclosed brackets", *position_after(text.rstrip())
+        )
     if "flow " in parser_message:
         return _explain_bracket_error(first_line, line, at, begin)
     before, current_char = line[: at[1] - 1], line[at[1] - 1 :][:1]
@@ -49,26 +53,26 @@ def mistake(text: str, parser_message: str, at: Place, begin: Place | None) -> U
         if phrase in parser_message:
             position = begin if is_begin else at
             character = lines[position[0] - 1][position[1] - 1 :][:1]
-            return Unreadable(message.format(character), *position)
+            return TextParseError(message.format(character), *position)
     if current_char == "\t" or "tab" in parser_message:
-        return Unreadable("found a tab, but YAML allows only spaces here", *at)
+        return TextParseError("found a tab, but YAML allows only spaces here", *at)
     if "cannot start" in parser_message:
-        return Unreadable(f"a value that begins with {current_char} needs quotes", *at)
+        return TextParseError(f"a value that begins with {current_char} needs quotes", *at)
     if "mapping values" in parser_message:
         above = _detect_non_yaml(at[0] - 1, lines[at[0] - 2]) if at[0] > 1 else None
-        return above or Unreadable(_explain_extra_colon(before), *at)
+        return above or TextParseError(_explain_extra_colon(before), *at)
     if before.strip():
         message = "unexpected text after the end of a value: quote the whole value"
     else:
         message = "this line does not match the lines above it: check the indentation"
-    return Unreadable(message, *at)
+    return TextParseError(message, *at)
 
 
 def describe_non_mapping(value: object) -> str:
     """Describe a document that should have been a mapping, without quoting it."""
     if isinstance(value, str) and _ASSIGNMENT.match(value):
         return f"it has {_NOT_YAML}"
-    return f"it is {type_of(value)}"
+    return f"it is {describe_type(value)}"
 
 
 # Each rule holds a phrase from the parser's message, our message, and whether to report it at the
@@ -92,26 +96,28 @@ _RULES: Final = (
 )
 
 
-def _detect_non_yaml(number: int, line: str) -> Unreadable | None:
+def _detect_non_yaml(number: int, line: str) -> TextParseError | None:
     """Return an error if the line contains another syntax or a look-alike character."""
     for pattern, message in _NON_YAML_PATTERNS:
         if match := pattern.search(line):
-            return Unreadable(message, number, match.start() + 1)
+            return TextParseError(message, number, match.start() + 1)
     if match := _LOOKALIKE_CHARACTER.search(line):
-        message = f"{called(match[1])} instead of a plain colon or space"
-        return Unreadable(message, number, match.start(1) + 1)
+        message = f"{describe_character(match[1])} instead of a plain colon or space"
+        return TextParseError(message, number, match.start(1) + 1)
     return None
 
 
-def _explain_bracket_error(first: str, line: str, at: Place, begin: Place) -> Unreadable:
+def _explain_bracket_error(
+    first: str, line: str, at: TextPosition, begin: TextPosition
+) -> TextParseError:
     """Explain a syntax error inside [ ] or { }."""
     indents = [len(text) - len(text.lstrip()) for text in (first, line)]
     if at[0] > begin[0] and indents[1] <= indents[0] and line.lstrip()[:1] not in ("]", "}"):
-        return Unreadable(f"this {first[begin[1] - 1 :][:1]} is never closed", *begin)
+        return TextParseError(f"this {first[begin[1] - 1 :][:1]} is never closed", *begin)
     message = (
         "a comma is missing before this, or a value with one of [ ] { } , : in it needs quotes"
     )
-    return Unreadable(message, *at)
+    return TextParseError(message, *at)
 
 
 def _explain_extra_colon(before: str) -> str:

@@ -17,9 +17,9 @@ from typing import Any, Final
 import yaml
 
 from .. import limits
-from ..base.json_text import Path, Place
-from ..base.text import Unreadable, called, place, stray_unquoted
-from ..state.names import has_hidden
+from ..base.json_text import Path, TextPosition
+from ..base.text import TextParseError, describe_character, find_stray_character, position_after
+from ..state.names import has_hidden_characters
 from .secret_paths import is_secret_path
 from .yaml_hints import LINE_BREAK, mistake
 
@@ -80,20 +80,20 @@ class Document:
     """
 
     value: Value = None
-    places: dict[Path, Place] = field(default_factory=dict)
-    keys: dict[Path, Place] = field(default_factory=dict)
-    problems: list[tuple[Place, Path, str]] = field(default_factory=list)
+    places: dict[Path, TextPosition] = field(default_factory=dict)
+    keys: dict[Path, TextPosition] = field(default_factory=dict)
+    problems: list[tuple[TextPosition, Path, str]] = field(default_factory=list)
     typed: dict[Path, str] = field(default_factory=dict)
-    warnings: list[tuple[Place, Path, str]] = field(default_factory=list)
+    warnings: list[tuple[TextPosition, Path, str]] = field(default_factory=list)
 
-    def place(self, path: Path) -> Place:
+    def place(self, path: Path) -> TextPosition:
         """Return the line and column of the value at `path`, or of its nearest ancestor."""
         while path and path not in self.places:
             path = path[:-1]
         return self.places.get(path, (1, 1))
 
 
-def complaint(name: str, place: Place, path: Path, message: str) -> str:
+def complaint(name: str, place: TextPosition, path: Path, message: str) -> str:
     """Format a problem as `file:line:column: key: message`."""
     key = key_of(path)
     return f"{name}:{place[0]}:{place[1]}: {key + ': ' if key else ''}{message}"
@@ -128,7 +128,7 @@ def dump(value: Value) -> str:
     if _NON_BMP_ESCAPE in text:
         text = _dump_with(value, yaml.SafeDumper)
     # The dumper escapes control characters, but not those that change the text direction.
-    if has_hidden(text.replace("\n", "")):
+    if has_hidden_characters(text.replace("\n", "")):
         text = _dump_with(value, yaml.SafeDumper, allow_unicode=False)
     return text
 
@@ -171,7 +171,7 @@ def _emit_events(value: Value, emit: Callable[[Any], None]) -> None:
 
 def _build_string_event(text: str) -> yaml.ScalarEvent:
     """Return the YAML event for a string, using block style so multi-line text is editable."""
-    style = "|" if "\n" in text.strip("\n") else '"' if stray_unquoted(text) else None
+    style = "|" if "\n" in text.strip("\n") else '"' if find_stray_character(text) else None
     event = yaml.ScalarEvent(None, None, (True, False), text, style=style)
     can_be_unquoted = _resolve_scalar_type(event) == "str" and not _EXPONENT.fullmatch(text)
     event.implicit = (can_be_unquoted, True)
@@ -194,8 +194,8 @@ def read(text: str, *, has_secrets: bool = False) -> Iterator[Document]:
     """
     lines = LINE_BREAK.split(text)
     if match := _FORBIDDEN_CHARACTER.search(text):
-        message = f"{called(match[0])}: remove it, or write an escape in double quotes"
-        raise Unreadable(message, *place(text[: match.start()]))
+        message = f"{describe_character(match[0])}: remove it, or write an escape in double quotes"
+        raise TextParseError(message, *position_after(text[: match.start()]))
     try:
         events = yaml.parse(text, Loader=_PARSER)
         for event in events:
@@ -322,16 +322,18 @@ class _Composer:
             self._add_problem(place, path, _describe_ambiguous_value("", kind))
         return self._build_mapping(path) if is_map else self._build_sequence(path)
 
-    def _check_event(self, event: Any, place: Place, path: Path) -> None:
+    def _check_event(self, event: Any, place: TextPosition, path: Path) -> None:
         if len(path) > limits.NESTING:
-            raise Unreadable(f"nested deeper than {limits.NESTING} levels", *place)
+            raise TextParseError(f"nested deeper than {limits.NESTING} levels", *place)
         if event.anchor is not None:
             message = "anchors and aliases are not supported: write the value out, or quote it"
-            raise Unreadable(message, *place)
+            raise TextParseError(message, *place)
         if isinstance(event, yaml.ScalarEvent) and _LONE_SURROGATE.search(event.value):
-            raise Unreadable("an escape is a lone surrogate: write the character itself", *place)
+            raise TextParseError(
+                "an escape is a lone surrogate: write the character itself", *place
+            )
 
-    def _add_problem(self, place: Place, path: Path, message: str) -> None:
+    def _add_problem(self, place: TextPosition, path: Path, message: str) -> None:
         self._document.problems.append((place, path, message))
 
     def _build_sequence(self, path: Path) -> list[Value]:
@@ -392,7 +394,7 @@ class _Composer:
         """Consume the events of a value that is left out of the result."""
         _Composer(self._events, Document(), self._lines, has_secrets=True).build_value(event, path)
 
-    def _build_scalar(self, event: Any, place: Place, path: Path) -> Value:
+    def _build_scalar(self, event: Any, place: TextPosition, path: Path) -> Value:
         value, problem = _parse_scalar(event, path, has_secrets=self._has_secrets)
         if problem:
             self._add_problem(place, path, problem)
@@ -444,9 +446,11 @@ def _list_canonical_spellings(value: bool | float) -> tuple[str, ...]:
 def _describe_stray_character(event: Any) -> str | None:
     """Return an error message if an unquoted scalar has a character that is likely a slip."""
     # A line feed in an unquoted value is a blank line between its lines, not a stray character.
-    stray = None if event.style else stray_unquoted(event.value.replace("\n", " "))
+    stray = None if event.style else find_stray_character(event.value.replace("\n", " "))
     return (
-        None if stray is None else f"contains {called(stray)}: quote this, or remove the character"
+        None
+        if stray is None
+        else f"contains {describe_character(stray)}: quote this, or remove the character"
     )
 
 

@@ -23,9 +23,9 @@ from cryptography.hazmat.primitives.keywrap import (
 
 from ..base import secret_files
 from ..base.files import write_atomic
-from ..base.formatting import in_command
-from ..base.secret_files import around, secret_in
-from ..base.secret_files import credential_path as credential_path
+from ..base.formatting import shell_quote
+from ..base.secret_files import find_paste_error, parse_secret
+from ..base.secret_files import resolve_credential_path as resolve_credential_path
 from ..base.text import from_base64
 from ..errors import FileFault, NoKey, UsageError
 from . import recipients
@@ -40,16 +40,16 @@ _FORMAT_HINT: Final = (
 )
 
 
-class Unwrap(ValueError):
+class KeyUnwrapError(ValueError):
     """A wrapped key cannot be unwrapped: it is damaged, or another key wrapped it."""
 
 
-def key_id_of(key: bytes) -> bytes:
+def compute_key_id(key: bytes) -> bytes:
     """Return a key's public id: the first 8 bytes of HMAC-SHA256(key, "heroctl key id")."""
     return hmac.digest(key, _ID_LABEL, "sha256")[:KEY_ID_BYTES]
 
 
-def derive(key: bytes, label: str) -> bytes:
+def derive_subkey(key: bytes, label: str) -> bytes:
     """Derive 32 bytes with unsalted HKDF-SHA256 (RFC 5869), using `label` as the info."""
     return HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=None, info=label.encode()).derive(key)
 
@@ -83,7 +83,7 @@ class BackupKey:
         if len(key) != KEY_BYTES:
             raise ValueError(f"a backup key must have {KEY_BYTES} bytes, not {len(key)}")
         object.__setattr__(self, "_key", bytes(key))
-        object.__setattr__(self, "key_id", key_id_of(key).hex())
+        object.__setattr__(self, "key_id", compute_key_id(key).hex())
         object.__setattr__(self, "source", source)
 
     def wrap(self, file_key: bytes) -> bytes:
@@ -100,7 +100,7 @@ class BackupKey:
     @property
     def recipient(self) -> recipients.Recipient:
         """The public half of the key, with which other machines can encrypt but not decrypt."""
-        public = recipients.public_of(self.derive(_PRIVATE_LABEL))
+        public = recipients.derive_public_key(self.derive(_PRIVATE_LABEL))
         return recipients.Recipient(self.key_id, public)
 
     def unwrap(self, wrapped: bytes, algorithm: str = algorithm) -> bytes:
@@ -121,7 +121,9 @@ class BackupKey:
                 return recipients.unwrap(self.derive(_PRIVATE_LABEL), wrapped)
             return aes_key_unwrap(self._key, wrapped)
         except (InvalidUnwrap, ValueError) as error:
-            raise Unwrap("the wrapped key is damaged or was wrapped by another key") from error
+            raise KeyUnwrapError(
+                "the wrapped key is damaged or was wrapped by another key"
+            ) from error
 
     def derive(self, label: str) -> bytes:
         """Derive a subkey for one purpose with HKDF-SHA256.
@@ -132,7 +134,7 @@ class BackupKey:
         Returns:
             The 32-byte subkey.
         """
-        return derive(self._key, label)
+        return derive_subkey(self._key, label)
 
     def __repr__(self) -> str:
         return f"BackupKey({self.key_id})"
@@ -159,7 +161,7 @@ def load_key_file(path: Path | str, environ: Mapping[str, str] | None = None) ->
         if isinstance(error.__cause__, FileNotFoundError):  # A new key cannot decrypt old archives.
             hint = (
                 "put the cluster's key there; for a new cluster: "
-                f"heroctl key generate {in_command(Path(path))}"
+                f"heroctl key generate {shell_quote(Path(path))}"
             )
         raise NoKey(f"key file {error.message}", hint=hint) from error
     return parse_key(text, str(path))
@@ -195,7 +197,7 @@ def generate_key_file(path: Path | str) -> BackupKey:
 def _decode_key(path: str, data: bytes) -> bytes:
     """Decode a base64 or hexadecimal key. Error messages must never quote the content."""
     try:
-        text = secret_in(data, path, has_any_text=True)
+        text = parse_secret(data, path, allow_any_text=True)
     except FileFault as error:
         raise NoKey(f"key file {error.message}", hint=_FORMAT_HINT) from error
     if _HEX.fullmatch(text):  # Decoded as base64, these digits would have the wrong length.
@@ -203,7 +205,7 @@ def _decode_key(path: str, data: bytes) -> bytes:
     try:
         key = from_base64(text)
     except ValueError as error:
-        paste_error = around(text)
+        paste_error = find_paste_error(text)
         problem = "is not base64" if paste_error is None else f"is not base64, it {paste_error}"
         raise NoKey(f"key file {path} {problem}", hint=_FORMAT_HINT) from error
     if len(key) != KEY_BYTES:

@@ -19,14 +19,14 @@ CERTIFICATE_SCHEME: Final = "heroctl://"
 CERTIFICATE_SLACK_S: Final = 300
 
 
-def cause_in(files: Iterable[tuple[str, Path, str]]) -> str | None:
+def diagnose_pem_files(files: Iterable[tuple[str, Path, str]]) -> str | None:
     """Describe the first recognizable problem in a list of PEM files, or return None.
 
     Each item of `files` is a configuration key, a path and the expected PEM label.
     """
     for key, path, expected_label in files:
         try:
-            problem = pem_fault(path.read_bytes(), expected_label)
+            problem = diagnose_pem(path.read_bytes(), expected_label)
         except OSError:
             continue
         if problem is not None:
@@ -34,7 +34,7 @@ def cause_in(files: Iterable[tuple[str, Path, str]]) -> str | None:
     return None
 
 
-def pem_fault(data: bytes, expected_label: str) -> str | None:
+def diagnose_pem(data: bytes, expected_label: str) -> str | None:
     """Explain why `data` is not a PEM CERTIFICATE or PRIVATE_KEY; return None if unknown.
 
     The result never quotes key material.

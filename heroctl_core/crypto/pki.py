@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from .. import limits
-from ..base.files import faults, read_private, write_atomic
+from ..base.files import read_private, wrap_os_errors, write_atomic
 from ..base.text import check_name
 from ..errors import ConfigError, HeroctlError, UsageError
 from .pem import CERTIFICATE_SLACK_S, certificate_uri
@@ -34,7 +34,7 @@ _HOST: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
 
 
 @dataclass(frozen=True, slots=True)
-class Issued:
+class IssuedCertificate:
     """The paths of a newly issued certificate and its key, and its expiry time."""
 
     cert_file: Path
@@ -42,7 +42,7 @@ class Issued:
     not_after: datetime
 
 
-def make_authority(directory: Path, cluster: str, *, now: datetime | None = None) -> Issued:
+def create_ca(directory: Path, cluster: str, *, now: datetime | None = None) -> IssuedCertificate:
     """Create a CA for `cluster` in `directory`, as ca.crt and ca.key (mode 0600).
 
     Raises:
@@ -64,7 +64,7 @@ def make_authority(directory: Path, cluster: str, *, now: datetime | None = None
     )
 
 
-def issue(
+def issue_certificate(
     ca_dir: Path,
     node: str,
     *,
@@ -72,7 +72,7 @@ def issue(
     out: Path | None = None,
     cluster: str | None = None,
     now: datetime | None = None,
-) -> Issued:
+) -> IssuedCertificate:
     """Issue a certificate for `node`, as NODE.crt and NODE.key in `out` (default: `ca_dir`).
 
     `addresses` are the host names and IP addresses at which clients reach the node. `cluster`
@@ -206,7 +206,7 @@ def _read_cluster_name(ca: x509.Certificate, ca_dir: Path) -> str:
 
 def _write_key_and_certificate(
     cert_file: Path, key_file: Path, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey
-) -> Issued:
+) -> IssuedCertificate:
     """Write the key and then the certificate, so that a certificate never lacks its key."""
     for path in (cert_file, key_file):
         if path.exists():
@@ -214,7 +214,7 @@ def _write_key_and_certificate(
                 "existing files are never overwritten: choose another directory, or move the file"
             )
             raise UsageError(f"{path} already exists", hint=hint)
-    with faults(cert_file.parent):
+    with wrap_os_errors(cert_file.parent):
         cert_file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     form = serialization.PrivateFormat.PKCS8
     pem = serialization.Encoding.PEM
@@ -225,4 +225,4 @@ def _write_key_and_certificate(
     except HeroctlError:
         key_file.unlink(missing_ok=True)  # Otherwise the leftover key would block a retry.
         raise
-    return Issued(cert_file, key_file, certificate.not_valid_after_utc)
+    return IssuedCertificate(cert_file, key_file, certificate.not_valid_after_utc)

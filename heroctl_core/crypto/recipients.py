@@ -70,14 +70,14 @@ class Recipient:
         return base64.b64encode(body + _compute_checksum(body)).decode()
 
 
-def public_of(private: bytes) -> bytes:
+def derive_public_key(private: bytes) -> bytes:
     """Return the X25519 public key of a 32-byte private key."""
     return X25519PrivateKey.from_private_bytes(private).public_key().public_bytes_raw()
 
 
 def unwrap(private: bytes, wrapped: bytes) -> bytes:
     """Decrypt the output of `Recipient.wrap`, or raise ValueError or InvalidUnwrap."""
-    share, public = wrapped[:PUBLIC_BYTES], public_of(private)
+    share, public = wrapped[:PUBLIC_BYTES], derive_public_key(private)
     shared = X25519PrivateKey.from_private_bytes(private).exchange(
         X25519PublicKey.from_public_bytes(share)
     )

@@ -154,7 +154,7 @@ class Keyring:
             if not keys:
                 raise NoKey(f"{needs}, and no key was given", hint=_MISSING_KEY_HINT)
             raise WrongKey(
-                f"{needs}, the given key files have {ids_of(keys)}", hint=_MISSING_KEY_HINT
+                f"{needs}, the given key files have {format_key_ids(keys)}", hint=_MISSING_KEY_HINT
             )
         try:
             cipher = AESGCM(key.derive(_WRAP_LABEL))
@@ -164,12 +164,12 @@ class Keyring:
         return cls.load(plaintext)
 
 
-def ids_of(keys: Sequence[BackupKey]) -> str:
+def format_key_ids(keys: Sequence[BackupKey]) -> str:
     """Format key ids and the files that they came from, for use in a message."""
     return ", ".join(f"{key.key_id} ({key.source})" if key.source else key.key_id for key in keys)
 
 
-def wrapped_key_id(data: bytes) -> str:
+def read_wrapping_key_id(data: bytes) -> str:
     """Return the id of the backup key that wrapped a keyring, without decrypting it."""
     return _split_sealed(data, "wrapped keyring")[0].hex()
 

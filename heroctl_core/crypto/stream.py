@@ -24,7 +24,7 @@ _COUNTER_MAX: Final = 2**32 - 1
 _FRAME_NUMBER_BYTES: Final = 11
 
 
-def nonce(section: int, counter: int, *, last: bool) -> bytes:
+def build_chunk_nonce(section: int, counter: int, *, last: bool) -> bytes:
     """Build the 12-byte nonce of a chunk, or raise OverflowError if the counter is exhausted."""
     if counter > _COUNTER_MAX:
         raise OverflowError(f"section {section} has more than {_COUNTER_MAX + 1} chunks")
@@ -64,12 +64,12 @@ class ChunkSealer:
         return self._seal_chunk(bytes(self._buffer), last=True)
 
     def _seal_chunk(self, plaintext: bytes, *, last: bool) -> bytes:
-        chunk_nonce = nonce(self._section, self._counter, last=last)
+        chunk_nonce = build_chunk_nonce(self._section, self._counter, last=last)
         self._counter += 1
         return self._cipher.encrypt(chunk_nonce, plaintext, self._associated_data)
 
 
-def chunk_count(sealed_bytes: int) -> int:
+def count_chunks(sealed_bytes: int) -> int:
     """Return the number of chunks in a section, or raise ValueError for an impossible size."""
     full, rest = divmod(sealed_bytes, CHUNK_BYTES + TAG_BYTES)
     if rest == 0 and full:
@@ -79,7 +79,7 @@ def chunk_count(sealed_bytes: int) -> int:
     return full + 1
 
 
-def open_chunks(
+def decrypt_chunks(
     key: bytes,
     section: int,
     associated_data: bytes,
@@ -96,14 +96,14 @@ def open_chunks(
     """
     cipher = AESGCM(key)
     try:
-        count = chunk_count(sealed_bytes)
+        count = count_chunks(sealed_bytes)
     except ValueError as error:
         raise Damaged(f"{location}: {error}") from error
     size = CHUNK_BYTES + TAG_BYTES
     for counter in range(count):
         sealed = read(counter * size, min(size, sealed_bytes - counter * size))
         try:
-            chunk_nonce = nonce(section, counter, last=counter == count - 1)
+            chunk_nonce = build_chunk_nonce(section, counter, last=counter == count - 1)
             plaintext = cipher.decrypt(chunk_nonce, sealed, associated_data)
         except (InvalidTag, OverflowError) as error:
             raise Damaged(f"{location}: chunk {counter + 1} of {count}: tag mismatch") from error

@@ -11,7 +11,7 @@ from typing import Final
 
 from ..base.quoting import as_text
 from ..errors import CommandRejected, HeroctlError
-from ..state.names import name_fault
+from ..state.names import find_name_error
 from .lock import Lock
 from .session import LockSession
 
@@ -28,7 +28,7 @@ class Election:
     """
 
     def __init__(self, session: LockSession, name: str, work: Callable[[Lock], object]) -> None:
-        if problem := name_fault(name):  # Such a lock could never be acquired.
+        if problem := find_name_error(name):  # Such a lock could never be acquired.
             raise CommandRejected("invalid", f"lock name {as_text(name)[:40]!r} {problem}")
         self._session, self._name, self._work = session, name, work
         self._closed = threading.Event()

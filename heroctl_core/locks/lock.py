@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable
 from typing import Final, Protocol, runtime_checkable
 
-from ..base.clock import awake_s
+from ..base.clock import seconds_since_boot
 from ..base.deprecation import DeprecatedAlias
 from ..errors import LockLost
 
@@ -53,7 +53,7 @@ class Lock:
         sent_s: float,
         give_back: Callable[[Lock], None],
     ) -> None:
-        """Create the lock. `sent_s` is the `clock.awake_s` time at which it was requested."""
+        """Create the lock. `sent_s` is its request time, by `clock.seconds_since_boot`."""
         self.name = name
         self.fence = 0
         self.lost = threading.Event()
@@ -70,7 +70,7 @@ class Lock:
         """Whether this process still holds the lock, judged by the local clock. Never blocks."""
         if self._loss_reason or self._is_released:
             return False
-        if awake_s() >= self.until_s:
+        if seconds_since_boot() >= self.until_s:
             self.lose(f"it could not be renewed within {self.ttl_s * USABLE_TTL_FRACTION:g} s")
             return False
         return True
@@ -115,7 +115,7 @@ class Lock:
         self._loss_reason = self._loss_reason or why
         self.lost.set()
 
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         """Mark the lock as not held in the child of a fork.
 
         `lost` is replaced, because a thread that does not exist in the child may hold its mutex.
@@ -125,3 +125,5 @@ class Lock:
         self.lost.set()
 
     renewed = DeprecatedAlias("confirm_renewal")
+
+    leave_to_parent = DeprecatedAlias("reset_after_fork")

@@ -15,8 +15,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
 
-from ..base.clock import awake_s, is_seconds
-from ..base.files import tell_of_forks
+from ..base.clock import is_seconds, seconds_since_boot
+from ..base.files import register_fork_cleanup
 from ..base.quoting import quote
 from ..errors import (
     CommandRejected,
@@ -68,7 +68,7 @@ class _LocalWaiter:
 
     def __init__(self, lock: str, holder: str) -> None:
         self.waiter, self.lock, self.holder = os.urandom(_LEASE_BYTES), lock, holder
-        self.since_s = awake_s()
+        self.since_s = seconds_since_boot()
         self.turn = threading.Event()
 
     def to_waiter(self, now_s: float) -> Waiter:
@@ -90,7 +90,7 @@ class LockSession:
         self._reported_s = -math.inf  # When the waiters were last reported to the leader.
         self._thread: threading.Thread | None = None
         self._is_closed = False
-        tell_of_forks(self)
+        register_fork_cleanup(self)
 
     def acquire(
         self,
@@ -111,14 +111,14 @@ class LockSession:
         for argument, value in (("ttl_s", ttl_s), ("wait_s", 0 if wait_s is None else wait_s)):
             if not is_seconds(value):
                 raise UsageError(f"{argument} is {quote(value)}, not a number of seconds")
-        until_s = math.inf if wait_s is None else awake_s() + wait_s
+        until_s = math.inf if wait_s is None else seconds_since_boot() + wait_s
         queued, logged_type = None, HeroctlError
         try:
             while True:
                 try:
                     return self._try_acquire(name, ttl_s, note)
                 except (CommandRejected, NotApplied, OutcomeUnknown, Unreachable) as error:
-                    left_s, is_held = until_s - awake_s(), error.reason == "conflict"
+                    left_s, is_held = until_s - seconds_since_boot(), error.reason == "conflict"
                     # An unreachable address fails immediately, but a node that responded before is
                     # expected to return.
                     is_permanent = isinstance(
@@ -164,12 +164,12 @@ class LockSession:
         if self._thread is not None and self._thread is not threading.current_thread():
             self._thread.join()
 
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         """Drop all locks and waiters in the child of a fork."""
         held, self._held, self._queue = self._held, {}, {}
         self._lock, self._thread = threading.Lock(), None
         for lock in held.values():
-            lock.leave_to_parent()
+            lock.reset_after_fork()
 
     def _try_acquire(self, name: str, ttl_s: float, note: str) -> Lock:
         """Try to acquire the lock with a single lease and request id.
@@ -177,7 +177,7 @@ class LockSession:
         The TTL counts from the first request, so a response that arrives after it is useless.
         """
         lease, request_id = os.urandom(_LEASE_BYTES), self._service.new_request_id()
-        lock = Lock(name, lease, ttl_s, awake_s(), self._release)
+        lock = Lock(name, lease, ttl_s, seconds_since_boot(), self._release)
         may_be_held = False
         while True:
             try:
@@ -239,7 +239,7 @@ class LockSession:
         changes = self._service.count_changes()
         while not self._is_closed:
             with self._lock:
-                now_s, queued = awake_s(), list(self._queue.values())
+                now_s, queued = seconds_since_boot(), list(self._queue.values())
                 held = [lock for lock in self._held.values() if lock.is_held]
                 if queued and (seen := self._service.count_changes()) != changes:
                     changes, self._reported_s = seen, -math.inf

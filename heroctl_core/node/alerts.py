@@ -11,7 +11,7 @@ from ..alerts.alerts import Alerts
 from ..alerts.message import NotificationChannel
 from ..alerts.observer import Observer
 from ..base.clock import Clock
-from ..base.formatting import in_command
+from ..base.formatting import shell_quote
 from ..base.secret_files import read_secret
 from ..base.text import from_base64
 from ..catalogue.backups import Backups
@@ -97,7 +97,7 @@ def open_channel(entry: AlertChannel) -> NotificationChannel:
     if entry.type == "smtp":
         server, sender = entry.server or "", entry.sender or ""
         path = entry.password_file
-        password = str if path is None else lambda: _read_channel_secret(path, has_any_text=True)
+        password = str if path is None else lambda: _read_channel_secret(path, allow_any_text=True)
         return Mail(entry.name, server, sender, entry.to, entry.user, password)
     url = _make_secret_reader(entry.url, entry.url_file)
     if entry.type == "apprise":
@@ -117,9 +117,9 @@ def _make_secret_reader(value: Secret | None, path: Path | None) -> Callable[[],
     return lambda: "" if path is None else _read_channel_secret(path)
 
 
-def _read_channel_secret(path: Path, *, has_any_text: bool = False) -> str:
+def _read_channel_secret(path: Path, *, allow_any_text: bool = False) -> str:
     try:
-        text = read_secret(path, has_any_text=has_any_text)
+        text = read_secret(path, allow_any_text=allow_any_text)
     except FileFault as error:
         raise ChannelError(error.message, hint=error.hint) from error
     if not text.isascii():
@@ -131,5 +131,5 @@ def _read_signing_key(path: Path) -> bytes:
     try:
         return from_base64(_read_channel_secret(path).removeprefix(_KEY_PREFIX))
     except ValueError:
-        hint = f"generate a key with: heroctl key generate {in_command(path)}"
+        hint = f"generate a key with: heroctl key generate {shell_quote(path)}"
         raise ChannelError(f"{path} is not base64", hint=hint) from None

@@ -23,7 +23,7 @@ from ..backup.storage.factory import open_segment_storage, open_storage
 from ..backup.timeline_monitor import Advance, TimelineMonitor
 from ..backup.upload import SnapshotUploader
 from ..base.clock import Clock, rfc3339
-from ..base.files import faults
+from ..base.files import wrap_os_errors
 from ..base.schedule import Schedule
 from ..catalogue.backup_records import RestoreTest
 from ..catalogue.backups import Backups
@@ -59,7 +59,7 @@ def open_scheduler(
         threading.Event(),
         BackupCounters(),
     )
-    with faults(folder.backups):
+    with wrap_os_errors(folder.backups):
         folder.backups.mkdir(mode=0o700, exist_ok=True)
     local = own_folder(config, folder)
     storages = [open_storage(entry) for entry in block.storage]

@@ -74,7 +74,7 @@ class NodeBackups:
         self._config = config
         self._config_check = self._create_config_check()
         if self._is_continuous_enabled:
-            replicator.machine.keep_journal()
+            replicator.machine.ensure_journal()
 
     @property
     def _is_continuous_enabled(self) -> bool:

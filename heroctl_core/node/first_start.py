@@ -9,7 +9,7 @@ import logging
 from typing import TYPE_CHECKING
 
 from ..base.clock import rfc3339
-from ..base.formatting import in_command
+from ..base.formatting import shell_quote
 from ..config.model import Config
 from ..errors import UsageError
 from ..raft.datadir.directory import DataDirectory
@@ -54,14 +54,14 @@ def old_backups(config: Config, *, is_running: bool) -> str:
     location, old_cluster_id = f"{next(iter(newest.copies))}/{newest.name}", newest.says.cluster_id
     # Starting a server would store a backup of the empty cluster next to the existing ones.
     instruction = (
-        f": heroctl snapshot restore {in_command(location)} --online"
+        f": heroctl snapshot restore {shell_quote(location)} --online"
         if is_running
         else " before starting any node: heroctl snapshot restore --latest"
     )
     return (
         f"this is a new, empty cluster, but {_describe_existing_backups(newest)}. "
         f"If that cluster was lost, restore it{instruction} "
-        f"--confirm-cluster{in_command(old_cluster_id)}"
+        f"--confirm-cluster{shell_quote(old_cluster_id)}"
     )
 
 

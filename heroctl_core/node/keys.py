@@ -11,7 +11,7 @@ from ..base.codec import unpack
 from ..config.model import Config
 from ..crypto.keys import BackupKey, generate_key_file, load_key_file
 from ..crypto.recipients import Recipient
-from ..crypto.sealed import wrapped_key_id
+from ..crypto.sealed import read_wrapping_key_id
 from ..errors import ConfigError, NoKey
 from ..raft.datadir.directory import DataDirectory
 from ..raft.datadir.stored_state import read_stored_state
@@ -131,7 +131,8 @@ def _check_no_existing_keyring(folder: DataDirectory) -> None:
     row = stored.machine.get("keyring", KEYRING_KEY)
     if row is not None:
         raise NoKey(
-            f"the secrets in {folder.path} need key {wrapped_key_id(unpack(row)['wrapped'])}, "
+            f"the secrets in {folder.path} need key "
+            f"{read_wrapping_key_id(unpack(row)['wrapped'])}, "
             "and no key was given",
             hint="pass its file to open(key_file=...), set it in backup.encryption_key_file or "
             f"secrets.key_file, or put it at {folder.path / CLUSTER_KEY}",

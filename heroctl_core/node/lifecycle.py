@@ -16,7 +16,7 @@ from threading import Lock
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ..base.clock import Clock
-from ..base.files import has_unit
+from ..base.files import has_systemd_unit
 from ..catalogue.access_control.authorization import LEADER, OPERATOR, Actor, check_permission
 from ..catalogue.backups import ORIGIN
 from ..catalogue.catalogue import Catalogue
@@ -421,7 +421,11 @@ class Lifecycle:
             extension.section: extension.version for extension in self._runtime.machine.extensions
         }
         return replace(
-            options, archive_name=None, file_key=None, has_unit=has_unit(), extensions=versions
+            options,
+            archive_name=None,
+            file_key=None,
+            has_unit=has_systemd_unit(),
+            extensions=versions,
         )
 
     def _probe_peers(self, addresses: Sequence[str]) -> list[Peer]:

@@ -16,7 +16,7 @@ from typing import BinaryIO
 
 from ..backup.save import Snapshot, count_objects, unwrap_keyring, write_view
 from ..base.clock import Clock, SystemClock
-from ..base.files import give_to_owner
+from ..base.files import chown_like
 from ..client.local_socket import get_login_name
 from ..crypto.keys import BackupKey, generate_key_file, load_key_file
 from ..crypto.recipients import Recipient
@@ -367,5 +367,5 @@ def _open_configured_data_dir(local: Local) -> Iterator[tuple[DataDirectory, str
     try:
         yield folder, node_name, cluster_name
     finally:
-        give_to_owner(folder.path, folder.path)
+        chown_like(folder.path, folder.path)
         folder.close()

@@ -86,7 +86,7 @@ class DrillHost:
                 f"cluster {config.cluster.name} does not allow restore tests to wipe it",
                 hint="add to its server.yaml: drill: {may_be_wiped: true, token_file: FILE}",
             )
-        expected = f"Bearer {read_secret(drill.token_file, has_any_text=True)}"
+        expected = f"Bearer {read_secret(drill.token_file, allow_any_text=True)}"
         if not hmac.compare_digest(expected.encode(), authorization.encode(errors="replace")):
             raise CommandRejected("denied", "the token does not match drill.token_file")
         if self._lock.locked():

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from ..base.files import faults
+from ..base.files import wrap_os_errors
 from ..catalogue.metrics import Metrics
 from ..raft.interface import CommitTimes, Replicator
 
@@ -69,7 +69,7 @@ class Measures:
 
     def _sample_node(self, p99_s: float | None) -> Iterator[Value]:
         labels = {"node": self._node}
-        with faults(self._folder):
+        with wrap_os_errors(self._folder):
             disk = os.statvfs(self._folder)
         yield "heroctl_disk_free_bytes", labels, disk.f_bavail * disk.f_frsize
         yield "heroctl_disk_size_bytes", labels, disk.f_blocks * disk.f_frsize

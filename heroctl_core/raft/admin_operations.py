@@ -125,16 +125,16 @@ class AdminExecutor:
             return NodeHeartbeats(
                 {name: now - at_s for name, at_s in self._heartbeat_at_s.items()}, listening_s
             )
-        if name not in self._heartbeat_at_s and len(self._heartbeat_at_s) >= limits.NODES_HEARD:
+        if name not in self._heartbeat_at_s and len(self._heartbeat_at_s) >= limits.HEARTBEAT_NODES:
             # Evict nodes that have been silent for a long time.
             self._heartbeat_at_s = {
                 n: at_s
                 for n, at_s in self._heartbeat_at_s.items()
                 if now - at_s < _HEARTBEAT_RETENTION_S
             }
-            if len(self._heartbeat_at_s) >= limits.NODES_HEARD:
+            if len(self._heartbeat_at_s) >= limits.HEARTBEAT_NODES:
                 raise Overloaded(
-                    f"too many nodes send heartbeats (the limit is {limits.NODES_HEARD})"
+                    f"too many nodes send heartbeats (the limit is {limits.HEARTBEAT_NODES})"
                 )
         self._heartbeat_at_s[name] = now
         return NodeHeartbeats({}, listening_s)

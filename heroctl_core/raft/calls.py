@@ -145,7 +145,7 @@ class Wakeup:
                 os.close(self._event_fd)
                 self._event_fd = -1
 
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         """Close the inherited descriptors in a forked child.
 
         This does not take the lock, because the thread that holds it may not exist in the child.

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ..base import codec
 from ..errors import NodeFault, StateDefect
-from ..state.envelope import request_id_of
+from ..state.envelope import read_request_id
 from ..state.outcome import Stamp
 from . import guard
 from .apply_failure import explain_apply_failure
@@ -66,7 +66,7 @@ class CoreCallbacks:
                 # Recovery drops a failed entry as a whole, so no part of it may be acknowledged.
                 if has_pending:
                     for command, outcome in zip(commands, outcomes, strict=True):
-                        node.proposals.resolve(request_id_of(command), outcome)
+                        node.proposals.resolve(read_request_id(command), outcome)
                 term = log.entries[index - first][2]
                 node.clocks.state.record_applied_entry(
                     term, machine.time_ms, node.clock.monotonic_s()

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from .. import limits
 from ..errors import CommandRejected, HeroctlError, NodeFault
-from ..state.envelope import open_envelope, request_id_of
+from ..state.envelope import decode_parts, read_request_id
 from ..state.validation import check_command_size, validate_command
 from . import guard
 from .admin_requests import (
@@ -215,7 +215,7 @@ def _handle_forwarded_proposals(node: RaftNode, sender: str, commands: list[byte
     if any(len(command) > limits.ENTRY_BYTES for command in commands):
         return "a forwarded command exceeds the size limit"
     try:
-        envelopes = [open_envelope(command) for command in commands]
+        envelopes = [decode_parts(command) for command in commands]
     except ValueError as error:  # A command that no node can apply must never enter the log.
         return str(error)
     if node.leading:
@@ -247,7 +247,7 @@ def _reject_if_invalid(node: RaftNode, sender: str, command: bytes, envelope: li
     else:
         refusal = node.get_rejection(command)
     if refusal is not None:
-        response = encode_rejection(request_id_of(command), refusal)
+        response = encode_rejection(read_request_id(command), refusal)
         node.send(sender, ["told", FORWARDED_WRITE, response])
     return refusal is not None
 

@@ -332,7 +332,7 @@ class Replicator(Protocol):
 
         The leader keeps heartbeats in memory while it leads. If `node` is empty, the future
         resolves to all of them. It fails like `send_admin_request`, or with Overloaded beyond
-        limits.NODES_HEARD.
+        limits.HEARTBEAT_NODES.
         """
 
     def renew_leases(

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING
 
 from ..base.codec import unpack
 from ..errors import CommandRejected, HeroctlError, NotApplied
-from ..state.envelope import Envelope, encode, new_request_id, open_envelope, request_id_of
+from ..state.envelope import Envelope, decode_parts, encode, new_request_id, read_request_id
 from ..state.lock_commands import DropLocks, TakeLock
-from ..state.locks import held
+from ..state.locks import describe_held_lock
 from ..state.rows import LOCKS
 from .interface import Renewal, Waiter
 from .leases import LeaseTracker, LockWaitQueues
@@ -132,7 +132,7 @@ class LeaseManager:
             if (error := self.get_rejection(command)) is None:
                 kept.append(command)
             else:
-                self._node.proposals.fail_rejected(request_id_of(command), error)
+                self._node.proposals.fail_rejected(read_request_id(command), error)
         return kept
 
 
@@ -142,12 +142,12 @@ def find_lock_conflict(machine: StateMachine, command: bytes) -> CommandRejected
     A retry by the current holder passes, because the state machine knows its outcome. This function
     is thread-safe.
     """
-    name, lease, *_ = open_envelope(command)[6]
+    name, lease, *_ = decode_parts(command)[6]
     encoded_row = machine.get(LOCKS, name) if type(name) is str else None
     row = None if encoded_row is None else unpack(encoded_row)
     if row is None or row["lease"] == lease:
         return None
-    return CommandRejected("conflict", held(name, row))
+    return CommandRejected("conflict", describe_held_lock(name, row))
 
 
 def _make_locks_unavailable_error(remaining_s: float) -> NotApplied:

@@ -29,7 +29,7 @@ from typing import Any, Final, cast
 
 from ..base.clock import Clock
 from ..errors import HeroctlError, ReadOnly
-from ..state.envelope import OLDEST_SCHEMA, SCHEMA, schema_of
+from ..state.envelope import OLDEST_SCHEMA, SCHEMA, required_schema
 from ..state.machine import StateMachine
 from ..state.outcome import Outcome
 from . import elections, guard, inbound
@@ -201,7 +201,7 @@ class RaftNode:
         A command is rejected if a voter does not support it. The leader also rejects lock attempts
         that cannot succeed.
         """
-        if schema_of(command) <= OLDEST_SCHEMA:
+        if required_schema(command) <= OLDEST_SCHEMA:
             return None  # Nearly all commands take this path.
         refusal = find_compatibility_error(
             command, self.configuration, self.schemas, self.extensions

@@ -92,7 +92,7 @@ class Runtime:
             self.close_generation()
             self._transport.close()
             raise
-        files.tell_of_forks(self)
+        files.register_fork_cleanup(self)
 
     def start(self, check: Callable[[], object] = lambda: None) -> None:
         """Start the engine thread.
@@ -224,11 +224,11 @@ class Runtime:
             self._transport.wake()
             self._thread.join()
 
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         """Close the inherited sockets in a forked child, where all calls are rejected."""
         if not self._has_ended:
             self._has_ended = True
-            self._transport.leave_to_parent()
+            self._transport.reset_after_fork()
 
     # -- Forced bootstrap of a running node (docs/generations.md). Engine thread only.
 

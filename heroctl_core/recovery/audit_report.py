@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ..base.clock import rfc3339
-from ..base.files import faults, write_atomic
+from ..base.files import wrap_os_errors, write_atomic
 from ..catalogue.backup_records import Check, RestoreTest, to_json
 
 REPORTS_KEPT: Final = 100
@@ -142,7 +142,7 @@ def store_report(directory: Path, name: str, evidence: Evidence) -> Path:
         FileFault: The report cannot be written.
     """
     path = directory / f"{name.replace(':', '')}{_MAIN_SUFFIX}"
-    with faults(directory):
+    with wrap_os_errors(directory):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if path.exists():
             return path

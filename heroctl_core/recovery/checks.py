@@ -15,18 +15,18 @@ from typing import Final
 
 from ..base.clock import rfc3339
 from ..base.codec import unpack
-from ..base.formatting import counted
+from ..base.formatting import format_count
 from ..catalogue.backup_records import Check
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, WrongKey
 from ..snapshot.archive import ArchiveReader, open_archive
 from ..snapshot.manifest import DIGESTS
-from ..state.acl import has_first_token
-from ..state.extensions import is_opaque
-from ..state.invariants import table_violations
+from ..state.acl import has_bootstrap_token
+from ..state.extensions import is_application_table
+from ..state.invariants import find_table_violations
 from ..state.machine import StateMachine, View
-from ..state.secrets import sealed_texts
+from ..state.secrets import list_ciphertexts
 from .content import side_of, view_of
 
 # Metrics are recorded every minute, so samples this old mean that the archive lacks newer ones.
@@ -45,7 +45,9 @@ def check_state(
     """
     return tuple(
         check(
-            kind, _find_section_errors(kind, view, rows, keyring, saved_ms), counted(rows[0], "row")
+            kind,
+            _find_section_errors(kind, view, rows, keyring, saved_ms),
+            format_count(rows[0], "row"),
         )
         for kind, rows in expected.items()
     )
@@ -71,10 +73,10 @@ def _find_section_errors(
             yield f"restored 0 rows, but the archive has {count}"
         return
     if view.count(kind) != count:
-        yield f"restored {counted(view.count(kind), 'row')}, but the archive has {count}"
+        yield f"restored {format_count(view.count(kind), 'row')}, but the archive has {count}"
     elif view.fingerprint(kind) != fingerprint:
         yield "the restored rows differ from those in the archive"
-    yield from table_violations(view, kind)
+    yield from find_table_violations(view, kind)
     if kind == "secrets":
         yield from closed_secrets(view.items("secrets"), keyring)
     elif kind == "acl":
@@ -90,7 +92,7 @@ def closed_secrets(rows: Iterable[tuple[str, bytes]], keyring: Keyring | None) -
             yield f"secret {name}: the cluster has no keyring"
             continue
         try:
-            for sealed in sealed_texts(unpack(row)):
+            for sealed in list_ciphertexts(unpack(row)):
                 keyring.open(name, sealed)
         except ArchiveError as error:
             yield str(error)
@@ -104,7 +106,7 @@ def _find_missing_administrator(view: View) -> Iterator[str]:
     """
     machine, rows = StateMachine(), (("acl", *row) for row in view.items("acl"))
     machine.load(rows, revision=view.revision, epoch=view.epoch, time_ms=view.time_ms)
-    if not machine.administrators and has_first_token(view.tables["acl"]):
+    if not machine.administrators and has_bootstrap_token(view.tables["acl"]):
         yield "there is no administrator: no non-expiring token may write the whole acl"
 
 
@@ -164,9 +166,9 @@ def examine(path: Path, keys: Sequence[BackupKey]) -> Examined | Check:
 def find_malformed_tables(path: Path, keys: Sequence[BackupKey]) -> tuple[Check, ...]:
     """Return a failed check for each table of an archive that holds malformed rows."""
     with open_archive(path, keys) as archive:
-        kinds = [kind for kind in _summarize_sections(archive) if not is_opaque(kind)]
+        kinds = [kind for kind in _summarize_sections(archive) if not is_application_table(kind)]
         view = _load_view(archive, kinds)
-    checks = (check(kind, table_violations(view, kind), "") for kind in kinds)
+    checks = (check(kind, find_table_violations(view, kind), "") for kind in kinds)
     return tuple(result for result in checks if not result.passed)
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from ..base.codec import pack, pack_canonical, unpack
-from ..base.json_text import is_same, replace_non_json
+from ..base.json_text import is_same_json, replace_non_json
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, Damaged, StateDefect
@@ -21,13 +21,13 @@ from ..snapshot.diff import DiffSide, UndecodableValue, decode_user_fields
 from ..snapshot.manifest import DIGESTS
 from ..state.audit import Audit
 from ..state.backups import PAUSED
-from ..state.extensions import is_opaque
+from ..state.extensions import is_application_table
 from ..state.machine import DumpState, Row, StateMachine, View
 from ..state.metrics import block_start_ms
 from ..state.permissions import TOKEN_PREFIX
-from ..state.requests import Requests
-from ..state.rows import BACKUPS, LOCKS, NOT_ARCHIVED, label
-from ..state.secrets import KEYRING_KEY, sealed_texts
+from ..state.requests import RequestTable
+from ..state.rows import BACKUPS, LOCKS, NOT_ARCHIVED, describe_row
+from ..state.secrets import KEYRING_KEY, list_ciphertexts
 from ..state.tables import FINGERPRINT_MASK, STAGED, digest_sum, row_digest
 from ..state.versions import HISTORY
 from .facts import FATES, METRICS, Loss
@@ -143,7 +143,7 @@ def state_for(
         }
         table = [(BACKUPS, name, row) for name, row in sorted(rows.items())]
         tables[BACKUPS] = view_of(table, revision).tables[BACKUPS]
-    return DumpState(View(revision, epoch, time_ms, tables), Requests(), audit)
+    return DumpState(View(revision, epoch, time_ms, tables), RequestTable(), audit)
 
 
 def _load_keyring(record: bytes, keys: Sequence[BackupKey], *, encrypted: bool) -> Keyring:
@@ -216,7 +216,7 @@ class _SecretVerifier:
     def verify_secret(self, name: str, row: bytes) -> None:
         if self.keyring is None:
             raise Damaged(f"secret {name}: the archive has no keyring")
-        for sealed in sealed_texts(unpack(row)):
+        for sealed in list_ciphertexts(unpack(row)):
             self.keyring.open(name, sealed)
 
 
@@ -231,7 +231,7 @@ def dated_by(view: View, time_ms: int) -> Iterator[Row]:
     Token expiry times were chosen by users and are kept. Extension rows are unchanged.
     """
     for kind, key, row in view.rows():
-        if is_opaque(kind):
+        if is_application_table(kind):
             yield kind, key, row
         elif kind != "metrics" or block_start_ms(key) <= time_ms:
             yield kind, key, _clamp_row_timestamps(row, time_ms)
@@ -305,7 +305,7 @@ def _is_changed(
     kind: str, key: str, old: tuple[Content, bytes], new: tuple[Content, bytes]
 ) -> bool:
     """Return whether two rows differ in meaning, assuming so if one cannot be decrypted."""
-    if kind == METRICS or is_opaque(kind):
+    if kind == METRICS or is_application_table(kind):
         return True
     try:
         before, after = (
@@ -313,12 +313,12 @@ def _is_changed(
         )
     except (ArchiveError, UndecodableValue):
         return True
-    return not is_same(replace_non_json(before), replace_non_json(after))
+    return not is_same_json(replace_non_json(before), replace_non_json(after))
 
 
 def _identify_write(kind: str, row: bytes) -> bytes:
     """Return bytes that identify the write that produced a row, ignoring status updates."""
-    if kind == METRICS or is_opaque(kind):
+    if kind == METRICS or is_application_table(kind):
         return row
     fields = unpack(row)
     return f"{fields['created_revision']} {fields['version']}".encode()
@@ -328,7 +328,9 @@ def _get_display_name(kind: str, key: str, row: bytes) -> str:
     """Return a row's name for display. For a token, that is its name instead of its key."""
     if kind != "acl":
         return key
-    return f"token {unpack(row)['name']}" if key.startswith(TOKEN_PREFIX) else label(kind, key)
+    return (
+        f"token {unpack(row)['name']}" if key.startswith(TOKEN_PREFIX) else describe_row(kind, key)
+    )
 
 
 def revived_tokens(present: View | None, restored: View, now_ms: int) -> int:

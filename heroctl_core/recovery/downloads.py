@@ -15,7 +15,7 @@ from ..backup.catalog import StoredSnapshot, list_former_snapshots
 from ..backup.names import parse_archive_name, strip_version
 from ..backup.storage.base import ProgressCallback, Storage, no_progress
 from ..backup.storage.sources import fetch
-from ..base.files import AtomicFile, faults
+from ..base.files import AtomicFile, wrap_os_errors
 from ..crypto.keys import BackupKey
 from ..errors import (
     ArchiveError,
@@ -125,7 +125,7 @@ def download_object(storage: Storage, name: str, label: str, reporter: Reporter)
 
 def copy_archive(source: Path, target: AtomicFile) -> Outline:
     """Copy an archive, check the checksums of the copy, and return its outline."""
-    with faults(source), source.open("rb") as file:
+    with wrap_os_errors(source), source.open("rb") as file:
         while chunk := file.read(limits.MIB):
             target.write(chunk)
     return outline(target.fd)
@@ -146,7 +146,7 @@ def suggest_former(
 @contextmanager
 def temporary_directory(spool: Path | None) -> Iterator[Path]:
     """Create a private directory in `spool`, or else in the system's temporary directory."""
-    with faults(spool or gettempdir()):
+    with wrap_os_errors(spool or gettempdir()):
         directory = TemporaryDirectory(prefix="heroctl-", dir=spool)
     with directory as path:
         yield Path(path)

@@ -15,7 +15,7 @@ from typing import Final
 
 from ..backup.save import unwrap_keyring, write_view
 from ..base.clock import Clock, rfc3339
-from ..base.files import faults, old_copies
+from ..base.files import select_expired_copies, wrap_os_errors
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, CommandRejected, FileFault, HeroctlError, RecoveryError
 from ..raft.apply_failure import describe_error
@@ -209,8 +209,8 @@ class PreparedRestore:
             return None, "no backup key was given"
         path = self.target.backups / plan.copy_name
         try:
-            with faults(path.parent):
-                for old in old_copies(path.parent.glob(f"{COPY_PREFIX}*")):
+            with wrap_os_errors(path.parent):
+                for old in select_expired_copies(path.parent.glob(f"{COPY_PREFIX}*")):
                     old.unlink()
             write_view(
                 path,
@@ -247,7 +247,7 @@ def refuse_other_restore(plan: RestorePlan, stored: Stored) -> None:
     planned_epoch = plan.options.present_epoch or plan.present.epoch
     if stored.facts.epoch == planned_epoch:
         return
-    restores = (record for record in stored.audit.newest() if is_restore(record))
+    restores = (record for record in stored.audit.iter_newest_first() if is_restore(record))
     origin = next(
         (f"by {record[3]} at {rfc3339(record[1])}" for record in restores), "by another caller"
     )

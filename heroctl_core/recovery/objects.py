@@ -8,7 +8,7 @@ from typing import Any, Final, Self
 
 from ..errors import UsageError
 from ..snapshot.diff import KIND_TABLES, DiffSide, build_document
-from ..values.permissions import matcher
+from ..values.permissions import compile_glob
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class ObjectSelector:
         """Return the selected names, sorted. Names may contain wildcards, so an exact one wins."""
         if self.name is None:
             return sorted(names)
-        return [self.name] if self.name in names else sorted(filter(matcher(self.name), names))
+        return [self.name] if self.name in names else sorted(filter(compile_glob(self.name), names))
 
 
 EVERY_OBJECT: Final = tuple(ObjectSelector(kind) for kind in KIND_TABLES)

@@ -186,7 +186,7 @@ class FolderTarget:
                 for leftover in self.spool.glob("*"):  # Killed restores leave files here.
                     shutil.rmtree(leftover, ignore_errors=True)
         for path in (self.spool, self.backups, self._data_dir.generations):
-            with files.faults(path):
+            with files.wrap_os_errors(path):
                 path.mkdir(mode=0o700, exist_ok=True)
 
     def stage(self, plan: RestorePlan, state: DumpState) -> None:
@@ -202,7 +202,7 @@ class FolderTarget:
     def _write_generation(
         self, staged: Path, header: Header, plan: RestorePlan, state: DumpState
     ) -> None:
-        with files.faults(staged):
+        with files.wrap_os_errors(staged):
             staged.mkdir(mode=0o700)
             (staged / "dumps").mkdir(mode=0o700)
         ref = write_dump(
@@ -218,13 +218,13 @@ class FolderTarget:
         RaftLog.create(staged / "log", dump=ref).close()
         write_json(staged / GENERATION_RECEIPT_FILE, plan.receipt())
         write_json(staged / "header.json", header.to_value())  # This also syncs the directory.
-        files.give_to_owner(staged, self._data_dir.path)
+        files.chown_like(staged, self._data_dir.path)
 
     def publish(self, plan: RestorePlan) -> None:
         """Move the staged generation into the generations directory with one rename."""
         name = f"{plan.generation}-{plan.restore_id}"
         target = self._data_dir.generations / name
-        with files.faults(target):
+        with files.wrap_os_errors(target):
             (self.spool / name).rename(target)
         files.fsync_dir(target.parent)
         files.fsync_dir(self.spool)
@@ -232,7 +232,7 @@ class FolderTarget:
     def switch(self, plan: RestorePlan, over: Stored | None = None) -> bool:
         """Make the new generation current. This always succeeds, as there are no writers."""
         self._data_dir.make_current(self._build_header(plan))
-        files.give_to_owner(self._data_dir.path, self._data_dir.path)
+        files.chown_like(self._data_dir.path, self._data_dir.path)
         return True
 
     def replaced(self, before: Stored) -> Stored:
@@ -242,7 +242,7 @@ class FolderTarget:
     def write_receipt(self, receipt: Mapping[str, Any]) -> None:
         """Write receipt.json, which marks the restore as complete."""
         write_json(self._data_dir.path / RECEIPT_FILE, receipt)
-        files.give_to_owner(self._data_dir.path, self._data_dir.path)
+        files.chown_like(self._data_dir.path, self._data_dir.path)
 
     def _build_header(self, plan: RestorePlan) -> Header:
         identity = self._data_dir.identity

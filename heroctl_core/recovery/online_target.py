@@ -19,7 +19,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from ..base.files import faults
+from ..base.files import wrap_os_errors
 from ..base.secret_files import read_secret
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import Check
@@ -49,7 +49,7 @@ from ..state.commands import Command
 from ..state.machine import DumpState, StateMachine, View
 from ..state.outcome import Outcome
 from ..state.rows import NOT_ARCHIVED
-from ..state.staging import seen
+from ..state.staging import user_data_fingerprints
 from ..state.tables import STAGED
 from .content import Content, state_for
 from .facts import Present
@@ -167,8 +167,8 @@ class RunningCluster:
         With `over`, return False and change nothing if rows were written since that state.
         """
         head, view = plan.archive.header, None if over is None else over.view
-        expected = None if view is None else seen(view.tables)
-        self._replicator.machine.await_restore(self._name)
+        expected = None if view is None else user_data_fingerprints(view.tables)
+        self._replicator.machine.capture_view_on_restore(self._name)
         try:
             self._commit_restore(
                 plan.revision, head.time_ms, paused=plan.options.paused, over=expected
@@ -180,7 +180,7 @@ class RunningCluster:
             )
             raise
         except CommandRejected:
-            if expected in (None, seen(self._reader.view("linearizable").tables)):
+            if expected in (None, user_data_fingerprints(self._reader.view("linearizable").tables)):
                 raise
             return False
         return True
@@ -192,7 +192,7 @@ class RunningCluster:
         """
         with suppress(NotApplied):
             self._reader.wait_for_barrier("linearizable")
-        view = self._replicator.machine.replaced(self._name)
+        view = self._replicator.machine.take_replaced_view(self._name)
         if view is None or before.view is None:
             return None
         if view.revision == before.view.revision:
@@ -217,7 +217,7 @@ class RunningCluster:
         """
         self._restores.drop_abandoned()
         view = self._reader.view("linearizable")
-        expected = seen(view.tables)
+        expected = user_data_fingerprints(view.tables)
         self._stage_rows("its own state", view)
         try:
             self._commit_restore(revision, view.time_ms, paused=False, over=expected)
@@ -250,7 +250,7 @@ class RunningCluster:
         """Discard any rows that were staged but not committed."""
         if self._name:
             # Release the replaced state, which is not needed.
-            self._replicator.machine.replaced(self._name)
+            self._replicator.machine.take_replaced_view(self._name)
             self._restores.end(self._name)
 
 
@@ -320,7 +320,7 @@ class StagingCluster:
             )
         if self._cluster.token_file is None:
             raise ConfigError(f"clusters.{self.name} has no token_file")
-        token = read_secret(self._cluster.token_file, has_any_text=True)
+        token = read_secret(self._cluster.token_file, allow_any_text=True)
         one_time_key = secrets.token_bytes(KEY_BYTES)
         try:
             rewrap(archive, self._keys, [BackupKey(one_time_key)])
@@ -348,7 +348,7 @@ class StagingCluster:
         deadline_s, (wait_s, longest_s) = time.monotonic() + _BUSY_TIMEOUT_S, _BUSY_WAIT_S
         while True:
             try:
-                with faults(archive), archive.open("rb") as source:
+                with wrap_os_errors(archive), archive.open("rb") as source:
                     size = archive.stat().st_size
                     return client.upload(PATH, {}, source, size, headers=headers).body
             except Busy:

@@ -13,9 +13,9 @@ from datetime import datetime
 from typing import Any, Final
 
 from ..backup.timelines import list_ancestry
-from ..base.clock import is_misdated, rfc3339
+from ..base.clock import is_future_dated, rfc3339
 from ..base.deprecation import DeprecatedAlias
-from ..base.formatting import age
+from ..base.formatting import format_age
 from ..errors import CommandRejected
 from ..raft.members.membership import EMPTY, Configuration
 from ..raft.network.handshake import Lineage, extends_lineage
@@ -279,12 +279,12 @@ def _choose_start_time(
     local clock may be the wrong one.
     """
     state_ms, real_ms = max(head.time_ms, present.time_ms), max(now_ms, head.created_ms)
-    if is_misdated(state_ms, real_ms) and not options.online:
-        ahead = age((state_ms - real_ms) // 1000)
+    if is_future_dated(state_ms, real_ms) and not options.online:
+        ahead = format_age((state_ms - real_ms) // 1000)
         correction = f"it is reset to {rfc3339(real_ms)}, and later metrics are dropped"
         return real_ms, [f"the state's time was {ahead} ahead: {correction}"]
-    if is_misdated(state_ms, now_ms):
-        ahead = age((state_ms - now_ms) // 1000)
+    if is_future_dated(state_ms, now_ms):
+        ahead = format_age((state_ms - now_ms) // 1000)
         return state_ms, [f"the state's time will be {ahead} ahead of this machine's clock"]
     return state_ms, []
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, TypedDict
 
 from ..base.clock import rfc3339
-from ..base.formatting import counted, named, rows_of
+from ..base.formatting import format_count, format_count_with_names, format_row_counts
 from ..catalogue.backup_records import Check
 from ..snapshot.manifest import ManifestHeader
 from .audit_report import Evidence
@@ -175,7 +175,10 @@ def made_of_lines(origin: MadeOfJson | None) -> dict[str, str]:
     gaps = "no gaps"
     if origin["behind_hole"]:
         gaps = f"then a gap: changes up to revision {origin['behind_hole']} cannot be restored"
-    snapshot_time, segments = origin["snapshot_time"], counted(origin["pieces"], "change segment")
+    snapshot_time, segments = (
+        origin["snapshot_time"],
+        format_count(origin["pieces"], "change segment"),
+    )
     return {
         "state": state,
         "made of": f"snapshot of {snapshot_time} + {segments}, {gaps}",
@@ -241,7 +244,7 @@ class RestoreReport:
         anything.
         """
         plan, receipt, left_out = self.plan, self.receipt, self.plan.archive.left_out
-        secrets = counted(plan.archive.counts["secrets"], "secret")
+        secrets = format_count(plan.archive.counts["secrets"], "secret")
         return Evidence(
             title=f"{'undone restore' if plan.options.undo else 'restore'} of {plan.cluster_name}",
             verdict="done",
@@ -264,7 +267,7 @@ class RestoreReport:
                 "generation": str(receipt["generation"]),
                 "restore id": receipt["restore_id"],
                 "state before": self._describe_previous_state(),
-                **({"left out": rows_of(left_out)} if left_out else {}),
+                **({"left out": format_row_counts(left_out)} if left_out else {}),
                 **{
                     f"{loss.kind} lost, changed, returned": _format_loss_counts(loss)
                     for loss in plan.losses
@@ -283,5 +286,6 @@ class RestoreReport:
 
 def _format_loss_counts(loss: Loss) -> str:
     return ", ".join(
-        named(getattr(loss, outcome), loss.names.get(outcome, ())) for outcome in FATES
+        format_count_with_names(getattr(loss, outcome), loss.names.get(outcome, ()))
+        for outcome in FATES
     )

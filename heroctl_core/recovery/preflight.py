@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from ..base.formatting import counted, in_command
+from ..base.formatting import format_count, shell_quote
 from ..raft.network.handshake import extends_lineage
-from ..state.extensions import PREFIX, is_opaque
+from ..state.extensions import PREFIX, is_application_table
 from .facts import ArchiveFacts, Peer, Present, Refusal, RestoreOptions
 
 # These are keyed by RestoreOptions.has_unit.
@@ -26,7 +26,7 @@ def start_and_stop(
 
     A node is assumed to be embedded in another program if it has no address or has extension rows.
     """
-    has_extension = any(map(is_opaque, (*archive.counts, *present.counts)))
+    has_extension = any(map(is_application_table, (*archive.counts, *present.counts)))
     if options.in_service or present.is_alone or has_extension:
         return START_SERVICE, STOP_SERVICE
     return START[options.has_unit], STOP[options.has_unit]
@@ -136,7 +136,7 @@ def _check_extension_versions(archive: ArchiveFacts, options: RestoreOptions) ->
                 f"rows of extension {name} were written by version {version}, but this node has "
                 f"version {known}",
                 f"start the node with version {version} or later, or restore "
-                f"--without {in_command(section)}",
+                f"--without {shell_quote(section)}",
             )
     return None
 
@@ -159,7 +159,7 @@ def _check_cluster_confirmation(
         f"the archive is from another cluster: id {head.cluster_id} ({head.cluster_name}), "
         f"but the data directory has {present.cluster_id} ({name})",
         f"to replace all of {name} with it, confirm with the archive's cluster id instead of a "
-        f"name: --confirm-cluster {in_command(head.cluster_id[:ID_CHARACTERS_MIN])}",
+        f"name: --confirm-cluster {shell_quote(head.cluster_id[:ID_CHARACTERS_MIN])}",
     )
 
 
@@ -252,7 +252,7 @@ def warnings_of(archive: ArchiveFacts, present: Present) -> list[str]:
         )
     if present.doubtful:
         warnings.append(
-            f"{counted(present.doubtful, 'write')} may not have been acknowledged; "
+            f"{format_count(present.doubtful, 'write')} may not have been acknowledged; "
             f"{'it is' if present.doubtful == 1 else 'they are'} kept in the safety copy"
         )
     related = extends_lineage(archive.lineage, present.lineage) or extends_lineage(

@@ -245,7 +245,7 @@ def load_state(snapshot: Path, keys: Sequence[BackupKey]) -> State:
         for entry in archive.manifest.sections:
             if entry.name != DIGESTS:
                 table = tables[entry.name] = Table(entry.name)
-                table.fill(archive.unverified_records(entry.name))
+                table.bulk_load(archive.unverified_records(entry.name))
                 table.version = entry.schema_version if entry.is_extension else 0
         archive.verify_fingerprints({kind: table.fingerprint for kind, table in tables.items()})
         head, audit_head = archive.manifest.header, archive.audit_head()

@@ -21,7 +21,7 @@ from ..backup.storage.sources import fetch_first_intact
 from ..backup.timelines import Point, Query, group_timelines, has_started
 from ..base.clock import rfc3339
 from ..base.files import AtomicFile
-from ..base.formatting import counted
+from ..base.formatting import format_count
 from ..catalogue.reads import check_type
 from ..config.model import Config
 from ..crypto.keys import BackupKey, load_key_file
@@ -215,7 +215,9 @@ class BackupRepository:
             if replay.applied or replay.behind_gap:
                 path = stack.enter_context(temporary_directory(self._spool_dir)) / path.name
                 replay.write(path)
-                name += f" and {counted(replay.applied, 'piece')} up to revision {replay.revision}"
+                name += (
+                    f" and {format_count(replay.applied, 'piece')} up to revision {replay.revision}"
+                )
                 _report_replay(replay, reporter)
             reached, timeline = (replay.revision, replay.time_ms), recovery.timeline.id
             del replay  # the rows would otherwise stay in memory during the whole restore
@@ -406,7 +408,7 @@ class _Recovery:
 def _report_replay(replay: Replay, reporter: Reporter) -> None:
     if replay.applied_former:
         reporter.warn(
-            f"this state uses {counted(replay.applied_former, 'former version')} of change "
+            f"this state uses {format_count(replay.applied_former, 'former version')} of change "
             "segments that were deleted or overwritten at the destination"
         )
     if replay.behind_gap:

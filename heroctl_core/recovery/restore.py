@@ -15,13 +15,13 @@ from typing import Final
 
 from ..backup.save import count_objects, unwrap_keyring
 from ..base.clock import Clock
-from ..base.formatting import in_command
+from ..base.formatting import shell_quote
 from ..crypto.keys import BackupKey
 from ..errors import RecoveryError
 from ..raft.apply_failure import describe_error
 from ..snapshot.archive import ArchiveReader
 from ..state.extensions import is_extension
-from ..state.invariants import violations
+from ..state.invariants import find_violations
 from ..state.machine import View
 from .content import Content, read_content, revived_tokens, without
 from .execution import PreparedRestore, header_of, losses_of
@@ -118,7 +118,7 @@ def prepare(
         now_ms=now_ms,
         losses=losses,
         revived_tokens=revived,
-        warnings=tuple(violations(restored)[:_WARNINGS_MAX]) if thorough else (),
+        warnings=tuple(find_violations(restored)[:_WARNINGS_MAX]) if thorough else (),
         stored=ends,
     )
     if confirmed_plan is not None and not plan.refusals:  # A refusal gives a more specific reason.
@@ -167,7 +167,8 @@ def from_former(target: RestoreTarget, keys: Sequence[BackupKey]) -> Source:
         receipt = stored.facts.receipt or stored.facts.unfinished
         copy = f"before-restore-{receipt['generation']}-{receipt['restore_id']}.tar.gz"
         hint = (
-            f"restore its safety copy: heroctl snapshot restore {in_command(target.backups / copy)}"
+            "restore its safety copy: heroctl snapshot restore "
+            f"{shell_quote(target.backups / copy)}"
         )
         if former is None or former.view is None:
             raise RecoveryError(

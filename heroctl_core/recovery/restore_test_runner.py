@@ -24,9 +24,9 @@ from ..backup.scheduling import next_test_retry_ms
 from ..backup.segments import SegmentStore, filter_following
 from ..backup.storage.base import Storage
 from ..backup.timelines import find_abandoned, list_ancestry
-from ..base.clock import Clock, is_misdated
-from ..base.files import faults
-from ..base.formatting import counted
+from ..base.clock import Clock, is_future_dated
+from ..base.files import wrap_os_errors
+from ..base.formatting import format_count
 from ..base.schedule import Schedule
 from ..catalogue.backup_records import Archive, Check, Copy, CopyState, RestoreTest, Verdict
 from ..catalogue.backups import TEST_PREFIX, Backups
@@ -68,11 +68,11 @@ def due_ms(
 ) -> int | None:
     """The time for which a test is due now; None: it was done, or there was no backup then. One
     that came to no verdict is due again after a while. `tests` has the newest first."""
-    scheduled_ms, last = next(schedule.until(now_ms), None), next(iter(tests), None)
+    scheduled_ms, last = next(schedule.iter_due_backward(now_ms), None), next(iter(tests), None)
     if scheduled_ms is None:
         return None
     last_ms = max(last.started_ms, last.ended_ms) if last else 0
-    if last and last.started_ms >= scheduled_ms and not is_misdated(last_ms, now_ms):
+    if last and last.started_ms >= scheduled_ms and not is_future_dated(last_ms, now_ms):
         again_ms = next_test_retry_ms(tests)
         return None if again_ms is None or now_ms < again_ms else scheduled_ms
     oldest_ms = min((archive.created_ms for archive in archives), default=now_ms)
@@ -206,7 +206,7 @@ class Drills:
         try:
             # First its size: what lies there instead may fill the disk that the node lives on.
             if storage.head(archive.name).size_bytes == archive.size_bytes:
-                with faults(path), path.open("w+b") as file:
+                with wrap_os_errors(path), path.open("w+b") as file:
                     storage.get(archive.name, file, self._go_on)
                     file.seek(0)
                     found = file_digest(file, "sha256").hexdigest()
@@ -250,7 +250,7 @@ class Drills:
         listed = stored.list_after(header.cluster_id, header.revision)
         if not (names := filter_following(listed, header)):
             return path, ()
-        with faults(path.parent):
+        with wrap_os_errors(path.parent):
             (folder := path.with_name("changes")).mkdir()
         stored.copy(in_order(names), folder, self._go_on)
         newest = path.with_name("with-changes")
@@ -260,7 +260,7 @@ class Drills:
             return path, (Check("changes", False, str(error)),)
         if made is None:
             return path, ()
-        pieces = counted(made.pieces, "piece")
+        pieces = format_count(made.pieces, "piece")
         if made.behind_hole:
             told = f"a hole after {pieces}: those up to revision {made.behind_hole} are of no use"
             return newest, (Check("changes", False, told),)

@@ -20,7 +20,7 @@ from ..backup.timelines import (
     select_timeline,
 )
 from ..base.clock import rfc3339
-from ..base.formatting import in_command
+from ..base.formatting import shell_quote
 from ..errors import (
     Damaged,
     HeroctlError,
@@ -169,7 +169,7 @@ def explain_conflict(cluster: str, conflict: TimelineConflict) -> UsageError | R
     if conflict.branches:
         highest, newer = conflict.branches
         names = dict.fromkeys(_find_anchor(timelines[0], end) for end in conflict.branches)
-        options = " or ".join(f"--timeline {in_command(name)}" for name in names)
+        options = " or ".join(f"--timeline {shell_quote(name)}" for name in names)
         return RecoveryError(
             f"timeline {timelines[0].id} has two histories: revision {newer.revision} "
             f"({rfc3339(newer.state_ms)}) was written after revision {highest.revision} "

@@ -6,7 +6,7 @@ import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import Final
 
-from ..base.formatting import in_command
+from ..base.formatting import shell_quote
 from ..errors import CommandRejected
 
 _SECOND_MS: Final = 1000
@@ -75,8 +75,8 @@ def _add_zone(moment: datetime, zone: tzinfo | None) -> datetime:
     if old == new:
         return old
     hint = (
-        f"by the clock before the change: --at {in_command(old.isoformat())}; "
-        f"after it: --at {in_command(new.isoformat())}"
+        f"by the clock before the change: --at {shell_quote(old.isoformat())}; "
+        f"after it: --at {shell_quote(new.isoformat())}"
     )
     local = moment.isoformat()
     if old < new:

@@ -13,7 +13,7 @@ from ..backup.coverage import Gap, Span, measure_coverage
 from ..backup.object_metadata import KEY_IDS
 from ..backup.segments import Segments
 from ..backup.timelines import Query, TimelineConflict, select_timeline
-from ..base.cancellation import while_awaited
+from ..base.cancellation import iter_cancellable
 from ..base.clock import rfc3339
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, HeroctlError, NoKey, StorageError, WrongKey
@@ -104,7 +104,7 @@ def describe_timelines(catalog: Catalog, keys: Sequence[BackupKey]) -> TimelineR
     spans, gaps = measure_coverage(catalog.snapshot_points, segments)
     ranges: dict[str, list[RestorableRange]] = {gap.timeline: [] for gap in gaps}
     errors: list[HeroctlError] = [*catalog.errors.values(), *catalog.segments.errors]
-    for span in while_awaited(spans):
+    for span in iter_cancellable(spans):
         described = _describe(catalog, span, keys, errors)
         ranges.setdefault(span.snapshots[0].timeline_id, []).append(described)
     states: dict[str, Literal["latest", "conflict", "earlier"]] = {}

@@ -14,7 +14,7 @@ from ..backup.segments import Segments, SegmentStore
 from ..backup.storage.base import Storage
 from ..backup.storage.sources import fetch
 from ..backup.timelines import Point
-from ..base.cancellation import while_awaited
+from ..base.cancellation import iter_cancellable
 from ..crypto.keys import BackupKey
 from ..errors import (
     ArchiveError,
@@ -137,7 +137,7 @@ class _Verifier:
         with temporary_directory(self._spool) as directory:
             path = directory / name
             try:
-                head = storage.head(next(while_awaited([name])))
+                head = storage.head(next(iter_cancellable([name])))
                 with self._reporter.track(f"verify at {storage.name}", head.size_bytes) as progress:
                     fetch(storage, name, head, path, progress)
                 with report_errors_as(name, path), open_archive(path, self._keys) as archive:
@@ -163,7 +163,7 @@ class _Verifier:
         names = list(listed)
         with ThreadPoolExecutor(_THREADS, "heroctl-verify") as pool:
             for start in range(0, len(names), _BATCH):
-                batch = list(while_awaited(names[start : start + _BATCH]))
+                batch = list(iter_cancellable(names[start : start + _BATCH]))
                 for name, error in zip(batch, pool.map(check, batch), strict=True):
                     if error is None:
                         self._segments[name] = listed[name]

@@ -11,8 +11,8 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, Final, Protocol
 
-from ..base.clock import rfc3339_ms, span_s, time_as_given, unix_ms
-from ..base.formatting import did_you_mean, type_of
+from ..base.clock import format_timestamp, parse_duration_s, rfc3339_ms, to_unix_ms
+from ..base.formatting import describe_type, did_you_mean
 from ..base.json_text import replace_non_json
 from ..base.redaction import HIDDEN, is_plain_word
 from ..base.text import from_base64
@@ -66,7 +66,7 @@ def make_encodable(content: dict[str, Any]) -> dict[str, Any]:
 
 
 _format_time: Final = lru_cache(maxsize=4096)(
-    time_as_given
+    format_timestamp
 )  # Many series share the same timestamps.
 
 
@@ -78,8 +78,8 @@ def serialize_series(metric_series: JsonConvertible, *, with_samples: bool) -> d
         "series": content["series"],
         "labels": content["labels"],
         "meta": {
-            "first": time_as_given(content["first_ms"]),
-            "last": time_as_given(content["last_ms"]),
+            "first": format_timestamp(content["first_ms"]),
+            "last": format_timestamp(content["last_ms"]),
             "value": content["last"],
         },
     }
@@ -100,7 +100,7 @@ def validate_fields(call: ApiCall, kind: str, allowed: str, *, key: str = "name"
     """
     body = call.body
     if not isinstance(body, dict):
-        raise make_invalid_error(f"the body is {type_of(body)}, not a {kind} document")
+        raise make_invalid_error(f"the body is {describe_type(body)}, not a {kind} document")
     if body.get("kind", kind) != kind:
         raise make_invalid_error(
             f"the body is of kind {_quote_unless_secret(body['kind'], kind)}; allowed here: {kind}"
@@ -132,7 +132,7 @@ def refuse_fields(call: ApiCall) -> None:
 def _quote_unless_secret(value: object, kind: str) -> str:
     """Quote the kind or name of a document, unless a typo may have put a secret into it."""
     if isinstance(value, dict | list):
-        return f"({type_of(value)})"
+        return f"({describe_type(value)})"
     is_safe = kind != "secret" or (isinstance(value, str) and is_plain_word(value))
     return repr(value) if is_safe else HIDDEN
 
@@ -170,7 +170,7 @@ def parse_secret_value(name: str, body: Mapping[str, Any]) -> bytes:
 def parse_time_ms(field_label: str, text: object) -> int:
     """Convert an RFC 3339 time, or Unix time in seconds or milliseconds, to milliseconds."""
     if isinstance(text, int) and not isinstance(text, bool):
-        return unix_ms(text)
+        return to_unix_ms(text)
     try:
         moment = datetime.fromisoformat(text)  # type: ignore[arg-type]
     except (TypeError, ValueError) as error:
@@ -186,7 +186,7 @@ def parse_time_ms(field_label: str, text: object) -> int:
 
 def parse_expiry_ms(expires: object, now_ms: int) -> int:
     """Return a token's expiry time, given as a timestamp or as a duration such as `24h`."""
-    duration_s = span_s(expires) if isinstance(expires, str) else None
+    duration_s = parse_duration_s(expires) if isinstance(expires, str) else None
     try:
         end_ms = (
             parse_time_ms("token: expires", expires)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from itertools import zip_longest
 from typing import Any, Final
 
-from ..base.json_text import differences
+from ..base.json_text import diff_fields
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.resources.versions import Versioned
 from ..errors import UsageError
@@ -44,7 +44,7 @@ def make_history_handler(
             if (by := authors.get(meta["revision"])) is not None:
                 meta["by"] = by
             if previous is not None:
-                meta["changes"] = differences(
+                meta["changes"] = diff_fields(
                     _select_user_fields(previous), _select_user_fields(item)
                 )
         return ApiReply({"kind": kind, "items": items, "next": None}, stale=call.is_stale)

@@ -16,7 +16,7 @@ from ..errors import NoLeader
 from ..raft.interface import READ_TIMEOUT_S, Waiter
 from ..state.commands import Command
 from ..state.lock_commands import DropLocks
-from ..state.names import has_hidden
+from ..state.names import has_hidden_characters
 from . import documents, resources, schemas
 from .node_interface import ApiNode
 from .route import Route
@@ -65,7 +65,7 @@ def _parse_waiters(entries: list[Any]) -> Iterator[Waiter]:
                 "holder": str(holder),
                 "waited_ms": int(ms),
             } if 0 <= ms <= _WAITED_MS_MAX:
-                if has_hidden(holder) or len(holder.encode()) > limits.NAME_BYTES:
+                if has_hidden_characters(holder) or len(holder.encode()) > limits.NAME_BYTES:
                     raise documents.make_invalid_error(
                         "renewal: holder is too long or contains invisible characters"
                     )

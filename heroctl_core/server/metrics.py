@@ -16,7 +16,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Final
 
-from ..base.clock import is_misdated
+from ..base.clock import is_future_dated
 from ..base.isolation import Isolation
 from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.backup_records import Archive, CopyState, RestoreTest, Verdict
@@ -97,7 +97,7 @@ def _find_latest_times(times: Iterable[tuple[tuple[str, ...], int]], now_ms: int
     """
     latest: dict[tuple[str, ...], float] = {}
     for labels, time_ms in times:
-        if not is_misdated(time_ms, now_ms):
+        if not is_future_dated(time_ms, now_ms):
             latest[labels] = max(latest.get(labels, 0.0), time_ms / 1000)
     return latest
 

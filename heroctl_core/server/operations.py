@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar, cast
 
 from .. import limits
-from ..base.formatting import type_of
+from ..base.formatting import describe_type
 from ..base.redaction import is_plain_word
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.accessors import CatalogueParts
@@ -25,7 +25,7 @@ from ..catalogue.writes import unwrap_outcome
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, CommandRejected, HeroctlError, NodeFault
 from ..raft.interface import AdminOperation, Member, NodeHeartbeats, RaftStatus, Renewal, Waiter
-from ..state.command_kinds import operation
+from ..state.command_kinds import to_operation
 from ..state.commands import Command, Expectation, Transaction
 from ..state.extensions import SETTINGS
 from ..state.machine import Row, StateMachine, View
@@ -92,7 +92,9 @@ def _require_choice(operation: dict[str, Any], label: str, field: str, allowed: 
     word = documents.require_field(operation, label, field)
     if not isinstance(word, str) or word not in allowed.split():
         choices = ", ".join(allowed.split())
-        quoted = repr(word) if isinstance(word, str) and is_plain_word(word) else type_of(word)
+        quoted = (
+            repr(word) if isinstance(word, str) and is_plain_word(word) else describe_type(word)
+        )
         raise documents.make_invalid_error(f"{label}: {field} is {quoted}; allowed: {choices}")
     return word
 
@@ -125,7 +127,9 @@ def build_transaction(node: ApiNode, actor: Actor, call: ApiCall) -> Command:
     operations = parse_operations(
         call, "transaction", actions="put delete expect", kinds=kinds, limit=limit
     )
-    return Transaction([operation(_build_numbered_part(node, actor, item)) for item in operations])
+    return Transaction(
+        [to_operation(_build_numbered_part(node, actor, item)) for item in operations]
+    )
 
 
 def _build_numbered_part(

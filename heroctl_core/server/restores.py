@@ -9,7 +9,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from ..base.files import faults
+from ..base.files import wrap_os_errors
 from ..catalogue.access_control.authorization import Actor
 from ..recovery.facts import RestoreOptions
 from .node_interface import ApiNode
@@ -49,7 +49,7 @@ def restore_stored_backup(node: ApiNode, actor: Actor, call: ApiCall) -> ApiRepl
     """
     actor.check("restore", "snapshot", "*")
     options = parse_restore_options(actor, call)
-    with faults(node.spool_dir):
+    with wrap_os_errors(node.spool_dir):
         directory = TemporaryDirectory(prefix="api-", dir=node.spool_dir)
     with directory as path:
         archive = node.repository.fetch(call.names["name"], Path(path))
@@ -80,7 +80,7 @@ def export_state(node: ApiNode, call: ApiCall, file: Path) -> tuple[str, dict[st
         prefer_running=not call.parse_flag("ignore_running"),
     )
     with_key = call.parse_flag("with_key")
-    with repository.recover(request, reporter) as state, faults(file):
+    with repository.recover(request, reporter) as state, wrap_os_errors(file):
         shutil.move(state.path, file)
     file_key = repository.read_file_key(file) if with_key else None
     return outline(file).sha256, {

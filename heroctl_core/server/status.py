@@ -14,7 +14,7 @@ from ..alerts.visibility import visible_alerts
 from ..backup.continuous.lag import LagSummary
 from ..backup.recovery_point import RecoveryPoint
 from ..base.clock import rfc3339
-from ..base.formatting import counted
+from ..base.formatting import format_count
 from ..base.json_text import HIDDEN
 from ..catalogue.access_control.acl import ANONYMOUS
 from ..catalogue.access_control.authorization import OPERATOR, Actor
@@ -268,4 +268,4 @@ def _filter_warnings(
     is_readable = actor.may_see(resource, name) if name else actor.sees_all(resource)
     if is_readable or not warnings:
         return list(warnings)
-    return [f"{counted(len(warnings), 'warning')} hidden: needs read permission on {resource}"]
+    return [f"{format_count(len(warnings), 'warning')} hidden: needs read permission on {resource}"]

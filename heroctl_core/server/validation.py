@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from types import NoneType
 from typing import Any, Final
 
-from ..base.formatting import type_of
+from ..base.formatting import describe_type
 from ..errors import CommandRejected
 from .schemas import Schema
 
@@ -67,7 +67,10 @@ class Validator:
         kind = type(value)
         if kind not in self.types:
             can_quote = str in self.types and kind in (int, float, bool)
-            return (), f"is {type_of(value)}, not {self.expected}" + ": quote this" * can_quote
+            return (
+                (),
+                f"is {describe_type(value)}, not {self.expected}" + ": quote this" * can_quote,
+            )
         if kind is dict:
             for key, item in value.items():
                 if key in self.fields:

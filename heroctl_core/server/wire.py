@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ..base.json_text import load
 from ..base.request_ids import KEY_RULE, request_id_from_key
-from ..base.text import Unreadable, decode
+from ..base.text import TextParseError, decode
 from ..catalogue.reads import Consistency
 from ..errors import CommandRejected, HeroctlError, UsageError
 
@@ -117,7 +117,7 @@ def decode_body(data: bytes) -> Any:
     """Decode a JSON body, or raise CommandRejected with the line and column of the error."""
     try:
         return load(decode(data))
-    except Unreadable as error:
+    except TextParseError as error:
         raise CommandRejected("invalid", f"the body is not valid JSON: {error}") from error
 
 

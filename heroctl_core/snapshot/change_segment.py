@@ -18,7 +18,7 @@ from .. import limits
 from ..base.codec import pack_frame, pack_list, unpack
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring
-from ..crypto.stream import ChunkSealer, open_chunks
+from ..crypto.stream import ChunkSealer, decrypt_chunks
 from ..errors import Damaged, NoKey, NotAnArchive, Truncated, UsageError
 from ..state.extensions import is_extension
 from ..state.rows import KINDS
@@ -149,7 +149,7 @@ def decode_segment(
     if file_keys.commit.hex() != envelope.key_check:
         raise Damaged(f"{location}: the wrapped key belongs to another file")
     body = memoryview(data)[len(envelope.line) :]
-    chunks = open_chunks(
+    chunks = decrypt_chunks(
         file_keys.data,
         _SECTION,
         hashlib.sha256(envelope.line).digest(),
@@ -159,7 +159,7 @@ def decode_segment(
     )
     try:
         plain = b"".join(_enforce_size_limit(inflate(chunks, location)))
-        summary, *steps = unpack(plain, max_bytes=limits.CHANGES_BYTES, use_list=False)
+        summary, *steps = unpack(plain, max_bytes=limits.CHANGE_SEGMENT_BYTES, use_list=False)
         time_ms, real_ms, versions, audit_head, digests = summary
         fingerprints = {kind: int.from_bytes(digest) for kind, digest in digests.items()}
         parsed_steps = tuple(RevisionChanges(*step) for step in steps)
@@ -312,6 +312,6 @@ def _enforce_size_limit(parts: Iterable[bytes]) -> Iterator[bytes]:
     size = 0
     for part in parts:
         size += len(part)
-        if size > limits.CHANGES_BYTES:
-            raise ValueError(f"more than {limits.CHANGES_BYTES} bytes of changes")
+        if size > limits.CHANGE_SEGMENT_BYTES:
+            raise ValueError(f"more than {limits.CHANGE_SEGMENT_BYTES} bytes of changes")
         yield part

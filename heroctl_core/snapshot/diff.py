@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
-from ..base.codec import shard_of, unpack
-from ..base.json_text import Pair, differences, replace_non_json
+from ..base.codec import shard_for_key, unpack
+from ..base.json_text import ValuePair, diff_fields, replace_non_json
 from ..crypto.sealed import Keyring
 from ..errors import Damaged
-from ..state.extensions import SETTINGS, TASKS, is_opaque
-from ..state.rows import label
+from ..state.extensions import SETTINGS, TASKS, is_application_table
+from ..state.rows import describe_row
 from .manifest import DIGESTS
 from .sections import Record
 
@@ -71,7 +71,7 @@ class ObjectChange:
     action: Action
     kind: str  # job, secret, setting, policy, role, token, ingress, node, metrics or ext-NAME
     name: str
-    fields: Mapping[str, Pair] = field(default_factory=dict)
+    fields: Mapping[str, ValuePair] = field(default_factory=dict)
     problem: str | None = None  # The reason why the fields could not be compared.
 
     def to_json(self) -> dict[str, Any]:
@@ -120,18 +120,18 @@ def _pair_rows_by_key(
 
 
 def _sort_key(record: Record) -> tuple[int, str]:
-    return shard_of(record[0]), record[0]
+    return shard_for_key(record[0]), record[0]
 
 
 def _compare_rows(
     kind: str, key: str, old: tuple[DiffSide, bytes | None], new: tuple[DiffSide, bytes | None]
 ) -> Iterator[ObjectChange]:
     """Yield the change between two rows, or nothing if their user-written fields are equal."""
-    noun, _, name = label(kind, key).partition(" ")
+    noun, _, name = describe_row(kind, key).partition(" ")
     (_, old_row), (_, new_row) = old, new
     if old_row is None or new_row is None:
         yield ObjectChange("added" if old_row is None else "removed", noun, name)
-    elif kind == _COUNT_ONLY_KIND or is_opaque(kind):
+    elif kind == _COUNT_ONLY_KIND or is_application_table(kind):
         yield ObjectChange("changed", noun, name)
     else:
         try:
@@ -141,9 +141,9 @@ def _compare_rows(
             yield ObjectChange("changed", noun, name, problem=str(error))
             return
         except (AttributeError, KeyError, TypeError, ValueError) as error:
-            message = f"{label(kind, key)}: its row cannot be read: {error!r:.200}"
+            message = f"{describe_row(kind, key)}: its row cannot be read: {error!r:.200}"
             raise Damaged(message) from error
-        if fields := differences(before, after, hidden=() if kind == SETTINGS else _SECRET_FIELDS):
+        if fields := diff_fields(before, after, hidden=() if kind == SETTINGS else _SECRET_FIELDS):
             yield ObjectChange("changed", noun, name, fields)
 
 
@@ -157,7 +157,9 @@ def decode_user_fields(keyring: Keyring | None, kind: str, key: str, row: bytes)
         try:
             fields[name] = unpack(fields[name])
         except ValueError as error:
-            raise UndecodableValue(f"{label(kind, key)}: its {name} cannot be decoded") from error
+            raise UndecodableValue(
+                f"{describe_row(kind, key)}: its {name} cannot be decoded"
+            ) from error
     elif kind == "secrets":
         if keyring is None:
             raise Damaged(f"secret {key}: there is no keyring to decrypt it")

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
-from ..crypto.keys import BackupKey, Unwrap, derive
+from ..crypto.keys import BackupKey, KeyUnwrapError, derive_subkey
 from ..crypto.recipients import Recipient
-from ..crypto.sealed import ids_of
+from ..crypto.sealed import format_key_ids
 from ..errors import Damaged, NoKey, UnsupportedVersion, WrongKey
 from .manifest import Encryption
 from .strict_json import dump_json, load_json, read_list, read_text
@@ -41,7 +41,9 @@ class FileKeys:
     def from_file_key(cls, file_key: bytes) -> FileKeys:
         """Derive the data, MAC and commitment keys from a random file key."""
         label = "heroctl archive v1 {}".format
-        return cls(file_key, *(derive(file_key, label(use)) for use in ("data", "mac", "commit")))
+        return cls(
+            file_key, *(derive_subkey(file_key, label(use)) for use in ("data", "mac", "commit"))
+        )
 
     @property
     def encryption(self) -> Encryption:
@@ -122,13 +124,13 @@ def open_file_key(slots: Sequence[KeySlot], keys: Sequence[BackupKey], location:
     matches = [(slot, key) for slot in slots for key in keys if slot.key_id == key.key_id]
     if not matches:
         raise WrongKey(
-            f"{location} needs key {required_ids}, the given key files have {ids_of(keys)}",
+            f"{location} needs key {required_ids}, the given key files have {format_key_ids(keys)}",
             hint="pass the key file of the cluster that created it: --key-file FILE",
         )
     slot, key = matches[0]
     try:
         return FileKeys.from_file_key(key.unwrap(slot.wrapped, slot.algorithm))
-    except Unwrap as error:
+    except KeyUnwrapError as error:
         raise Damaged(f"{location}: keys.json: wrapped key damaged") from error
 
 

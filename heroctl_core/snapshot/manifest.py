@@ -15,7 +15,7 @@ from .. import limits
 from ..base.clock import rfc3339
 from ..config.retention_policy import Policy
 from ..errors import Damaged, UnsupportedVersion
-from ..state.extensions import OWN, is_extension
+from ..state.extensions import BUILTIN_SECTIONS, is_extension
 from ..version import __version__
 from .strict_json import dump_json, load_json, read_list, read_object, read_text, read_uint
 
@@ -263,7 +263,7 @@ def check_sections(names: list[str]) -> None:
             raise ValueError(f"section {name!r} is not of the form ext-NAME")
     if extensions != sorted(set(extensions)):
         raise ValueError("extension sections are unsorted or duplicated")
-    if len(set(extensions).difference(OWN)) > limits.ARCHIVE_EXTENSIONS:
+    if len(set(extensions).difference(BUILTIN_SECTIONS)) > limits.ARCHIVE_EXTENSIONS:
         raise ValueError(
             f"{len(extensions)} extensions, but at most {limits.ARCHIVE_EXTENSIONS} are allowed"
         )

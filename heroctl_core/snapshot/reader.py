@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Final, Self
 
 from .. import limits
-from ..base.files import faults
+from ..base.files import wrap_os_errors
 from ..crypto.keys import BackupKey
-from ..crypto.stream import open_chunks
+from ..crypto.stream import decrypt_chunks
 from ..errors import ArchiveError, Damaged, NoKey, NotAnArchive, UsageError, WrongKey
 from ..state.tables import FINGERPRINT_MASK, digest_sum
 from .container import (
@@ -275,7 +275,7 @@ class ArchiveReader:
         number = names.index(section) + 1
         member = self._envelope.members[self.manifest.member_name(number)]
         location = f"{self._location}: {member.name}"
-        with faults(self._location):
+        with wrap_os_errors(self._location):
             yield from decode_records(
                 self._read_compressed_chunks(number, member, location),
                 self.manifest.records(section),
@@ -288,7 +288,7 @@ class ArchiveReader:
         """Yield the compressed content of a section, verifying each chunk as it is read."""
         read = self._make_member_reader(member)
         if self._keys is not None:
-            return open_chunks(
+            return decrypt_chunks(
                 self._keys.data, number, self._manifest_digest, read, member.size, location
             )
         return _read_raw_chunks(member, read, location)
@@ -341,7 +341,7 @@ def _unlock_file_keys(
 
 def _read_envelope(fd: int, location: str) -> _ArchiveEnvelope:
     """Verify the gzip and tar layers, the member list and the checksums of an archive."""
-    with faults(location):
+    with wrap_os_errors(location):
         return _parse_envelope(GzipReader(fd, location), location)
 
 
@@ -402,7 +402,7 @@ class _OpenFile:
     def __init__(self, path: Path | str | int) -> None:
         self.location = f"descriptor {path}" if isinstance(path, int) else str(path)
         self._owns_fd = not isinstance(path, int)
-        with faults(self.location):
+        with wrap_os_errors(self.location):
             if isinstance(path, int):
                 self.fd = path
             else:

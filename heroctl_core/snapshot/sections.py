@@ -14,7 +14,7 @@ from typing import Final
 import zstandard
 
 from .. import limits
-from ..base.codec import RecordPacker, RecordUnpacker, shard_of
+from ..base.codec import RecordPacker, RecordUnpacker, shard_for_key
 from ..errors import Damaged
 
 Record = tuple[str, bytes]
@@ -96,7 +96,7 @@ def decode_records(chunks: Iterable[bytes], count: int, location: str) -> Iterat
         except ValueError as error:
             raise _damaged_error(location, f"record {decoded_count + 1}: {error}") from error
         for key, _ in batch:
-            position = (shard_of(key), key)
+            position = (shard_for_key(key), key)
             if position <= previous:
                 raise _damaged_error(
                     location, f"record {decoded_count + 1}: not ordered by shard and key"
@@ -107,7 +107,7 @@ def decode_records(chunks: Iterable[bytes], count: int, location: str) -> Iterat
             raise _damaged_error(location, f"more than the {count} records that the manifest lists")
         if batch:
             yield batch
-    if unpacker.rest or decoded_count != count:
+    if unpacker.incomplete_bytes or decoded_count != count:
         raise _damaged_error(location, f"{decoded_count} records, the manifest says {count}")
 
 

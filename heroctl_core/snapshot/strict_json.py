@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any, Final, Never
 
 from .. import limits
-from ..state.names import has_hidden
+from ..state.names import has_hidden_characters
 
 _UINT_MAX: Final = 2**63 - 1
 
@@ -45,7 +45,7 @@ def read_text(tree: dict[str, Any], key: str) -> str:
     value = tree.get(key)
     if not isinstance(value, str) or len(value.encode()) > limits.ARCHIVE_KEY_BYTES:
         raise ValueError(f"{key} is not a string, or is too long")
-    if has_hidden(value):
+    if has_hidden_characters(value):
         raise ValueError(f"{key} has control characters")
     return value
 

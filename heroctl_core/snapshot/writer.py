@@ -21,8 +21,8 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from ..base.codec import shard_of
-from ..base.files import AtomicFile, faults, give_to_owner
+from ..base.codec import shard_for_key
+from ..base.files import AtomicFile, chown_like, wrap_os_errors
 from ..crypto.keys import BackupKey
 from ..crypto.stream import ChunkSealer
 from ..errors import Damaged, NoKey, UsageError
@@ -149,12 +149,12 @@ def _write_to_stream(
     read_back: Callable[[int], SavedArchive],
     spool_dir: Path,
 ) -> SavedArchive:
-    with faults(spool_dir), tempfile.TemporaryFile(dir=spool_dir) as copy:
+    with wrap_os_errors(spool_dir), tempfile.TemporaryFile(dir=spool_dir) as copy:
         builder.write(copy.write, spool_dir)
         copy.flush()
         saved = read_back(copy.fileno())
         copy.seek(0)
-        with faults(getattr(target, "name", "the output stream")):
+        with wrap_os_errors(getattr(target, "name", "the output stream")):
             shutil.copyfileobj(copy, target, _COPY_BYTES)
             target.flush()
     return saved
@@ -187,7 +187,7 @@ class _ArchiveBuilder:
 
     def write(self, write: Callable[[bytes], object], spool_dir: Path) -> None:
         """Spool every section, then pass the complete archive to `write`."""
-        with faults(spool_dir), tempfile.TemporaryFile(dir=spool_dir) as spool:
+        with wrap_os_errors(spool_dir), tempfile.TemporaryFile(dir=spool_dir) as spool:
             spooled = self._spool_sections(spool)
             container = ContainerWriter(write, self._manifest.header.created_ms // 1000)
             container.write_member("manifest.json", len(self._manifest_json), [self._manifest_json])
@@ -274,7 +274,7 @@ class _ArchiveBuilder:
         ]
         if self._audit_head:
             records.append((AUDIT_HEAD, self._audit_head))
-        return sorted(records, key=lambda record: (shard_of(record[0]), record[0]))
+        return sorted(records, key=lambda record: (shard_for_key(record[0]), record[0]))
 
 
 def _key_argument_error(wrappers: Sequence[KeyWrapper]) -> Exception:
@@ -324,7 +324,7 @@ def rewrap(
         if set(archive.outline.key_ids) == {wrapper.key_id for wrapper in wrappers}:
             return None
         with AtomicFile(path) as file:
-            give_to_owner(file.partial, path)  # The node must still be able to read its copies.
+            chown_like(file.partial, path)  # The node must still be able to read its copies.
             _write_rewrapped(archive, file_keys, wrappers, file.write)
             file.sync()
             return read_archive_back(wrappers, file_keys, file.partial)

@@ -11,58 +11,68 @@ from typing import Any, Final
 
 from ..base.codec import unpack
 from . import permissions
-from .permissions import POLICY_PREFIX, ROLE_PREFIX, TOKEN_PREFIX, checked_rule, uses
+from .permissions import (
+    POLICY_PREFIX,
+    ROLE_PREFIX,
+    TOKEN_PREFIX,
+    list_referenced_keys,
+    validate_policy_rule,
+)
 from .rows import (
-    References,
-    Refused,
-    Rows,
+    ReferenceCounts,
+    RuleViolation,
+    StateRows,
     check_name,
     decode_row,
-    label,
+    describe_row,
 )
 from .table_view import TableView
 
 BOOTSTRAP: Final = "operator"  # the name of the first token and of its policy
-EVERYTHING: Final = {"actions": ["*"], "effect": "allow", "name": "*", "resource": "*"}
+ALLOW_ALL_RULE: Final = {"actions": ["*"], "effect": "allow", "name": "*", "resource": "*"}
 
 _ACCESSOR: Final = re.compile(r"[a-z0-9]{1,64}")
 _HASH_BYTES: Final = 32
 
 
-def put_policy(rows: Rows, body: list[Any]) -> None:
+def put_policy(rows: StateRows, body: list[Any]) -> None:
     """Write a policy. The body is [name, rules, expect]."""
     name, rules, expect = body
     check_name("policy", name)
     if type(rules) is not list:
-        raise Refused("invalid", f"policy {name}: rules must be a list")
+        raise RuleViolation("invalid", f"policy {name}: rules must be a list")
     checked = [
-        checked_rule(f"policy {name}, rule {i}", rule, rows.rules)
+        validate_policy_rule(f"policy {name}, rule {i}", rule, rows.command_version)
         for i, rule in enumerate(rules, 1)
     ]
     key = POLICY_PREFIX + name
-    old = rows.current("acl", key, expect)
-    row = rows.stamped(old, {"rules": checked})
+    old = rows.get_row("acl", key, expect)
+    row = rows.encode_row(old, {"rules": checked})
     changed = checked + (old["rules"] if old else [])
-    with permissions.kept(rows, permissions.affected(rows, key, changed)):
+    with permissions.protect_last_administrator(
+        rows, permissions.find_affected_grant_sets(rows, key, changed)
+    ):
         rows.put("acl", key, row)
 
 
-def put_role(rows: Rows, body: list[Any]) -> None:
+def put_role(rows: StateRows, body: list[Any]) -> None:
     """Write a role. The body is [name, policies, expect]."""
     name, policies, expect = body
     check_name("role", name)
     policies = _require_existing(rows, f"role {name}", "policy", policies)
     key = ROLE_PREFIX + name
-    old = rows.current("acl", key, expect)
-    row = rows.stamped(old, {"policies": policies})
+    old = rows.get_row("acl", key, expect)
+    row = rows.encode_row(old, {"policies": policies})
     old_policies = old["policies"] if old else []
-    changed = permissions.rules_of(rows, {*policies, *old_policies})
-    with permissions.kept(rows, permissions.affected(rows, key, changed)):
+    changed = permissions.collect_policy_rules(rows, {*policies, *old_policies})
+    with permissions.protect_last_administrator(
+        rows, permissions.find_affected_grant_sets(rows, key, changed)
+    ):
         rows.put("acl", key, row)
         _update_references(rows, old, {"policies": policies})
 
 
-def put_token(rows: Rows, body: list[Any]) -> None:
+def put_token(rows: StateRows, body: list[Any]) -> None:
     """Write a token.
 
     The body is [accessor, name, secret_hash, policies, expires_ms, expect, roles]. A body from a
@@ -72,11 +82,13 @@ def put_token(rows: Rows, body: list[Any]) -> None:
     _check_token_identity(accessor, secret_hash)
     check_name("token", name)
     if expires_ms is not None and (type(expires_ms) is not int or expires_ms < 0):
-        raise Refused("invalid", f"token {accessor}: expires_ms must be milliseconds since 1970")
-    if rows.rules >= 2 and (name == "anonymous" or name.startswith("local:")):
-        raise Refused("invalid", f"token name {name} is kept for callers without a token")
+        raise RuleViolation(
+            "invalid", f"token {accessor}: expires_ms must be milliseconds since 1970"
+        )
+    if rows.command_version >= 2 and (name == "anonymous" or name.startswith("local:")):
+        raise RuleViolation("invalid", f"token name {name} is kept for callers without a token")
     context, key = f"token {accessor}", TOKEN_PREFIX + accessor
-    old = rows.current("acl", key, expect)
+    old = rows.get_row("acl", key, expect)
     fields = {
         "expires_ms": expires_ms,
         "name": name,
@@ -85,23 +97,23 @@ def put_token(rows: Rows, body: list[Any]) -> None:
     }
     if roles := _require_existing(rows, context, "role", optional[0] if optional else []):
         fields["roles"] = roles
-    affected_grants = map(permissions.holding_of, (old, fields))
-    with permissions.kept(rows, affected_grants):
-        rows.put("acl", key, rows.stamped(old, fields))
+    affected_grants = map(permissions.get_grant_set, (old, fields))
+    with permissions.protect_last_administrator(rows, affected_grants):
+        rows.put("acl", key, rows.encode_row(old, fields))
         _update_references(rows, old, fields)
 
 
-def delete_token(rows: Rows, body: list[Any]) -> None:
+def delete_token(rows: StateRows, body: list[Any]) -> None:
     """Delete a token. The body is [accessor, expect]."""
     accessor, expect = body
     _check_accessor(accessor)
-    old = rows.existing("acl", TOKEN_PREFIX + accessor, expect)
-    with permissions.kept(rows, [permissions.holding_of(old)]):
+    old = rows.require_row("acl", TOKEN_PREFIX + accessor, expect)
+    with permissions.protect_last_administrator(rows, [permissions.get_grant_set(old)]):
         rows.delete("acl", TOKEN_PREFIX + accessor)
         _update_references(rows, old, None)
 
 
-def bootstrap(rows: Rows, body: list[Any]) -> None:
+def bootstrap(rows: StateRows, body: list[Any]) -> None:
     """Write the first token and its policy, which allows everything.
 
     The body is [accessor, secret_hash, revoke]. With `revoke`, the new token replaces all others.
@@ -110,21 +122,21 @@ def bootstrap(rows: Rows, body: list[Any]) -> None:
     accessor, secret_hash, revoke = body
     _check_token_identity(accessor, secret_hash)
     if type(revoke) is not bool:
-        raise Refused("invalid", "revoke must be true or false")
+        raise RuleViolation("invalid", "revoke must be true or false")
     key = TOKEN_PREFIX + accessor
     if not revoke and (rows.administrators or rows.tables["acl"].get(key) is not None):
-        raise Refused("conflict", "the first token was made already")
-    rows.check_room(2)  # The writes below must not be rejected halfway.
-    put_policy(rows, [BOOTSTRAP, [EVERYTHING], None])
+        raise RuleViolation("conflict", "the first token was made already")
+    rows.check_row_limit(2)  # The writes below must not be rejected halfway.
+    put_policy(rows, [BOOTSTRAP, [ALLOW_ALL_RULE], None])
     put_token(rows, [accessor, BOOTSTRAP, secret_hash, [BOOTSTRAP], None, None])
     if revoke:  # There may be tens of thousands, too many to call delete_token for each.
-        for other in sorted(permissions.tokens(rows)):
+        for other in sorted(permissions.iter_token_accessors(rows)):
             if other != accessor:
                 rows.delete("acl", TOKEN_PREFIX + other)
         rebuild_references(rows)
 
 
-def has_first_token(table: TableView) -> bool:
+def has_bootstrap_token(table: TableView) -> bool:
     """Check whether the `acl` table contains a token that `bootstrap` created.
 
     No other command writes a token and a policy at the same revision.
@@ -140,70 +152,72 @@ def has_first_token(table: TableView) -> bool:
     )
 
 
-def rebuild_references(rows: Rows) -> None:
+def rebuild_references(rows: StateRows) -> None:
     """Recount policy and role references and find the administrators after a bulk change."""
-    rows.acl_references, rows.holdings = References(), References()
+    rows.acl_references, rows.grant_sets = ReferenceCounts(), ReferenceCounts()
     for part in rows.tables["acl"].parts:
         for key, row in part.items():
             if not key.startswith(POLICY_PREFIX):
                 _update_references(rows, None, decode_row("acl", key, row))
-    rows.administrators = permissions.among(rows, rows.holdings.counts)
+    rows.administrators = permissions.select_administrators(rows, rows.grant_sets.counts)
 
 
-def drop_unused(rows: Rows, noun: str, body: list[Any]) -> None:
+def delete_if_unused(rows: StateRows, noun: str, body: list[Any]) -> None:
     """Delete a policy or role unless a token or role uses it. The body is [name, expect]."""
     name, expect = body
     check_name(noun, name)
     key = f"{noun}/{name}"
-    old = rows.existing("acl", key, expect)
+    old = rows.require_row("acl", key, expect)
     if key in rows.acl_references:
-        raise Refused("conflict", f"{noun} {name} is used by {_describe_first_referrer(rows, key)}")
+        raise RuleViolation(
+            "conflict", f"{noun} {name} is used by {_describe_first_referrer(rows, key)}"
+        )
     rows.delete("acl", key)
     _update_references(rows, old, None)
 
 
 def _update_references(
-    rows: Rows, before: dict[str, Any] | None, after: dict[str, Any] | None
+    rows: StateRows, before: dict[str, Any] | None, after: dict[str, Any] | None
 ) -> None:
-    for key in uses(before or {}):
+    for key in list_referenced_keys(before or {}):
         rows.acl_references.drop(key)
-    if (grant_set := permissions.holding_of(before)) is not None:
-        rows.holdings.drop(grant_set)
-    for key in uses(after or {}):
+    if (grant_set := permissions.get_grant_set(before)) is not None:
+        rows.grant_sets.drop(grant_set)
+    for key in list_referenced_keys(after or {}):
         rows.acl_references.add(key)
-    if (grant_set := permissions.holding_of(after)) is not None:
-        rows.holdings.add(grant_set)
+    if (grant_set := permissions.get_grant_set(after)) is not None:
+        rows.grant_sets.add(grant_set)
 
 
-def _require_existing(rows: Rows, context: str, noun: str, names: object) -> list[str]:
+def _require_existing(rows: StateRows, context: str, noun: str, names: object) -> list[str]:
     """Check that the named policies or roles exist, and return the names sorted and unique."""
     if type(names) is not list:
         plural = "policies" if noun == "policy" else "roles"
-        raise Refused("invalid", f"{context}: {plural} must be a list")
+        raise RuleViolation("invalid", f"{context}: {plural} must be a list")
     for name in names:
         check_name(noun, name)
         if rows.tables["acl"].get(f"{noun}/{name}") is None:
-            raise Refused("invalid", f"{context}: {noun} {name} does not exist")
+            raise RuleViolation("invalid", f"{context}: {noun} {name} does not exist")
     return sorted(set(names))
 
 
 def _check_token_identity(accessor: object, secret_hash: object) -> None:
     _check_accessor(accessor)
     if type(secret_hash) is not bytes or len(secret_hash) != _HASH_BYTES:
-        raise Refused("invalid", f"token {accessor}: secret_hash must be {_HASH_BYTES} bytes")
+        raise RuleViolation("invalid", f"token {accessor}: secret_hash must be {_HASH_BYTES} bytes")
 
 
 def _check_accessor(accessor: object) -> None:
     if type(accessor) is not str or not _ACCESSOR.fullmatch(accessor):
-        raise Refused("invalid", "a token's accessor is 1 to 64 small letters and digits")
+        raise RuleViolation("invalid", "a token's accessor is 1 to 64 small letters and digits")
 
 
-def _describe_first_referrer(rows: Rows, used: str) -> str:
+def _describe_first_referrer(rows: StateRows, used: str) -> str:
     """Scan for the first role or token that uses a policy or role, for an error message."""
     name = used.partition("/")[2].encode()  # Only rows that contain the name are decoded.
     return min(
-        f"token {fields['name']}" if key.startswith(TOKEN_PREFIX) else label("acl", key)
+        f"token {fields['name']}" if key.startswith(TOKEN_PREFIX) else describe_row("acl", key)
         for part in rows.tables["acl"].parts
         for key, row in part.items()
-        if name in row and used in uses(fields := unpack(row))
+        if name in row and used in list_referenced_keys(fields := unpack(row))
     )

@@ -8,7 +8,7 @@ from typing import Any, Final
 from .commands import Command, Deletion, command
 
 # Nodes that know only command version 2 reject rules for these resources.
-RESOURCES_OF_3: Final = frozenset({"lock", "setting", "task"})
+RESOURCES_ADDED_IN_V3: Final = frozenset({"lock", "setting", "task"})
 
 
 @command(5)

@@ -27,11 +27,11 @@ from . import lock_commands as locks
 from .command_kinds import KINDS
 from .commands import EXPECT, Command
 from .outcome import Applied, Outcome
-from .rows import Rows, checked_text
+from .rows import StateRows, require_text
 
 HEAD_BYTES: Final = 72
 RESTORE: Final = 0  # used instead of a command kind in the record of an offline restore
-CHAPTER: Final = 50
+RECORDS_PER_BLOCK: Final = 50
 BYTES_MAX: Final = 3 * limits.AUDIT_BYTES  # two trails and their pending records
 
 # (number, time_ms, revision, actor, source, kind, subject, reason). The subject is a name, or pairs
@@ -46,7 +46,7 @@ def _collect_kinds(*commands: type[Command]) -> frozenset[int]:
 # Frequent automatic writes are not audited: metric samples, the status of jobs, nodes, tasks and
 # backups, re-encrypted secrets, and lock traffic. Changing this set requires a new command version
 # (StateRows.command_version); otherwise replaying the log would produce another hash chain.
-LEFT_OUT: Final = _collect_kinds(
+UNAUDITED_KINDS: Final = _collect_kinds(
     *(c.AppendMetrics, c.ExpireMetrics, c.PutJobStatus, c.ResealSecret, c.PutNodeState),
     *(c.NoteTask, cluster.PutBackupRecord, cluster.StageRows, locks.TakeLock, locks.DropLocks),
     cluster.StageEmptyRows,
@@ -71,15 +71,15 @@ class Audit:
     It is not thread-safe. Use `copy` to read it from another thread.
     """
 
-    __slots__ = ("number", "rights", "writes")
+    __slots__ = ("number", "security", "writes")
 
     def __init__(self, head: bytes = b"") -> None:
         """Create a log that continues from `head`, a result of `head()`, or else a new log."""
         if len(head) != HEAD_BYTES:
             head = bytes(HEAD_BYTES)
         self.number = int.from_bytes(head[:8])  # the number of the newest record
-        self.writes = Trail(self.number, head[8:40])
-        self.rights = Trail(self.number, head[40:])
+        self.writes = AuditTrail(self.number, head[8:40])
+        self.security = AuditTrail(self.number, head[40:])
 
     def add(
         self, time_ms: int, actor: str, source: str, kind: int, body: list[Any], outcome: Outcome
@@ -93,23 +93,23 @@ class Audit:
         elif type(subject) is not str or kind in _TOKEN_KINDS:
             subject = _extract_subject(kind, body)
         # Anyone can cause any number of rejections, so they must never evict a permission change.
-        trail = self.rights if kind in _SECURITY_KINDS and reason is None else self.writes
-        trail.waiting.append(
+        trail = self.security if kind in _SECURITY_KINDS and reason is None else self.writes
+        trail.pending.append(
             (self.number, time_ms, outcome.revision, actor, source, kind, subject, reason)
         )
-        if len(trail.waiting) >= CHAPTER:
-            trail.close_chapter()
+        if len(trail.pending) >= RECORDS_PER_BLOCK:
+            trail.close_block()
 
     def head(self) -> bytes:
         """Return the head of the hash chain: the newest record number and both trail digests."""
-        return self.number.to_bytes(8) + self.writes.digest() + self.rights.digest()
+        return self.number.to_bytes(8) + self.writes.digest() + self.security.digest()
 
-    def fault(self, head: bytes = b"") -> str | None:
+    def find_chain_error(self, head: bytes = b"") -> str | None:
         """Verify the hash chain, and an earlier `head` if given; describe the first error found."""
-        if error := self.writes.fault() or self.rights.fault():
+        if error := self.writes.find_chain_error() or self.security.find_chain_error():
             return error
-        known = {record[0] for record in self.newest()}
-        floor = max(self.writes.floor, self.rights.floor)
+        known = {record[0] for record in self.iter_newest_first()}
+        floor = max(self.writes.floor, self.security.floor)
         missing = next((n for n in range(floor + 1, self.number + 1) if n not in known), None)
         if missing is not None:
             return f"record {missing} is missing"
@@ -119,32 +119,37 @@ class Audit:
         number = int.from_bytes(head[:8])
         if number > self.number:
             return f"the log ends at record {self.number}, but the archive has record {number}"
-        for trail, digest in ((self.writes, head[8:40]), (self.rights, head[40:])):
+        for trail, digest in ((self.writes, head[8:40]), (self.security, head[40:])):
             if trail.digest_at(number) not in (None, digest):
                 return f"the records up to {number} have changed since the archive was made"
         return None
 
-    def reaches(self, head: bytes) -> bool:
+    def can_verify_head(self, head: bytes) -> bool:
         """Check whether the retained records go back far enough to verify `head`."""
-        return int.from_bytes(head[:8]) >= min(self.writes.floor, self.rights.floor)
+        return int.from_bytes(head[:8]) >= min(self.writes.floor, self.security.floor)
 
-    def newest(self) -> Iterator[Record]:
+    def iter_newest_first(self) -> Iterator[Record]:
         """Iterate over the records of both trails, newest first."""
-        return merge(self.writes.newest(), self.rights.newest(), key=itemgetter(0), reverse=True)
+        return merge(
+            self.writes.iter_newest_first(),
+            self.security.iter_newest_first(),
+            key=itemgetter(0),
+            reverse=True,
+        )
 
     def copy(self) -> Audit:
         """Return a copy for use in another thread. This takes microseconds."""
         other = Audit()
-        other.number, other.writes, other.rights = (
+        other.number, other.writes, other.security = (
             self.number,
             self.writes.copy(),
-            self.rights.copy(),
+            self.security.copy(),
         )
         return other
 
     def to_bytes(self) -> bytes:
         """Serialize the whole log, for a Raft snapshot or for verification."""
-        return pack_frame([self.number, self.writes.to_value(), self.rights.to_value()])
+        return pack_frame([self.number, self.writes.to_value(), self.security.to_value()])
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Audit:
@@ -152,21 +157,21 @@ class Audit:
         audit = cls()
         try:
             audit.number, *trails = unpack(data, max_bytes=BYTES_MAX)
-            audit.writes, audit.rights = map(Trail.from_value, trails)
+            audit.writes, audit.security = map(AuditTrail.from_value, trails)
         except TypeError as error:
             raise ValueError(f"not an audit log: {error}") from error
         return audit
 
 
-def note(_rows: Rows, body: list[Any]) -> None:
+def apply_audit_only(_rows: StateRows, body: list[Any]) -> None:
     """Apply a command that changes no row and exists only to be audited. The body is [name]."""
-    checked_text("name", body[0])
+    require_text("name", body[0])
 
 
-def words_of(kind: int, subject: object) -> list[str]:
+def describe_action(kind: int, subject: object) -> list[str]:
     """Describe an audited command, such as `put job web`, with one item per operation."""
     if isinstance(subject, list | tuple):
-        return [words for pair in subject for words in words_of(*pair)]
+        return [words for pair in subject for words in describe_action(*pair)]
     # After a downgrade, the log may contain records of commands that this release does not know.
     command = "Restore" if kind == RESTORE else getattr(KINDS.get(kind), "__name__", "Command")
     name_parts = re.findall("[A-Z][a-z]+", command)
@@ -184,7 +189,7 @@ def _extract_subject(kind: int, body: list[Any]) -> object:
     return ""
 
 
-class Trail:
+class AuditTrail:
     """The newest audit records of one category, oldest first, in a chain of hashed blocks.
 
     Each block's digest covers the previous digest. Records are added in `apply`, which is the hot
@@ -192,44 +197,47 @@ class Trail:
     resulting bytes put no load on the garbage collector.
     """
 
-    __slots__ = ("_bytes", "before", "chapters", "floor", "waiting")
+    __slots__ = ("_bytes", "blocks", "floor", "floor_digest", "pending")
 
     def __init__(self, floor: int = 0, before: bytes = bytes(32)) -> None:
         """Create a trail that starts after record number `floor`, where the digest was `before`."""
         self.floor = floor
-        self.before = before
+        self.floor_digest = before
         # Each block is its digest (32 bytes), its last record number (8 bytes) and its records.
-        self.chapters: deque[bytes] = deque()
-        self.waiting: list[Record] = []
+        self.blocks: deque[bytes] = deque()
+        self.pending: list[Record] = []
         self._bytes = 0
 
-    def close_chapter(self) -> None:
+    def close_block(self) -> None:
         """Pack the pending records into a block, and drop the oldest blocks if over the limits."""
-        content = _encode_records(self.waiting)
-        self.waiting = []
+        content = _encode_records(self.pending)
+        self.pending = []
         self._append_block(sha256(self._last_block_digest() + content).digest() + content)
-        while len(self.chapters) * CHAPTER > limits.AUDIT_ROWS or self._bytes > limits.AUDIT_BYTES:
-            oldest = self.chapters.popleft()
+        while (
+            len(self.blocks) * RECORDS_PER_BLOCK > limits.AUDIT_ROWS
+            or self._bytes > limits.AUDIT_BYTES
+        ):
+            oldest = self.blocks.popleft()
             self._bytes -= len(oldest)
-            self.floor, self.before = _last_record_number(oldest), oldest[:32]
+            self.floor, self.floor_digest = _last_record_number(oldest), oldest[:32]
 
     def _append_block(self, block: bytes) -> None:
-        self.chapters.append(block)
+        self.blocks.append(block)
         self._bytes += len(block)
 
     def _last_block_digest(self) -> bytes:
-        return self.chapters[-1][:32] if self.chapters else self.before
+        return self.blocks[-1][:32] if self.blocks else self.floor_digest
 
     def digest(self) -> bytes:
         """Return the digest that covers every record so far."""
-        if not self.waiting:
+        if not self.pending:
             return self._last_block_digest()
-        return sha256(self._last_block_digest() + _encode_records(self.waiting)).digest()
+        return sha256(self._last_block_digest() + _encode_records(self.pending)).digest()
 
     def digest_at(self, number: int) -> bytes | None:
         """Return the digest as of record `number`, or None if that is no longer retained."""
-        last, records = self.before, self.waiting
-        for block in self.chapters:
+        last, records = self.floor_digest, self.pending
+        for block in self.blocks:
             if _last_record_number(block) > number:
                 records = _decode_records(block)
                 break
@@ -239,40 +247,40 @@ class Trail:
             return None
         return sha256(last + _encode_records(covered)).digest() if covered else last
 
-    def newest(self) -> Iterator[Record]:
+    def iter_newest_first(self) -> Iterator[Record]:
         """Yield every record, newest first."""
-        yield from reversed(self.waiting)
-        for block in reversed(self.chapters):
+        yield from reversed(self.pending)
+        for block in reversed(self.blocks):
             yield from reversed(_decode_records(block))
 
-    def fault(self) -> str | None:
+    def find_chain_error(self) -> str | None:
         """Describe the first block whose digest does not match the chain, or return None."""
-        last, number = self.before, self.floor
-        for block in self.chapters:
+        last, number = self.floor_digest, self.floor
+        for block in self.blocks:
             if sha256(last + block[32:]).digest() != block[:32]:
                 return f"changed between record {number} and record {_last_record_number(block)}"
             last, number = block[:32], _last_record_number(block)
         return None
 
-    def copy(self) -> Trail:
+    def copy(self) -> AuditTrail:
         """Return a copy for use in another thread."""
-        other = Trail(self.floor, self.before)
-        other.chapters, other.waiting = self.chapters.copy(), self.waiting.copy()
+        other = AuditTrail(self.floor, self.floor_digest)
+        other.blocks, other.pending = self.blocks.copy(), self.pending.copy()
         other._bytes = self._bytes
         return other
 
     def to_value(self) -> list[Any]:
         """Convert the trail to a list that msgpack can encode."""
-        return [self.floor, self.before, list(self.chapters), self.waiting]
+        return [self.floor, self.floor_digest, list(self.blocks), self.pending]
 
     @classmethod
-    def from_value(cls, value: list[Any]) -> Trail:
+    def from_value(cls, value: list[Any]) -> AuditTrail:
         """Rebuild a trail from `to_value`. Most invalid input raises TypeError or ValueError."""
         floor, before, blocks, pending = value
         trail = cls(floor, before)
         for block in blocks:
             trail._append_block(block)
-        trail.waiting = pending
+        trail.pending = pending
         return trail
 
 

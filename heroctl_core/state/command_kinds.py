@@ -46,7 +46,7 @@ _FIELD_GETTERS: Final[dict[type[Command], Callable[[Command], Any]]] = {
 }
 
 
-def operation(command: Any) -> list[Any]:
+def to_operation(command: Any) -> list[Any]:
     """Convert a command or expectation to [kind, body], or raise TypeError."""
     if isinstance(command, Expectation):
         return [EXPECT, [command.table, command.key, command.revision]]
@@ -56,14 +56,14 @@ def operation(command: Any) -> list[Any]:
     return [command.kind, [values] if len(command.__match_args__) == 1 else list(values)]
 
 
-def part_of(operation: list[Any]) -> Command:
+def from_operation(operation: list[Any]) -> Command:
     """Convert [kind, body] back to a command. Invalid input raises KeyError or TypeError."""
     kind, body = operation
     command_class: Callable[..., Command] = KINDS[kind]
     return command_class(*body)
 
 
-def fills(command: Command) -> bool:
+def can_grow_state(command: Command) -> bool:
     """Check whether a command, or any operation of a transaction, can fill up the state."""
     if isinstance(command, Transaction):
         return any(KINDS.get(kind) in _GROWING_COMMANDS for kind, _ in command.operations)

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeGuard
 
 from ..base.codec import pack, unpack
-from .acl_commands import RESOURCES_OF_3, PutPolicy, PutToken
+from .acl_commands import RESOURCES_ADDED_IN_V3, PutPolicy, PutToken
 from .cluster_commands import (
     AbortRestore,
     CommitRestore,
@@ -19,7 +19,7 @@ from .cluster_commands import (
     StageEmptyRows,
     StageRows,
 )
-from .command_kinds import FIELD_COUNTS, KINDS, operation, part_of
+from .command_kinds import FIELD_COUNTS, KINDS, from_operation, to_operation
 from .commands import EXPECT, CallExtension, Command, Transaction
 
 # The newest command version. A rule whose effect changes must check `StateRows.command_version`:
@@ -74,7 +74,7 @@ class Envelope:
 
 def encode(envelope: Envelope) -> bytes:
     """Encode an envelope for the Raft log. See `encode_parts` for the format."""
-    kind, body = operation(envelope.command)
+    kind, body = to_operation(envelope.command)
     return encode_parts(
         envelope.request_id, envelope.request_ms, envelope.actor, envelope.source, kind, body
     )
@@ -93,10 +93,10 @@ def encode_parts(
     return pack([kind, version, request_id, request_ms, actor, source, body])
 
 
-KINDS_OF_2: Final = range(1, 37)
+V2_KINDS: Final = range(1, 37)
 # The tables that an expectation may name in a transaction of command version 2.
-EXPECTED_OF_2: Final = frozenset({"ingress", "jobs", "nodes", "secrets"})
-_MAY_NEED_VERSION_3: Final = {PutPolicy.kind, Transaction.kind} | set(KINDS).difference(KINDS_OF_2)
+V2_EXPECTATION_TABLES: Final = frozenset({"ingress", "jobs", "nodes", "secrets"})
+_MAY_NEED_VERSION_3: Final = {PutPolicy.kind, Transaction.kind} | set(KINDS).difference(V2_KINDS)
 
 
 def _required_version(kind: int, body: list[Any]) -> int:
@@ -115,15 +115,15 @@ def _required_version(kind: int, body: list[Any]) -> int:
 
 
 def _rule_needs_version_3(rule: object) -> bool:
-    return type(rule) is dict and rule.get("resource") in RESOURCES_OF_3
+    return type(rule) is dict and rule.get("resource") in RESOURCES_ADDED_IN_V3
 
 
 def _operation_needs_version_3(part: object) -> bool:
     match part:
         case [0, [table, *_]]:  # EXPECT
-            return table not in EXPECTED_OF_2
+            return table not in V2_EXPECTATION_TABLES
         case [int(kind), _]:
-            return kind not in KINDS_OF_2
+            return kind not in V2_KINDS
     return False
 
 
@@ -133,7 +133,7 @@ _SCHEMA_BY_KIND: Final[dict[int, int]] = {
 } | {
     **{cls.kind: 5 for cls in (PutBackupRecord, DeleteBackupRecord, StageRows, AbortRestore)},
     CommitRestore.kind: 7,
-    **dict.fromkeys(set(KINDS).difference(KINDS_OF_2), _VERSION_3_SCHEMA),
+    **dict.fromkeys(set(KINDS).difference(V2_KINDS), _VERSION_3_SCHEMA),
     StageEmptyRows.kind: 9,
 }
 
@@ -147,7 +147,7 @@ _KNOWN_TO_ALL: Final = frozenset(KINDS).difference(
 )
 
 
-def is_known_to_all(data: bytes) -> bool:
+def is_known_to_all_releases(data: bytes) -> bool:
     """Check whether every supported release can apply an encoded envelope.
 
     This is true for nearly every write, which then needs no further compatibility check.
@@ -155,44 +155,42 @@ def is_known_to_all(data: bytes) -> bool:
     return data[1] in _KNOWN_TO_ALL and data[2] <= 2
 
 
-def schema_of(data: bytes) -> int:
+def required_schema(data: bytes) -> int:
     """Return the schema that a node needs to apply an envelope from this or an older release."""
     newest = _SCHEMA_BY_KIND.get(data[1], OLDEST_SCHEMA)
     if data[2] > 2 and newest < _VERSION_3_SCHEMA:
         return _VERSION_3_SCHEMA
     legacy_schemas = _LEGACY_BODIES.get(data[1])
     return (
-        newest
-        if legacy_schemas is None
-        else legacy_schemas.get(len(open_envelope(data)[6]), newest)
+        newest if legacy_schemas is None else legacy_schemas.get(len(decode_parts(data)[6]), newest)
     )
 
 
-def extension_of(data: bytes) -> tuple[str, int] | None:
+def read_called_extension(data: bytes) -> tuple[str, int] | None:
     """Return the name and version of the extension that an envelope calls, or None."""
     if KINDS.get(data[1]) is not CallExtension:
         return None
-    name, version, _ = open_envelope(data)[6]
+    name, version, _ = decode_parts(data)[6]
     return (name, version) if type(name) is str and type(version) is int else None
 
 
-def restored_versions(data: bytes) -> dict[str, int]:
+def read_restored_versions(data: bytes) -> dict[str, int]:
     """Return the extension version of each table that a CommitRestore envelope installs."""
     if KINDS.get(data[1]) is not CommitRestore:
         return {}
     # In an older body this is `seen`, whose values are bytes.
-    versions = open_envelope(data)[6][-1]
-    return versions if are_versions(versions) else {}
+    versions = decode_parts(data)[6][-1]
+    return versions if is_version_map(versions) else {}
 
 
-def are_versions(value: object) -> TypeGuard[dict[str, int]]:
+def is_version_map(value: object) -> TypeGuard[dict[str, int]]:
     """Check whether a value is a map from table names to integer versions."""
     return type(value) is dict and all(
         type(kind) is str and type(version) is int for kind, version in value.items()
     )
 
 
-def request_id_of(data: bytes) -> bytes:
+def read_request_id(data: bytes) -> bytes:
     """Return the request id of an encoded envelope without decoding the rest.
 
     The id follows one byte each for the list header, kind and version, and two for its own length.
@@ -200,7 +198,7 @@ def request_id_of(data: bytes) -> bytes:
     return data[5:21]
 
 
-def open_envelope(data: bytes) -> list[Any]:
+def decode_parts(data: bytes) -> list[Any]:
     """Decode an envelope into a type-checked list of its seven parts.
 
     The state machine uses this directly, because it does not need the dataclass.
@@ -237,5 +235,5 @@ def open_envelope(data: bytes) -> list[Any]:
 
 def decode(data: bytes) -> Envelope:
     """Decode an envelope, or raise ValueError or UnknownKind. Field types are not checked."""
-    kind, _, request_id, request_ms, actor, source, body = open_envelope(data)
-    return Envelope(request_id, request_ms, actor, source, part_of([kind, body]))
+    kind, _, request_id, request_ms, actor, source, body = decode_parts(data)
+    return Envelope(request_id, request_ms, actor, source, from_operation([kind, body]))

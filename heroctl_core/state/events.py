@@ -19,12 +19,14 @@ Event = tuple[int, str, str, bytes, bool]
 
 # These tables produce no events: archives do not contain backup records, and thousands of metric
 # samples arrive every minute.
-UNNOTED: Final = frozenset({"backups", "metrics"})
-UNKEPT: Final = UNNOTED | {"locks"}  # Watchers see locks, but backups do not contain them.
+TABLES_WITHOUT_EVENTS: Final = frozenset({"backups", "metrics"})
+TABLES_NOT_JOURNALED: Final = TABLES_WITHOUT_EVENTS | {
+    "locks"
+}  # Watchers see locks, but backups do not contain them.
 _CHUNK_EVENTS: Final = 1000
 
 
-class History:
+class WatchHistory:
     """The events after revision `floor`, bounded by limits.WATCH_EVENTS and WATCH_BYTES.
 
     The events of one revision are kept together, so a reader sees all of them or none.
@@ -57,7 +59,7 @@ class History:
         for _, _, key, row, _ in events:
             self._chunk_bytes[-1] += len(key) + len(row)
 
-    def after(self, revision: int, limit: int) -> list[Event]:
+    def read_after(self, revision: int, limit: int) -> list[Event]:
         """Return about `limit` of the first events after `revision`, in whole revisions.
 
         Events at or below `floor` are lost. Check `floor` after this call, because it may have just

@@ -26,7 +26,7 @@ PREFIX: Final = "ext-"
 # them.
 SETTINGS: Final = "ext-heroctl-settings"
 TASKS: Final = "ext-heroctl-tasks"
-OWN: Final = (SETTINGS, TASKS)
+BUILTIN_SECTIONS: Final = (SETTINGS, TASKS)
 _NAME: Final = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
 
 
@@ -35,9 +35,9 @@ def is_extension(kind: str) -> bool:
     return kind.startswith(PREFIX) and is_extension_name(kind.removeprefix(PREFIX))
 
 
-def is_opaque(kind: str) -> bool:
+def is_application_table(kind: str) -> bool:
     """Check whether a table belongs to an embedding service, which alone can interpret it."""
-    return kind not in OWN and is_extension(kind)
+    return kind not in BUILTIN_SECTIONS and is_extension(kind)
 
 
 def is_extension_name(name: str) -> bool:
@@ -150,7 +150,7 @@ class Extension:
                 f"extension name {self.name!r} must be at most 63 lowercase letters, digits "
                 "and hyphens"
             )
-        if self.section in OWN:
+        if self.section in BUILTIN_SECTIONS:
             raise ValueError(f"extension name {self.name} is reserved: choose another one")
         if type(self.version) is not int or not 1 <= self.version < 2**63:
             raise ValueError(
@@ -166,7 +166,7 @@ class Extension:
         return PREFIX + self.name
 
 
-def answer_of(
+def run_extension(
     extension: Extension, rows: TableView, payload: bytes, stamp: CallStamp
 ) -> dict[str, bytes | None] | Refusal:
     """Call an extension's `apply` function and return its changes or its Refusal.

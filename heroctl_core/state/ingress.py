@@ -11,7 +11,7 @@ import re
 from functools import partial
 from typing import Any, Final
 
-from .rows import Refused, Rows, check_name, checked_text, decode_row, quote_field
+from .rows import RuleViolation, StateRows, check_name, decode_row, quote_field, require_text
 
 SPEC_FIELDS: Final = frozenset({"host", "job", "path", "port", "tls"})
 _HOST_V1: Final = re.compile(r"(\*\.)?[A-Za-z0-9]([A-Za-z0-9.-]*[A-Za-z0-9])?|\*")
@@ -27,51 +27,51 @@ _ESCAPE: Final = re.compile(r"%..")
 _UNRESERVED: Final = re.compile(r"[A-Za-z0-9._~-]")
 
 
-def put_ingress(rows: Rows, body: list[Any]) -> None:
+def put_ingress(rows: StateRows, body: list[Any]) -> None:
     """Write a route. The body is [name, spec, expect]; see SPEC_FIELDS for the spec."""
     name, spec, expect = body
     check_name("ingress", name)
-    spec = _validate_spec(f"ingress {name}", spec, rows.rules)
+    spec = _validate_spec(f"ingress {name}", spec, rows.command_version)
     if rows.tables["jobs"].get(spec["job"]) is None:
-        raise Refused("invalid", f"ingress {name}: job {spec['job']} does not exist")
-    old = rows.current("ingress", name, expect)
-    if rows.rules >= 2 and (old is None or _route_location(old) != _route_location(spec)):
-        if rows.at_end is None:
+        raise RuleViolation("invalid", f"ingress {name}: job {spec['job']} does not exist")
+    old = rows.get_row("ingress", name, expect)
+    if rows.command_version >= 2 and (old is None or _route_location(old) != _route_location(spec)):
+        if rows.deferred_checks is None:
             _check_location_free(rows, name, _route_location(spec), own=0)
         else:
-            rows.at_end.append(
+            rows.deferred_checks.append(
                 partial(_check_location_free, rows, name, _route_location(spec), own=1)
             )
-    rows.put("ingress", name, rows.stamped(old, spec))
+    rows.put("ingress", name, rows.encode_row(old, spec))
     if old is not None:
         _drop_references(rows, name, old)
     _add_references(rows, name, spec)
 
 
-def delete_ingress(rows: Rows, body: list[Any]) -> None:
+def delete_ingress(rows: StateRows, body: list[Any]) -> None:
     """Delete a route. The body is [name, expect]."""
     name, expect = body
     check_name("ingress", name)
-    old = rows.existing("ingress", name, expect)
+    old = rows.require_row("ingress", name, expect)
     rows.delete("ingress", name)
     _drop_references(rows, name, old)
 
 
-def rebuild_references(rows: Rows) -> None:
+def rebuild_references(rows: StateRows) -> None:
     """Recount the routes for each job and location after a bulk load of rows."""
     for part in rows.tables["ingress"].parts:
         for key, row in part.items():
             _add_references(rows, key, decode_row("ingress", key, row))
 
 
-def _add_references(rows: Rows, name: str, route: dict[str, Any]) -> None:
+def _add_references(rows: StateRows, name: str, route: dict[str, Any]) -> None:
     rows.job_references.link(route["job"], name)
-    rows.place_references.link(_route_location(route), name)
+    rows.location_references.link(_route_location(route), name)
 
 
-def _drop_references(rows: Rows, name: str, route: dict[str, Any]) -> None:
+def _drop_references(rows: StateRows, name: str, route: dict[str, Any]) -> None:
     rows.job_references.unlink(route["job"], name)
-    rows.place_references.unlink(_route_location(route), name)
+    rows.location_references.unlink(_route_location(route), name)
 
 
 def _route_location(route: dict[str, Any]) -> str:
@@ -79,44 +79,48 @@ def _route_location(route: dict[str, Any]) -> str:
     return f"{route['host']}{route['path']}"
 
 
-def _check_location_free(rows: Rows, name: str, location: str, *, own: int) -> None:
+def _check_location_free(rows: StateRows, name: str, location: str, *, own: int) -> None:
     """Reject a location that another route uses.
 
     `own` is 1 if this route has already been written, otherwise 0. Rows from older releases may
     share a location.
     """
-    if rows.place_references.counts.get(location, 0) > own:
-        holder = min(key for key in rows.place_references.keys[location] if key != name)
-        raise Refused("conflict", f"ingress {name}: {location} is taken by ingress {holder}")
+    if rows.location_references.counts.get(location, 0) > own:
+        holder = min(key for key in rows.location_references.keys[location] if key != name)
+        raise RuleViolation("conflict", f"ingress {name}: {location} is taken by ingress {holder}")
 
 
 def _validate_spec(context: str, spec: object, command_version: int) -> dict[str, Any]:
     if type(spec) is not dict or set(spec) != SPEC_FIELDS:
-        raise Refused("invalid", f"{context} must have the fields {', '.join(sorted(SPEC_FIELDS))}")
-    host = checked_text(f"{context}: host", spec["host"])
+        raise RuleViolation(
+            "invalid", f"{context} must have the fields {', '.join(sorted(SPEC_FIELDS))}"
+        )
+    host = require_text(f"{context}: host", spec["host"])
     if command_version >= 2:
-        if (problem := host_fault(host)) is not None:
-            raise Refused("invalid", f"{context}: host {host!r} {problem}")
+        if (problem := find_host_error(host)) is not None:
+            raise RuleViolation("invalid", f"{context}: host {host!r} {problem}")
     elif not _HOST_V1.fullmatch(host) or ".." in host:
-        raise Refused("invalid", f"{context}: host {host!r} is no host name")
-    path = checked_text(f"{context}: path", spec["path"], max_bytes=_PATH_BYTES)
+        raise RuleViolation("invalid", f"{context}: host {host!r} is no host name")
+    path = require_text(f"{context}: path", spec["path"], max_bytes=_PATH_BYTES)
     if command_version >= 2:
-        if (problem := path_fault(path)) is not None:
-            raise Refused("invalid", f"{context}: path {path!r} {problem}")
+        if (problem := find_path_error(path)) is not None:
+            raise RuleViolation("invalid", f"{context}: path {path!r} {problem}")
     elif not _PATH_V1.fullmatch(path):
-        raise Refused("invalid", f'{context}: path {path!r} must begin with "/" and be plain ASCII')
+        raise RuleViolation(
+            "invalid", f'{context}: path {path!r} must begin with "/" and be plain ASCII'
+        )
     check_name(f"{context}: job", spec["job"])
     port = spec["port"]
     if type(port) is not int or not 1 <= port <= _PORT_MAX:
-        raise Refused(
+        raise RuleViolation(
             "invalid", f"{context}: port is {quote_field(port)}, allowed: 1 to {_PORT_MAX}"
         )
     if type(spec["tls"]) is not bool:
-        raise Refused("invalid", f"{context}: tls must be true or false")
+        raise RuleViolation("invalid", f"{context}: tls must be true or false")
     return spec
 
 
-def host_fault(host: str) -> str | None:
+def find_host_error(host: str) -> str | None:
     """Return why `host` is not a valid route host and what is allowed, or None."""
     if _HAS_UPPERCASE.fullmatch(host):
         return f"must be written {host.lower()!r}"
@@ -125,7 +129,7 @@ def host_fault(host: str) -> str | None:
     return None
 
 
-def path_fault(path: str) -> str | None:
+def find_path_error(path: str) -> str | None:
     """Return why `path` is invalid or not in normal form (RFC 3986, 6.2.2), or None."""
     if not path.startswith("/"):
         return 'must begin with "/"'

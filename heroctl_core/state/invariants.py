@@ -12,11 +12,11 @@ from typing import Any, Final
 from .. import limits
 from ..base.codec import pack, unpack
 from . import metrics
-from .extensions import OWN, SETTINGS, TASKS
+from .extensions import BUILTIN_SECTIONS, SETTINGS, TASKS
 from .machine import View
-from .names import name_fault
+from .names import find_name_error
 from .permissions import POLICY_PREFIX, ROLE_PREFIX, TOKEN_PREFIX
-from .rows import BACKUPS, KINDS, LOCKS, NOT_ARCHIVED, label
+from .rows import BACKUPS, KINDS, LOCKS, NOT_ARCHIVED, describe_row
 from .tables import FINGERPRINT_MASK, STAGED, row_digest
 
 Fields = dict[str, Any]
@@ -55,10 +55,10 @@ _OPTIONAL: Final = {
 _UNSIGNED: Final = {"acl": "expires_ms", "nodes": "ttl_s"}
 
 
-def violations(view: View) -> list[str]:
+def find_violations(view: View) -> list[str]:
     """Return a message for each violated invariant in `view`; a valid state has none."""
-    messages = [message for kind in view.kinds for message in table_violations(view, kind)]
-    series = {metrics.series_of(key) for key, _ in view.items("metrics")}
+    messages = [message for kind in view.kinds for message in find_table_violations(view, kind)]
+    series = {metrics.series_key_of_block(key) for key, _ in view.items("metrics")}
     if len(series) > limits.METRIC_SERIES:
         messages.append(f"{len(series)} metric series, the limit is {limits.METRIC_SERIES}")
     total = sum(view.count(kind) for kind in view.kinds if not kind.startswith(STAGED))
@@ -67,15 +67,15 @@ def violations(view: View) -> list[str]:
     return messages
 
 
-def table_violations(view: View, kind: str) -> Iterator[str]:
+def find_table_violations(view: View, kind: str) -> Iterator[str]:
     """Yield a message for each violated invariant in one table."""
     count = fingerprint = 0
     for key, row in view.items(kind):
         count += 1
         fingerprint += row_digest(kind, key, row)
-        if kind in (*KINDS, *OWN, *NOT_ARCHIVED):
+        if kind in (*KINDS, *BUILTIN_SECTIONS, *NOT_ARCHIVED):
             for message in _find_row_violations(view, kind, key, row):
-                yield f"{label(kind, key)}: {message}"
+                yield f"{describe_row(kind, key)}: {message}"
     if count != view.count(kind):
         yield f"{kind}: {count} rows, but the table's counter is {view.count(kind)}"
     if fingerprint & FINGERPRINT_MASK != view.fingerprint(kind):
@@ -224,7 +224,7 @@ def _find_metric_violations(_view: View, key: str, fields: Fields) -> Iterator[s
     try:
         if not key.startswith(metrics.series_key(fields["series"], fields["labels"])):
             yield "its key does not match its series and labels"
-        samples = metrics.samples_of(key, fields)
+        samples = metrics.decode_block_samples(key, fields)
     except (TypeError, ValueError) as error:
         yield f"its samples cannot be read: {error}"
         return
@@ -239,7 +239,7 @@ def _find_metric_violations(_view: View, key: str, fields: Fields) -> Iterator[s
 
 
 def _find_name_violations(name: str) -> Iterator[str]:
-    problem = name_fault(name)
+    problem = find_name_error(name)
     if problem is not None:
         yield f"its name {problem}"
 

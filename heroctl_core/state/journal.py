@@ -14,7 +14,7 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from .. import limits
-from .events import UNKEPT, Event
+from .events import TABLES_NOT_JOURNALED, Event
 from .tables import STAGED
 
 FULL_BYTES: Final = 16 * limits.MIB  # This many unread bytes trigger an immediate flush.
@@ -22,7 +22,7 @@ _STEP_BYTES: Final = limits.MIB  # The limits are checked and enforced at this i
 _EVENT_BYTES: Final = 200  # the memory overhead of an event, excluding its row
 
 
-class Noted(NamedTuple):
+class TimedEvents(NamedTuple):
     """Change events in log order, with the state's time at each of them."""
 
     events: list[Event]
@@ -64,7 +64,7 @@ class Journal:
         self._added_bytes = self._read_bytes = self._dropped_bytes = 0
         self._next_check_bytes = _STEP_BYTES
 
-    def note(self, time_ms: int, events: list[Event]) -> None:
+    def append_events(self, time_ms: int, events: list[Event]) -> None:
         """Append the events of the next revision."""
         size = self._added_bytes
         for event in events:
@@ -75,7 +75,7 @@ class Journal:
         if size >= self._next_check_bytes:
             self._enforce_limits()
 
-    def reach_back(self, revision: int, fingerprint: str) -> None:
+    def lower_floor_if_unchanged(self, revision: int, fingerprint: str) -> None:
         """Lower the floor to `revision` if its fingerprint equals the journal's starting one.
 
         Equal fingerprints show that nothing changed between the two revisions.
@@ -83,13 +83,13 @@ class Journal:
         if fingerprint and fingerprint == self._start_fingerprint:
             self.floor = min(self.floor, revision)
 
-    def after(self, revision: int) -> Noted:
+    def read_after(self, revision: int) -> TimedEvents:
         """Return the changes after `revision`, which are complete unless it is below `floor`."""
         self._read_bytes = self._added_bytes
         first = self._first_index_after(revision)
-        return Noted(self._events[first:], self._times[first:])
+        return TimedEvents(self._events[first:], self._times[first:])
 
-    def time_after(self, revision: int) -> int | None:
+    def first_change_time_after(self, revision: int) -> int | None:
         """Return the time of the first change after `revision`, or None if there is none."""
         first = self._first_index_after(revision)
         return self._times[first] if first < len(self._times) else None
@@ -116,12 +116,14 @@ class Journal:
         del self._events[:count], self._times[:count]
 
 
-def rows_print(epoch: int, fingerprints: Mapping[str, int]) -> str:
+def compute_state_fingerprint(epoch: int, fingerprints: Mapping[str, int]) -> str:
     """Return a single fingerprint of all tables that continuous backup covers.
 
     The epoch is included, so the same rows in another epoch count as a different state. This keeps
     a restore from applying later changes to a snapshot of an earlier epoch.
     """
     ordered = sorted(fingerprints.items())
-    covered = [(k, p) for k, p in ordered if k not in UNKEPT and not k.startswith(STAGED)]
+    covered = [
+        (k, p) for k, p in ordered if k not in TABLES_NOT_JOURNALED and not k.startswith(STAGED)
+    ]
     return sha256(repr((epoch, covered)).encode()).hexdigest()[:32]

@@ -10,38 +10,48 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.codec import pack, unpack
-from .rows import LOCKS, Refused, Rows, check_name, checked_text, label, quote_field
+from .rows import (
+    LOCKS,
+    RuleViolation,
+    StateRows,
+    check_name,
+    describe_row,
+    quote_field,
+    require_text,
+)
 
 LEASE_BYTES: Final = 16
 TTL_MS: Final = (5_000, 120_000)
 
 
-def take_lock(rows: Rows, body: list[Any]) -> None:
+def acquire_lock(rows: StateRows, body: list[Any]) -> None:
     """Acquire a lock unless it is held. The body is [name, lease, holder, ttl_ms, note]."""
     name, lease, holder, ttl_ms, note = body
     check_name("lock", name)
     _check_lease(name, lease)
-    checked_text(f"lock {name}: holder", holder)
+    require_text(f"lock {name}: holder", holder)
     if note != "":
-        checked_text(f"lock {name}: note", note)
+        require_text(f"lock {name}: note", note)
     if type(ttl_ms) is not int or not TTL_MS[0] <= ttl_ms <= TTL_MS[1]:
         allowed = " to ".join(f"{ms:_}".replace("_", " ") for ms in TTL_MS)
-        raise Refused(
+        raise RuleViolation(
             "invalid", f"lock {name}: ttl_ms is {quote_field(ttl_ms)}, allowed: {allowed}"
         )
-    if (old := rows.current(LOCKS, name, None)) is not None:
-        raise Refused("conflict", held(name, old))
+    if (old := rows.get_row(LOCKS, name, None)) is not None:
+        raise RuleViolation("conflict", describe_held_lock(name, old))
     if lease in rows.leases:
-        raise Refused("conflict", f"lock {name}: this lease holds {rows.leases[lease][0]} already")
+        raise RuleViolation(
+            "conflict", f"lock {name}: this lease holds {rows.leases[lease][0]} already"
+        )
     if rows.tables[LOCKS].count >= limits.LOCKS:
-        raise Refused("too_large", f"{limits.LOCKS} locks are held already")
+        raise RuleViolation("too_large", f"{limits.LOCKS} locks are held already")
     fields = {"holder": holder, "lease": lease, "note": note, "ttl_ms": ttl_ms}
-    rows.put(LOCKS, name, rows.stamped(None, fields))
+    rows.put(LOCKS, name, rows.encode_row(None, fields))
     rows.leases[lease] = (name, ttl_ms, False)
     rows.lock_changes += 1
 
 
-def drop_locks(rows: Rows, body: list[Any]) -> None:
+def release_locks(rows: StateRows, body: list[Any]) -> None:
     """Release the locks held by the given leases. The body is [[[name, lease], ...]].
 
     The command is rejected if none of the leases holds its lock, so a repeated release cannot
@@ -49,9 +59,9 @@ def drop_locks(rows: Rows, body: list[Any]) -> None:
     """
     (locks,) = body
     if type(locks) is not list or any(type(pair) is not list or len(pair) != 2 for pair in locks):
-        raise Refused("invalid", "the locks must be a list of [name, lease]")
+        raise RuleViolation("invalid", "the locks must be a list of [name, lease]")
     if len(locks) > limits.TRANSACTION_OPERATIONS:
-        raise Refused(
+        raise RuleViolation(
             "too_large",
             f"{len(locks)} locks at once, the limit is {limits.TRANSACTION_OPERATIONS}",
         )
@@ -60,12 +70,12 @@ def drop_locks(rows: Rows, body: list[Any]) -> None:
         _check_lease(name, lease)
     held_leases = [lease for name, lease in locks if rows.leases.get(lease, ("",))[0] == name]
     if not held_leases:
-        raise Refused("not_found", "no lock is held by such a lease")
+        raise RuleViolation("not_found", "no lock is held by such a lease")
     for lease in dict.fromkeys(held_leases):
         _release_lease(rows, lease)
 
 
-def break_lock(rows: Rows, body: list[Any]) -> None:
+def break_lock(rows: StateRows, body: list[Any]) -> None:
     """Block the renewal of a lock, or release it immediately. The body is [name, at_once].
 
     The revision does not change, so the holder's fenced writes succeed until the lock is free.
@@ -73,10 +83,10 @@ def break_lock(rows: Rows, body: list[Any]) -> None:
     name, at_once = body
     check_name("lock", name)
     if type(at_once) is not bool:
-        raise Refused(
+        raise RuleViolation(
             "invalid", f"lock {name}: at_once is {quote_field(at_once)}, not true or false"
         )
-    row = rows.existing(LOCKS, name, None)
+    row = rows.require_row(LOCKS, name, None)
     if at_once:
         _release_lease(rows, row["lease"])
     elif "broken_ms" not in row:
@@ -84,13 +94,13 @@ def break_lock(rows: Rows, body: list[Any]) -> None:
         rows.leases[row["lease"]] = (name, row["ttl_ms"], True)
 
 
-def _release_lease(rows: Rows, lease: bytes) -> None:
+def _release_lease(rows: StateRows, lease: bytes) -> None:
     name, *_ = rows.leases.pop(lease)
     rows.delete(LOCKS, name)
     rows.lock_changes += 1
 
 
-def rebuild_leases(rows: Rows) -> None:
+def rebuild_leases(rows: StateRows) -> None:
     """Rebuild the index of leases after the rows have been loaded."""
     rows.leases = {
         row["lease"]: (name, row["ttl_ms"], "broken_ms" in row)
@@ -99,11 +109,11 @@ def rebuild_leases(rows: Rows) -> None:
     }
 
 
-def held(name: str, row: dict[str, Any]) -> str:
+def describe_held_lock(name: str, row: dict[str, Any]) -> str:
     """Return the message that says who holds a lock."""
-    return f"{label(LOCKS, name)} is held by {row['holder']}"
+    return f"{describe_row(LOCKS, name)} is held by {row['holder']}"
 
 
 def _check_lease(name: str, lease: object) -> None:
     if type(lease) is not bytes or len(lease) != LEASE_BYTES:
-        raise Refused("invalid", f"lock {name}: a lease has {LEASE_BYTES} bytes")
+        raise RuleViolation("invalid", f"lock {name}: a lease has {LEASE_BYTES} bytes")

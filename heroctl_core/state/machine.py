@@ -15,17 +15,17 @@ from typing import Final
 from .. import limits
 from ..errors import StateDefect
 from . import acl, backups, ingress, locks, metrics, staging
-from .audit import LEFT_OUT, Audit
+from .audit import UNAUDITED_KINDS, Audit
 from .cluster_commands import CommitRestore
 from .commands import CloseKeyring, PutKeyring, ResealSecret
-from .envelope import UnknownKind, open_envelope
-from .events import History
+from .envelope import UnknownKind, decode_parts
+from .events import WatchHistory
 from .extensions import Extension, is_extension
-from .journal import Journal, rows_print
+from .journal import Journal, compute_state_fingerprint
 from .lock_commands import BreakLock, DropLocks, TakeLock
 from .outcome import Applied, Outcome, Rejected, Stamp
-from .requests import Requests
-from .rows import BACKUPS, KINDS, NOT_ARCHIVED, Lease, Refused, Rows
+from .requests import RequestTable
+from .rows import BACKUPS, KINDS, NOT_ARCHIVED, Lease, RuleViolation, StateRows
 from .rules import RULES
 from .table_view import TableView
 from .tables import STAGED, Table
@@ -142,7 +142,7 @@ class View:
         Returns:
             The number of rows.
         """
-        return self.tables[kind].number_of(prefix)
+        return self.tables[kind].count_with_prefix(prefix)
 
     def fingerprint(self, kind: str) -> int:
         """Return the order-independent hash of a table.
@@ -161,10 +161,10 @@ class DumpState:
     """The content of a Raft snapshot: a view, the request table and the audit log."""
 
     view: View
-    requests: Requests
+    requests: RequestTable
     audit: Audit
 
-    def request_bytes(self, pause: Callable[[], None] = lambda: None) -> bytes:
+    def serialize_requests(self, pause: Callable[[], None] = lambda: None) -> bytes:
         """Serialize the request table. This is slow, so do not call it on the engine's thread."""
         return self.requests.to_bytes(pause)
 
@@ -173,10 +173,10 @@ class StateMachine:
     """The replicated state of one node."""
 
     def __init__(self) -> None:
-        self._rows = Rows()
-        self._requests = Requests()
+        self._rows = StateRows()
+        self._requests = RequestTable()
         self.audit = Audit()  # Only the apply thread may use it; other threads need a copy.
-        self.history = History()  # Each load starts a new history.
+        self.history = WatchHistory()  # Each load starts a new history.
         self.journal: Journal | None = None  # It is created on demand by `ensure_journal`.
         # The id of the restore for which `_replaced_view` is captured.
         self._captured_restore_id: str | None = None
@@ -223,7 +223,7 @@ class StateMachine:
         return self.get(BACKUPS, backups.REHEARSAL) is not None
 
     @property
-    def series(self) -> list[str]:
+    def metric_series_keys(self) -> list[str]:
         """The key prefix of each metric series. Thread-safe."""
         return list(self._rows.series_blocks)
 
@@ -243,15 +243,15 @@ class StateMachine:
         return self._rows.lock_changes
 
     @property
-    def restoring(self) -> tuple[str, int] | None:
+    def active_restore(self) -> tuple[str, int] | None:
         """The id of the online restore in progress and the time of its latest rows, or None."""
-        return staging.under_way(self._rows)
+        return staging.get_active_restore(self._rows)
 
-    def await_restore(self, restore: str) -> None:
+    def capture_view_on_restore(self, restore: str) -> None:
         """Keep the state that an online restore replaces, for `take_replaced_view`."""
         self._captured_restore_id, self._replaced_view = restore, None
 
-    def replaced(self, restore: str) -> View | None:
+    def take_replaced_view(self, restore: str) -> View | None:
         """Return and forget the state as it was just before an online restore was committed.
 
         This requires an earlier call of `capture_view_on_restore`. The result is None if this
@@ -274,13 +274,15 @@ class StateMachine:
         if stamp.time_ms > rows.time_ms:
             rows.time_ms = stamp.time_ms
         try:
-            kind, rows.rules, request_id, request_ms, actor, source, body = open_envelope(command)
+            kind, rows.command_version, request_id, request_ms, actor, source, body = decode_parts(
+                command
+            )
         except UnknownKind as unknown:
             raise StateDefect(f"log index {stamp.index}: {unknown}") from unknown
         except ValueError as error:
             return Rejected("invalid", _truncate_message(str(error)), rows.revision)
         requests = self._requests
-        previous_outcome = requests.outcome(request_id)
+        previous_outcome = requests.get_outcome(request_id)
         if previous_outcome is not None:
             return previous_outcome
         if requests.is_expired(request_ms, rows.time_ms):
@@ -294,7 +296,7 @@ class StateMachine:
         view_before_restore = None if is_watched or kind != CommitRestore.kind else self.view()
         try:
             RULES[kind](rows, body)
-        except Refused as refusal:
+        except RuleViolation as refusal:
             outcome = Rejected(refusal.reason, _truncate_message(refusal.message), rows.revision)
         else:
             rows.revision += 1
@@ -306,34 +308,36 @@ class StateMachine:
                 if is_watched:
                     self.history.extend(rows.events)
                 if self.journal is not None and kind not in _NOT_JOURNALED:
-                    self.journal.note(rows.time_ms, rows.events)
+                    self.journal.append_events(rows.time_ms, rows.events)
                 rows.events.clear()
             outcome = Applied(rows.revision)
         requests.record(request_id, request_ms, rows.time_ms, outcome)
-        if rows.rules >= 2 and kind not in LEFT_OUT:
+        if rows.command_version >= 2 and kind not in UNAUDITED_KINDS:
             self.audit.add(rows.time_ms, actor, source, kind, body, outcome)
         return outcome
 
-    def keep_journal(self) -> Journal:
+    def ensure_journal(self) -> Journal:
         """Return the journal, creating it if necessary. Only the apply thread may call this."""
         if self.journal is None:
-            self.journal = Journal(self.revision, rows_print(self.epoch, self.fingerprints()))
+            self.journal = Journal(
+                self.revision, compute_state_fingerprint(self.epoch, self.fingerprints())
+            )
         return self.journal
 
     def _reset_change_history(self) -> None:
         """Restart the watch history and the journal after all rows have been replaced."""
         revision = self._rows.revision
-        self.history = History(revision)
+        self.history = WatchHistory(revision)
         if self.journal is not None:
             self.journal = Journal(revision, on_full=self.journal.on_full)
 
-    def first_outcome(self, request_id: bytes) -> Outcome | None:
+    def remembered_outcome(self, request_id: bytes) -> Outcome | None:
         """Return the remembered outcome of a request, or None."""
-        return self._requests.outcome(request_id)
+        return self._requests.get_outcome(request_id)
 
-    def has_answered(self, request_id: bytes) -> bool:
+    def has_outcome(self, request_id: bytes) -> bool:
         """Check whether the outcome of a request is still remembered. Thread-safe."""
-        return self._requests.outcome(request_id) is not None
+        return self._requests.get_outcome(request_id) is not None
 
     def get(self, kind: str, key: str) -> bytes | None:
         """Return one encoded row, or None. Thread-safe."""
@@ -365,7 +369,7 @@ class StateMachine:
         return {kind: table.fingerprint for kind, table in tables.items() if table.count}
 
     @property
-    def versions(self) -> dict[str, int]:
+    def extension_versions(self) -> dict[str, int]:
         """The version of the extension that wrote each table, where it is known."""
         return _collect_extension_versions(self._rows.tables)
 
@@ -406,14 +410,14 @@ class StateMachine:
             StateDefect: A row is malformed, or a newer version of an extension wrote it.
         """
         loaded = _load_rows(
-            rows, Rows(revision=revision, epoch=epoch, time_ms=time_ms), fingerprints or {}
+            rows, StateRows(revision=revision, epoch=epoch, time_ms=time_ms), fingerprints or {}
         )
         for kind, version in (versions or {}).items():
             if kind in loaded.tables:
                 loaded.tables[kind].version = version
         loaded.register(self.extensions)
         self._rows = loaded
-        self._requests = Requests()
+        self._requests = RequestTable()
         self._reset_change_history()
 
     def load_dump(
@@ -434,7 +438,10 @@ class StateMachine:
         `Audit.to_bytes`, or empty if the snapshot predates the audit log. For the other arguments,
         see `load`.
         """
-        table, log = Requests.from_bytes(requests), Audit.from_bytes(audit) if audit else Audit()
+        table, log = (
+            RequestTable.from_bytes(requests),
+            Audit.from_bytes(audit) if audit else Audit(),
+        )
         self.load(
             rows,
             revision=revision,
@@ -451,14 +458,16 @@ def _collect_extension_versions(tables: Mapping[str, Table | TableView]) -> dict
     return {kind: table.version for kind, table in items if table.count and table.version}
 
 
-def _load_rows(source: Iterable[Row], rows: Rows, fingerprints: Mapping[str, int]) -> Rows:
+def _load_rows(
+    source: Iterable[Row], rows: StateRows, fingerprints: Mapping[str, int]
+) -> StateRows:
     """Load `source` into `rows`, rebuild the totals and references, and return `rows`."""
     for kind, table_rows in groupby(source, itemgetter(0)):
         table_name = kind.removeprefix(STAGED)
         if table_name not in _BUILTIN_TABLES and not is_extension(table_name):
             raise ValueError(f"section {kind} is not known to this release")
-        rows.fill(kind, map(itemgetter(1, 2), table_rows), fingerprints.get(kind))
-    rows.count_anew()
+        rows.bulk_load(kind, map(itemgetter(1, 2), table_rows), fingerprints.get(kind))
+    rows.recount_totals()
     try:
         ingress.rebuild_references(rows)
         acl.rebuild_references(rows)

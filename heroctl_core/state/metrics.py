@@ -17,7 +17,7 @@ from .. import limits
 from ..base.codec import pack
 from . import points
 from .points import Sample
-from .rows import Refused, Rows, check_size, checked_labels, decode_row, quote_field
+from .rows import RuleViolation, StateRows, check_size, decode_row, quote_field, require_labels
 
 BLOCK_MS: Final = 6 * 3600 * 1000
 LABEL_BYTES: Final = 4096
@@ -43,19 +43,19 @@ def block_start_ms(key: str) -> int:
     return int(key.rpartition("/")[2]) * BLOCK_MS
 
 
-def series_of(key: str) -> str:
+def series_key_of_block(key: str) -> str:
     """Return the series prefix of a block key."""
     return key[:-_BLOCK_DIGITS]
 
 
-def append_metrics(rows: Rows, body: list[Any]) -> None:
+def append_metrics(rows: StateRows, body: list[Any]) -> None:
     """Append samples. The body is [[[series, labels, [[time_ms, value], ...]], ...]].
 
     This is a hot path: every node applies it once a minute for up to a thousand series.
     """
     (samples,) = body
     if type(samples) is not list or not samples:
-        raise Refused("invalid", "samples must be a list that is not empty")
+        raise RuleViolation("invalid", "samples must be a list that is not empty")
     blocks: dict[str, _Block] = {}
     for item in samples:
         _group_samples_by_block(rows, item, blocks)
@@ -68,18 +68,18 @@ def append_metrics(rows: Rows, body: list[Any]) -> None:
     for key, row in written:
         if len(row) > limits.ROW_BYTES:
             check_size("metrics", key, row)
-    rows.check_room(len(new_keys))
+    rows.check_row_limit(len(new_keys))
     for key, row in written:
         rows.put("metrics", key, row)
     for key in new_keys:
         _index_block(rows, key)
 
 
-def expire_metrics(rows: Rows, body: list[Any]) -> None:
+def expire_metrics(rows: StateRows, body: list[Any]) -> None:
     """Delete the blocks that end at or before a time. The body is [before_ms]."""
     (before_ms,) = body
     if type(before_ms) is not int or before_ms < 0:
-        raise Refused("invalid", "before_ms must be milliseconds since 1970")
+        raise RuleViolation("invalid", "before_ms must be milliseconds since 1970")
     ended = [
         key
         for part in rows.tables["metrics"].parts
@@ -89,11 +89,11 @@ def expire_metrics(rows: Rows, body: list[Any]) -> None:
     _delete_blocks(rows, ended)
 
 
-def delete_metrics(rows: Rows, body: list[Any]) -> None:
+def delete_metrics(rows: StateRows, body: list[Any]) -> None:
     """Delete every series that has a given name and labels. The body is [series, labels]."""
     series, labels = body
     _check_series_name(series)
-    required_labels = checked_labels("label", labels).items()
+    required_labels = require_labels("label", labels).items()
     keys = [
         key
         for prefix, blocks in rows.series_blocks.items()
@@ -103,11 +103,11 @@ def delete_metrics(rows: Rows, body: list[Any]) -> None:
     ]
     if not keys:
         qualifier = " with these labels" if labels else ""
-        raise Refused("not_found", f"metrics {series}{qualifier} does not exist")
+        raise RuleViolation("not_found", f"metrics {series}{qualifier} does not exist")
     _delete_blocks(rows, keys)
 
 
-def _get_series_labels(rows: Rows, prefix: str) -> dict[str, str]:
+def _get_series_labels(rows: StateRows, prefix: str) -> dict[str, str]:
     """Return the labels of a series, cached because decoding a block delays the engine."""
     labels = rows.series_labels.get(prefix)
     if labels is None:
@@ -117,21 +117,21 @@ def _get_series_labels(rows: Rows, prefix: str) -> dict[str, str]:
     return labels
 
 
-def _delete_blocks(rows: Rows, keys: list[str]) -> None:
+def _delete_blocks(rows: StateRows, keys: list[str]) -> None:
     for key in keys:
         rows.delete("metrics", key)
-        blocks = rows.series_blocks[series_of(key)]
+        blocks = rows.series_blocks[series_key_of_block(key)]
         del blocks[key]
         if not blocks:
-            del rows.series_blocks[series_of(key)]
-            rows.series_labels.pop(series_of(key), None)
+            del rows.series_blocks[series_key_of_block(key)]
+            rows.series_labels.pop(series_key_of_block(key), None)
 
 
-def _index_block(rows: Rows, key: str) -> None:
-    rows.series_blocks.setdefault(series_of(key), {})[key] = None
+def _index_block(rows: StateRows, key: str) -> None:
+    rows.series_blocks.setdefault(series_key_of_block(key), {})[key] = None
 
 
-def rebuild_series_blocks(rows: Rows) -> None:
+def rebuild_series_blocks(rows: StateRows) -> None:
     """Rebuild the index of each series' blocks after a bulk load of rows."""
     rows.series_blocks, rows.series_labels = {}, {}
     for part in rows.tables["metrics"].parts:
@@ -139,28 +139,28 @@ def rebuild_series_blocks(rows: Rows) -> None:
             _index_block(rows, key)
 
 
-def samples_of(key: str, fields: dict[str, Any]) -> list[Sample]:
+def decode_block_samples(key: str, fields: dict[str, Any]) -> list[Sample]:
     """Decode the samples of a block, oldest first, or raise ValueError if it is inconsistent."""
-    rise = 0 if "rise" in fields else points.FALLS
+    rise = 0 if "rise" in fields else points.NO_RISE
     start_ms, scale = block_start_ms(key), fields["scale"]
-    samples = points.decode(fields["points"], start_ms=start_ms, scale=scale, rise=rise)
+    samples = points.decode_samples(fields["points"], start_ms=start_ms, scale=scale, rise=rise)
     if len(samples) != fields["count"]:
         raise ValueError(f"{len(samples)} samples, but the block's count is {fields['count']}")
     return samples
 
 
-def _group_samples_by_block(rows: Rows, item: object, blocks: dict[str, _Block]) -> None:
+def _group_samples_by_block(rows: StateRows, item: object, blocks: dict[str, _Block]) -> None:
     if type(item) is not list or len(item) != 3:
-        raise Refused("invalid", "a sample is [series, labels, [[time_ms, value], ...]]")
+        raise RuleViolation("invalid", "a sample is [series, labels, [[time_ms, value], ...]]")
     series, labels, values = item
     try:
         prefix, labels = _identify_series(series, tuple(labels.items()))
     except (AttributeError, TypeError):  # The name or labels cannot be used as a cache key.
         _check_series_name(series)
-        checked_labels("label", labels)
+        require_labels("label", labels)
         raise
     if type(values) is not list or not values:
-        raise Refused("invalid", f"series {series} must have values")
+        raise RuleViolation("invalid", f"series {series} must have values")
     for pair in values:
         time_ms, value = _validate_sample(rows, series, pair)
         key = block_key(prefix, time_ms)
@@ -173,46 +173,54 @@ def _group_samples_by_block(rows: Rows, item: object, blocks: dict[str, _Block])
 def _identify_series(series: str, pairs: tuple[tuple[str, str], ...]) -> tuple[str, dict[str, str]]:
     """Validate a series, and return its key prefix and its labels in canonical order."""
     _check_series_name(series)
-    labels = checked_labels("label", dict(pairs))
+    labels = require_labels("label", dict(pairs))
     size = len(pack(labels))
     if size > LABEL_BYTES:
-        raise Refused("too_large", f"labels of {series}: {size} bytes, the limit is {LABEL_BYTES}")
+        raise RuleViolation(
+            "too_large", f"labels of {series}: {size} bytes, the limit is {LABEL_BYTES}"
+        )
     return series_key(series, labels), labels
 
 
 def _check_series_name(series: object) -> None:
     if type(series) is not str or not _SERIES.fullmatch(series):
         quoted = quote_field(series)
-        raise Refused("invalid", f"series {quoted} must be letters, digits, _ : . (up to 128)")
+        raise RuleViolation(
+            "invalid", f"series {quoted} must be letters, digits, _ : . (up to 128)"
+        )
 
 
-def _validate_sample(rows: Rows, series: str, pair: object) -> Sample:
+def _validate_sample(rows: StateRows, series: str, pair: object) -> Sample:
     """Validate a sample and check that its time lies within the retention window.
 
     The window keeps a wrong clock from creating an unbounded number of blocks.
     """
     if type(pair) is not list or len(pair) != 2:
-        raise Refused("invalid", f"series {series}: a value is [time_ms, value]")
+        raise RuleViolation("invalid", f"series {series}: a value is [time_ms, value]")
     time_ms, value = pair
     if type(time_ms) is not int or type(value) not in (int, float) or not math.isfinite(value):
-        raise Refused("invalid", f"series {series}: a value is [time_ms, finite number]")
+        raise RuleViolation("invalid", f"series {series}: a value is [time_ms, finite number]")
     oldest = rows.time_ms - limits.METRIC_WINDOW_MS
     if time_ms // BLOCK_MS < oldest // BLOCK_MS or time_ms < 0:
-        raise Refused("invalid", f"series {series}: time {time_ms} is before the window of 7 days")
+        raise RuleViolation(
+            "invalid", f"series {series}: time {time_ms} is before the window of 7 days"
+        )
     if time_ms > rows.time_ms + BLOCK_MS:
-        raise Refused("invalid", f"series {series}: time {time_ms} is in the future")
+        raise RuleViolation("invalid", f"series {series}: time {time_ms} is in the future")
     return time_ms, float(value) + 0.0  # -0.0 becomes 0.0
 
 
-def _check_series_limit(rows: Rows, new_blocks: list[str]) -> None:
-    new = {series_of(key) for key in new_blocks} - rows.series_blocks.keys()
+def _check_series_limit(rows: StateRows, new_blocks: list[str]) -> None:
+    new = {series_key_of_block(key) for key in new_blocks} - rows.series_blocks.keys()
     count = len(rows.series_blocks) + len(new)
     if new and count > limits.METRIC_SERIES:
-        raise Refused("too_large", f"{count} metric series, the limit is {limits.METRIC_SERIES}")
+        raise RuleViolation(
+            "too_large", f"{count} metric series, the limit is {limits.METRIC_SERIES}"
+        )
 
 
 def _build_block_row(
-    rows: Rows,
+    rows: StateRows,
     key: str,
     packed: bytes | None,
     series: str,
@@ -222,11 +230,11 @@ def _build_block_row(
     """Encode a block with new samples merged in. A sample replaces one with the same time."""
     old = None if packed is None else decode_row("metrics", key, packed)
     # A block that a version 1 command created keeps its original encoding.
-    expects_rise = rows.rules >= 2 if old is None else "rise" in old
-    start = 0 if expects_rise else points.FALLS
+    expects_rise = rows.command_version >= 2 if old is None else "rise" in old
+    start = 0 if expects_rise else points.NO_RISE
     new = [*values.items()] if len(values) == 1 else sorted(values.items())
     encoded, tail = _merge_samples(key, old, new, start)
-    stamp = rows.stamp(old, {})
+    stamp = rows.add_metadata(old, {})
     fields = {  # These are listed in canonical order, because sorting takes as long as packing.
         "count": tail.count,
         "created_ms": stamp["created_ms"],
@@ -251,22 +259,22 @@ def _build_block_row(
 
 def _merge_samples(
     key: str, old: dict[str, Any] | None, new: list[Sample], rise: int
-) -> tuple[bytes, points.Tail]:
+) -> tuple[bytes, points.BlockTail]:
     """Return the encoded samples of a block with `new` added, and its new tail.
 
     `rise` is the predicted increase with which the block started.
     """
     old_scale = 0 if old is None else old["scale"]
-    scale = max([points.scale_of(value, old_scale) for _, value in new])
+    scale = max([points.choose_decimal_scale(value, old_scale) for _, value in new])
     if old is None:
-        return points.append(points.empty_tail(block_start_ms(key), scale, rise), new)
+        return points.encode_samples(points.empty_tail(block_start_ms(key), scale, rise), new)
     if scale <= old_scale and new[0][0] > old["last_ms"]:
         last = old["last_ms"], old["step_ms"], old["last_units"]
-        end = points.Tail(old["count"], *last, old_scale, old.get("rise", points.FALLS))
-        added, tail = points.append(end, new)
+        end = points.BlockTail(old["count"], *last, old_scale, old.get("rise", points.NO_RISE))
+        added, tail = points.encode_samples(end, new)
         return old["points"] + added, tail
     # The samples need more decimal places or arrived late, so re-encode the block.
-    merged = dict(samples_of(key, old))
+    merged = dict(decode_block_samples(key, old))
     merged.update(new)
     tail = points.empty_tail(block_start_ms(key), max(scale, old_scale), rise)
-    return points.append(tail, sorted(merged.items()))
+    return points.encode_samples(tail, sorted(merged.items()))

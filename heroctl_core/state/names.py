@@ -14,12 +14,12 @@ _PLAIN: Final = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9_.-]*(?<!\.)")
 _HIDDEN: Final = re.compile(f"[{_CONTROLS}]")
 
 
-def has_hidden(text: str) -> bool:
+def has_hidden_characters(text: str) -> bool:
     """Check whether text contains a control, invisible or direction-changing character."""
     return _HIDDEN.search(text) is not None
 
 
-def name_fault(name: object) -> str | None:
+def find_name_error(name: object) -> str | None:
     """Return why `name` is not a valid resource name, or None if it is valid.
 
     A name has 1 to limits.NAME_BYTES bytes and no control or invisible characters. Its
@@ -32,7 +32,7 @@ def name_fault(name: object) -> str | None:
         return "is empty"
     if len(name) <= limits.NAME_BYTES and _PLAIN.fullmatch(name) and ".." not in name:
         return None  # This is the fast path for nearly every name.
-    if has_hidden(name):
+    if has_hidden_characters(name):
         return "has a control or invisible character"
     size = len(name.encode())
     if size > limits.NAME_BYTES:

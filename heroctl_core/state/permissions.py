@@ -15,9 +15,9 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from .acl_commands import RESOURCES_OF_3
+from .acl_commands import RESOURCES_ADDED_IN_V3
 from .envelope import VERSION
-from .rows import Refused, Rows, checked_text, decode_row, quote_field
+from .rows import RuleViolation, StateRows, decode_row, quote_field, require_text
 
 POLICY_PREFIX: Final = "policy/"
 ROLE_PREFIX: Final = "role/"
@@ -28,31 +28,36 @@ RESOURCES: Final = frozenset(
         *("*", "acl", "backup", "extension", "ingress", "job", "metrics", "node", "operator"),
         *("secret", "snapshot"),
     }
-    | RESOURCES_OF_3
+    | RESOURCES_ADDED_IN_V3
 )
 ACTIONS: Final = frozenset({"*", "delete", "list", "read", "restore", "save", "status", "write"})
 EFFECTS: Final = frozenset({"allow", "deny"})
 
 # The resources and actions that older command versions do not know.
 _ADDED_IN_VERSION_2: Final = frozenset({"backup", "extension", "status"})
-_UNKNOWN_IN_VERSION: Final = {1: _ADDED_IN_VERSION_2 | RESOURCES_OF_3, 2: RESOURCES_OF_3}
+_UNKNOWN_IN_VERSION: Final = {
+    1: _ADDED_IN_VERSION_2 | RESOURCES_ADDED_IN_V3,
+    2: RESOURCES_ADDED_IN_V3,
+}
 _FIELDS: Final = {"actions", "effect", "name", "resource"}
 Rule = dict[str, Any]
 
 _SEPARATOR: Final = "\0"  # No name can contain this character.
 
 
-def checked_rule(context: str, rule: object, version: int = VERSION) -> dict[str, Any]:
+def validate_policy_rule(context: str, rule: object, version: int = VERSION) -> dict[str, Any]:
     """Validate a policy rule and return it in canonical form.
 
     Unknown resources, actions and effects are rejected, not ignored. `version` is the command
     version.
     """
     if type(rule) is not dict or set(rule) != _FIELDS:
-        raise Refused("invalid", f"{context} must have the fields {', '.join(sorted(_FIELDS))}")
+        raise RuleViolation(
+            "invalid", f"{context} must have the fields {', '.join(sorted(_FIELDS))}"
+        )
     actions = rule["actions"]
     if type(actions) is not list or not actions:
-        raise Refused("invalid", f"{context}: actions must be a list that is not empty")
+        raise RuleViolation("invalid", f"{context}: actions must be a list that is not empty")
     unknown = _UNKNOWN_IN_VERSION.get(version, frozenset())
     for action in actions:
         _check_choice(f"{context}: action", action, ACTIONS - unknown)
@@ -61,12 +66,12 @@ def checked_rule(context: str, rule: object, version: int = VERSION) -> dict[str
     return {
         "actions": sorted(set(actions)),
         "effect": rule["effect"],
-        "name": checked_text(f"{context}: name", rule["name"]),
+        "name": require_text(f"{context}: name", rule["name"]),
         "resource": rule["resource"],
     }
 
 
-def uses(fields: dict[str, Any]) -> list[str]:
+def list_referenced_keys(fields: dict[str, Any]) -> list[str]:
     """Return the keys of the policies and roles that a token or role refers to."""
     policies = [POLICY_PREFIX + name for name in fields.get("policies", ())]
     return policies + [ROLE_PREFIX + name for name in fields.get("roles", ())]
@@ -75,32 +80,32 @@ def uses(fields: dict[str, Any]) -> list[str]:
 def _check_choice(context: str, word: object, allowed: frozenset[str]) -> None:
     if type(word) is not str or word not in allowed:
         choices = ", ".join(sorted(allowed))
-        raise Refused("invalid", f"{context} is {quote_field(word)}, allowed: {choices}")
+        raise RuleViolation("invalid", f"{context} is {quote_field(word)}, allowed: {choices}")
 
 
 class _LastAdministratorError(Exception):
     """A write would remove the last administrator."""
 
 
-def holding_of(fields: dict[str, Any] | None) -> str | None:
+def get_grant_set(fields: dict[str, Any] | None) -> str | None:
     """Return the grant set of a token, or None for an expiring token, a role or no row."""
     if fields is None or fields.get("expires_ms", 0) is not None:
         return None
-    return _SEPARATOR.join(uses(fields))
+    return _SEPARATOR.join(list_referenced_keys(fields))
 
 
-def among(rows: Rows, grant_sets: Iterable[str | None]) -> set[str]:
+def select_administrators(rows: StateRows, grant_sets: Iterable[str | None]) -> set[str]:
     """Return the grant sets that are in use and make a token an administrator."""
     return {
         grant_set
         for grant_set in set(grant_sets)
         if grant_set is not None
-        and grant_set in rows.holdings
+        and grant_set in rows.grant_sets
         and _grants_administration(rows, grant_set)
     }
 
 
-def tokens(rows: Rows) -> Iterator[str]:
+def iter_token_accessors(rows: StateRows) -> Iterator[str]:
     """Yield the accessors of all tokens, in an order that differs between nodes."""
     for part in rows.tables["acl"].parts:
         for key in part:
@@ -108,7 +113,7 @@ def tokens(rows: Rows) -> Iterator[str]:
                 yield key.removeprefix(TOKEN_PREFIX)
 
 
-def affected(rows: Rows, key: str, changed: Iterable[Rule]) -> list[str]:
+def find_affected_grant_sets(rows: StateRows, key: str, changed: Iterable[Rule]) -> list[str]:
     """Return the grant sets whose administrator status may change with a policy or role.
 
     The result is empty if nothing refers to `key`, or if no changed rule is about writing `acl`.
@@ -118,13 +123,13 @@ def affected(rows: Rows, key: str, changed: Iterable[Rule]) -> list[str]:
     keys = {key, *_iter_roles_with_policy(rows, key)}
     return [
         grant_set
-        for grant_set in rows.holdings.counts
+        for grant_set in rows.grant_sets.counts
         if not keys.isdisjoint(grant_set.split(_SEPARATOR))
     ]
 
 
 @contextmanager
-def kept(rows: Rows, touched: Iterable[str | None]) -> Iterator[None]:
+def protect_last_administrator(rows: StateRows, touched: Iterable[str | None]) -> Iterator[None]:
     """Undo and reject the writes in this block if they remove the last administrator.
 
     Otherwise, update the set of administrators by re-evaluating the grant sets in `touched`.
@@ -134,16 +139,16 @@ def kept(rows: Rows, touched: Iterable[str | None]) -> Iterator[None]:
         {grant_set for grant_set in touched if grant_set is not None},
     )
     try:
-        with rows.undone_when_refused():
+        with rows.rollback_on_error():
             yield
-            still_administrators = among(rows, touched)
+            still_administrators = select_administrators(rows, touched)
             is_last = (
                 bool(administrators) and not still_administrators and administrators <= touched
             )
-            if is_last and rows.rules >= 2 and any(tokens(rows)):
+            if is_last and rows.command_version >= 2 and any(iter_token_accessors(rows)):
                 raise _LastAdministratorError
     except _LastAdministratorError:
-        raise Refused(
+        raise RuleViolation(
             "conflict",
             f"token {_find_first_administrator(rows)} is the last that can write acl for "
             "everything and does not expire: make another one first",
@@ -152,20 +157,20 @@ def kept(rows: Rows, touched: Iterable[str | None]) -> Iterator[None]:
     administrators |= still_administrators
 
 
-def rules_of(rows: Rows, policies: Iterable[str]) -> list[Rule]:
+def collect_policy_rules(rows: StateRows, policies: Iterable[str]) -> list[Rule]:
     """Return all rules of the named policies."""
     policy_rows = (_read_acl_row(rows, POLICY_PREFIX + name) for name in policies)
     return [rule for fields in policy_rows for rule in fields.get("rules", ())]
 
 
-def _grants_administration(rows: Rows, grant_set: str) -> bool:
+def _grants_administration(rows: StateRows, grant_set: str) -> bool:
     policies: set[str] = set()
     for key in grant_set.split(_SEPARATOR):
         if key.startswith(ROLE_PREFIX):
             policies.update(_read_acl_row(rows, key).get("policies", ()))
         else:
             policies.add(key.removeprefix(POLICY_PREFIX))
-    rules = [rule for rule in rules_of(rows, policies) if _covers_acl_writes(rule)]
+    rules = [rule for rule in collect_policy_rules(rows, policies) if _covers_acl_writes(rule)]
     denied = any(rule["effect"] == "deny" for rule in rules)
     return not denied and any(rule["name"] == "*" for rule in rules)
 
@@ -174,25 +179,28 @@ def _covers_acl_writes(rule: Rule) -> bool:
     return rule["resource"] in ("*", "acl") and not {"*", "write"}.isdisjoint(rule["actions"])
 
 
-def _iter_roles_with_policy(rows: Rows, policy: str) -> Iterator[str]:
+def _iter_roles_with_policy(rows: StateRows, policy: str) -> Iterator[str]:
     """Yield the keys of the roles that include a policy."""
     for part in rows.tables["acl"].parts:
         for key, row in part.items():
-            if key.startswith(ROLE_PREFIX) and policy in uses(decode_row("acl", key, row)):
+            if key.startswith(ROLE_PREFIX) and policy in list_referenced_keys(
+                decode_row("acl", key, row)
+            ):
                 yield key
 
 
-def _find_first_administrator(rows: Rows) -> str:
+def _find_first_administrator(rows: StateRows) -> str:
     """Scan for the name of the first administrator token, for an error message."""
     token_rows = (
-        (accessor, _read_acl_row(rows, TOKEN_PREFIX + accessor)) for accessor in tokens(rows)
+        (accessor, _read_acl_row(rows, TOKEN_PREFIX + accessor))
+        for accessor in iter_token_accessors(rows)
     )
     return str(
-        min((a, f["name"]) for a, f in token_rows if holding_of(f) in rows.administrators)[1]
+        min((a, f["name"]) for a, f in token_rows if get_grant_set(f) in rows.administrators)[1]
     )
 
 
-def _read_acl_row(rows: Rows, key: str) -> dict[str, Any]:
+def _read_acl_row(rows: StateRows, key: str) -> dict[str, Any]:
     """Return a decoded `acl` row, or {} if it is missing, which invariants.py reports."""
     row = rows.tables["acl"].get(key)
     return {} if row is None else decode_row("acl", key, row)

@@ -28,12 +28,12 @@ _RAW: Final = 2
 _FLOAT: Final = struct.Struct(">d")
 
 # The value of `rise` after the first decrease, and in blocks written by the first release.
-FALLS: Final = -1
+NO_RISE: Final = -1
 
 Sample = tuple[int, float]
 
 
-class Tail(NamedTuple):
+class BlockTail(NamedTuple):
     """The encoder state at the end of a block.
 
     It holds the last time and time step in milliseconds, and the last value both in units and as it
@@ -45,27 +45,27 @@ class Tail(NamedTuple):
     step_ms: int
     last_units: int
     scale: int
-    rise: int = FALLS
+    rise: int = NO_RISE
     last: float = 0.0
 
 
-def empty_tail(start_ms: int, scale: int = 0, rise: int = FALLS) -> Tail:
+def empty_tail(start_ms: int, scale: int = 0, rise: int = NO_RISE) -> BlockTail:
     """Return the tail of an empty block whose times are relative to `start_ms`."""
-    return Tail(0, start_ms, 0, 0, scale, rise)
+    return BlockTail(0, start_ms, 0, 0, scale, rise)
 
 
-def scale_of(value: float, preferred: int = 0) -> int:
+def choose_decimal_scale(value: float, preferred: int = 0) -> int:
     """Return the number of decimal places with which to store `value`.
 
     Return `preferred` if it represents the value exactly. Otherwise return the smallest exact scale
     up to SCALE_MAX, or 0 if there is none.
     """
-    if units_of(value, preferred) is not None:
+    if to_scaled_integer(value, preferred) is not None:
         return preferred
-    return next((n for n in range(SCALE_MAX + 1) if units_of(value, n) is not None), 0)
+    return next((n for n in range(SCALE_MAX + 1) if to_scaled_integer(value, n) is not None), 0)
 
 
-def units_of(value: float, scale: int) -> int | None:
+def to_scaled_integer(value: float, scale: int) -> int | None:
     """Return `value` as an exact integer multiple of 10^-scale, or None if it is not one."""
     unit = _UNITS[scale]
     scaled = value * unit
@@ -76,7 +76,7 @@ def units_of(value: float, scale: int) -> int | None:
     return units if units / unit == value else None
 
 
-def append(tail: Tail, samples: Iterable[Sample]) -> tuple[bytes, Tail]:
+def encode_samples(tail: BlockTail, samples: Iterable[Sample]) -> tuple[bytes, BlockTail]:
     """Encode samples to follow a block that ends with `tail`; return them and the new tail.
 
     Times must increase, and must be later than the tail's unless the block is empty. Values must be
@@ -87,7 +87,7 @@ def append(tail: Tail, samples: Iterable[Sample]) -> tuple[bytes, Tail]:
     last_units, scale, rise = tail.last_units, tail.scale, tail.rise
     for time_ms, value in samples:
         step_change = time_ms - last_ms - step_ms
-        units = units_of(value, scale)
+        units = to_scaled_integer(value, scale)
         if units is None:
             token = _RAW
         else:
@@ -103,16 +103,18 @@ def append(tail: Tail, samples: Iterable[Sample]) -> tuple[bytes, Tail]:
         if units is None:
             out += _FLOAT.pack(value)
         else:
-            if rise != FALLS and count:
+            if rise != NO_RISE and count:
                 rise = _predict_rise(rise, units - last_units)
             last_units = units
         step_ms += step_change
         last_ms = time_ms
         count += 1
-    return bytes(out), Tail(count, last_ms, step_ms, last_units, scale, rise, value)
+    return bytes(out), BlockTail(count, last_ms, step_ms, last_units, scale, rise, value)
 
 
-def decode(points: bytes, *, start_ms: int, scale: int, rise: int = FALLS) -> list[Sample]:
+def decode_samples(
+    points: bytes, *, start_ms: int, scale: int, rise: int = NO_RISE
+) -> list[Sample]:
     """Decode the samples of a block that started with `empty_tail(start_ms, scale, rise)`.
 
     Raises:
@@ -142,7 +144,7 @@ def decode(points: bytes, *, start_ms: int, scale: int, rise: int = FALLS) -> li
                     raise ValueError("the block contains a value that is not finite")
             else:
                 difference = (token >> 3) ^ -(token >> 2 & 1)  # zigzag
-                if rise != FALLS:
+                if rise != NO_RISE:
                     difference += rise
                     rise = _predict_rise(rise, difference) if samples else rise
                 last_units += difference
@@ -161,7 +163,7 @@ def first_time_ms(points: bytes, *, start_ms: int) -> int:
 
 def _predict_rise(rise: int, newest: int) -> int:
     """Return the predicted increase after an observed increase of `newest` units."""
-    return rise + (newest - rise + 2 >> 2) if newest >= 0 else FALLS
+    return rise + (newest - rise + 2 >> 2) if newest >= 0 else NO_RISE
 
 
 def _encode_zigzag(number: int) -> int:

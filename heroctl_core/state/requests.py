@@ -31,13 +31,13 @@ _EVICTIONS_PER_WRITE: Final = (
 )
 
 # An applied outcome is stored as its revision, because the garbage collector ignores integers.
-Kept = int | Rejected
+StoredOutcome = int | Rejected
 # Request ids and their timestamps. A full chunk uses tuples, which the garbage collector scans only
 # once. It scans lists every time, which took ten milliseconds for 100,000 ids.
 Chunk = tuple[Sequence[bytes], Sequence[int]]
 
 
-class Requests:
+class RequestTable:
     """A bounded map from request ids to outcomes. Not thread-safe."""
 
     __slots__ = (
@@ -55,7 +55,7 @@ class Requests:
     )
 
     def __init__(self) -> None:
-        self._shards: list[dict[bytes, Kept]] = [{} for _ in range(_SHARDS)]
+        self._shards: list[dict[bytes, StoredOutcome]] = [{} for _ in range(_SHARDS)]
         self._shared = bytearray(_SHARDS)  # 1 if a copy of the table shares the shard
         self._ids: list[bytes] = []
         self._stamps: list[int] = []
@@ -68,7 +68,7 @@ class Requests:
     def __len__(self) -> int:
         return self._count
 
-    def outcome(self, request_id: bytes) -> Outcome | None:
+    def get_outcome(self, request_id: bytes) -> Outcome | None:
         """Return the remembered outcome of a request, or None."""
         stored = self._shards[request_id[-1] % _SHARDS].get(request_id)
         return Applied(stored) if type(stored) is int else stored  # type: ignore[return-value]
@@ -88,7 +88,7 @@ class Requests:
             self.horizon_ms = max(self.horizon_ms, min(self._oldest_ms, now_ms))
             self._evict_oldest()
 
-    def _insert_entry(self, request_id: bytes, stamp_ms: int, stored: Kept) -> None:
+    def _insert_entry(self, request_id: bytes, stamp_ms: int, stored: StoredOutcome) -> None:
         # `_writable_shard` is partly inlined to save a call in each write.
         shard_index = request_id[-1] % _SHARDS
         shard = (
@@ -118,7 +118,7 @@ class Requests:
         if self._count:
             self._oldest_ms = self._chunks[0][1][self._evicted_count]
 
-    def _writable_shard(self, request_id: bytes) -> dict[bytes, Kept]:
+    def _writable_shard(self, request_id: bytes) -> dict[bytes, StoredOutcome]:
         """Return the shard of a request id, copying it first if it is shared."""
         shard_index = request_id[-1] % _SHARDS
         if self._shared[shard_index]:
@@ -126,9 +126,9 @@ class Requests:
             self._shared[shard_index] = 0
         return self._shards[shard_index]
 
-    def copy(self) -> Requests:
+    def copy(self) -> RequestTable:
         """Return a copy that another thread can read to write a Raft snapshot."""
-        other = Requests()
+        other = RequestTable()
         other._shards = self._shards.copy()
         self._shared = bytearray(b"\x01" * _SHARDS)
         other._shared = self._shared.copy()
@@ -153,7 +153,7 @@ class Requests:
         return b"".join(fragments)
 
     @classmethod
-    def from_bytes(cls, data: bytes) -> Requests:
+    def from_bytes(cls, data: bytes) -> RequestTable:
         """Deserialize the output of `to_bytes`, or raise ValueError."""
         table = cls()
         try:

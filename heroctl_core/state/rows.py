@@ -16,9 +16,9 @@ from ..base.codec import pack, unpack
 from ..base.quoting import quote
 from ..errors import StateDefect
 from .envelope import VERSION
-from .events import UNNOTED, Event
-from .extensions import OWN, SETTINGS, TASKS, Extension
-from .names import has_hidden, name_fault
+from .events import TABLES_WITHOUT_EVENTS, Event
+from .extensions import BUILTIN_SECTIONS, SETTINGS, TASKS, Extension
+from .names import find_name_error, has_hidden_characters
 from .tables import STAGED, Table
 
 # This is also the order of the sections in an archive.
@@ -39,7 +39,7 @@ _NOUNS: Final = {
 Lease = tuple[str, int, bool]  # the lock's name, its TTL in milliseconds, whether it is broken
 
 
-class Refused(Exception):
+class RuleViolation(Exception):
     """A rule rejects the command. `reason` is one of errors.REJECT_REASONS.
 
     The message becomes part of the replicated outcome, so its wording must not change.
@@ -51,7 +51,7 @@ class Refused(Exception):
         self.message = message
 
 
-class References:
+class ReferenceCounts:
     """The number of rows that refer to each name.
 
     Only counts are stored, because the garbage collector ignores integers.
@@ -83,7 +83,7 @@ class References:
             del self.counts[name]
 
 
-class Referrers(References):
+class Referrers(ReferenceCounts):
     """Reference counts that also know the referring keys, so that a refusal needs no table scan."""
 
     __slots__ = ("keys",)
@@ -116,51 +116,51 @@ class Referrers(References):
             del self.keys[name]
 
 
-class Rows:
+class StateRows:
     """All tables of the state, with the counters and indexes that the rules need."""
 
     __slots__ = (
         "acl_references",
         "administrators",
-        "at_end",
+        "command_version",
+        "deferred_checks",
         "epoch",
         "events",
         "extensions",
-        "holdings",
+        "grant_sets",
         "job_references",
         "leases",
+        "location_references",
         "lock_changes",
-        "place_references",
         "revision",
-        "rules",
+        "row_count",
         "series_blocks",
         "series_labels",
         "size_bytes",
         "tables",
         "time_ms",
-        "total",
         "undo",
     )
 
     def __init__(self, *, revision: int = 0, epoch: int = 1, time_ms: int = 0) -> None:
-        kinds = (*KINDS, *OWN, *NOT_ARCHIVED)
+        kinds = (*KINDS, *BUILTIN_SECTIONS, *NOT_ARCHIVED)
         self.tables: dict[str, Table] = {kind: Table(kind) for kind in kinds}
         self.revision = revision
         self.epoch = epoch
         self.events: list[Event] = []  # the changes made by the current command
         self.time_ms = time_ms
         # The version of the current command. The effect of a version never changes.
-        self.rules = VERSION
-        self.total = self.size_bytes = 0  # These totals exclude staged rows.
+        self.command_version = VERSION
+        self.row_count = self.size_bytes = 0  # These totals exclude staged rows.
         self.undo: list[Callable[[], object]] | None = None
-        self.at_end: list[Callable[[], None]] | None = None  # see rules.apply_transaction
+        self.deferred_checks: list[Callable[[], None]] | None = None  # see rules.apply_transaction
         self.extensions: dict[str, Extension] = {}
         self.job_references = Referrers()  # ingress rows by job
-        self.place_references = Referrers()  # ingress rows by host and path
-        self.acl_references = References()  # roles and tokens by the keys that they refer to
+        self.location_references = Referrers()  # ingress rows by host and path
+        self.acl_references = ReferenceCounts()  # roles and tokens by the keys that they refer to
         self.leases: dict[bytes, Lease] = {}  # the leases of held locks
         self.lock_changes = 0  # locks acquired or released on this node since it loaded the state
-        self.holdings = References()  # non-expiring tokens by grant set
+        self.grant_sets = ReferenceCounts()  # non-expiring tokens by grant set
         self.administrators: set[str] = set()  # administrator grant sets: see permissions.py
         # The keys of metric rows by series. These are dicts because the garbage collector skips
         # them.
@@ -175,35 +175,35 @@ class Rows:
         """
         for extension in extensions:
             table = self.tables.setdefault(extension.section, Table(extension.section))
-            check_version(extension, table.version if table.count else 0)
+            check_extension_version(extension, table.version if table.count else 0)
             self.extensions[extension.name] = extension
 
-    def current(self, kind: str, key: str, expect: object) -> dict[str, Any] | None:
+    def get_row(self, kind: str, key: str, expect: object) -> dict[str, Any] | None:
         """Return the decoded row or None, rejecting the command if `expect` does not match."""
         row = self.tables[kind].get(key)
         old = None if row is None else decode_row(kind, key, row)
         if expect is None:
             return old
         if type(expect) is not int or expect < 0:
-            raise Refused("invalid", f"expect is {quote_field(expect)}, not a revision")
+            raise RuleViolation("invalid", f"expect is {quote_field(expect)}, not a revision")
         if expect != (old["revision"] if old else 0):
-            raise Refused("conflict", _describe_revision_conflict(kind, key, old, expect))
+            raise RuleViolation("conflict", _describe_revision_conflict(kind, key, old, expect))
         return old
 
-    def existing(self, kind: str, key: str, expect: object) -> dict[str, Any]:
+    def require_row(self, kind: str, key: str, expect: object) -> dict[str, Any]:
         """Return the decoded row, rejecting the command if it is missing or `expect` differs."""
         if self.tables[kind].get(key) is None:
-            raise Refused("not_found", f"{label(kind, key)} does not exist")
-        old = self.current(kind, key, expect)
+            raise RuleViolation("not_found", f"{describe_row(kind, key)} does not exist")
+        old = self.get_row(kind, key, expect)
         if old is None:
-            raise StateDefect(f"{label(kind, key)} vanished while it was read")
+            raise StateDefect(f"{describe_row(kind, key)} vanished while it was read")
         return old
 
-    def stamped(self, old: dict[str, Any] | None, fields: dict[str, Any]) -> bytes:
+    def encode_row(self, old: dict[str, Any] | None, fields: dict[str, Any]) -> bytes:
         """Encode the row that replaces `old`, with updated metadata and in canonical order."""
-        return pack(dict(sorted(self.stamp(old, fields).items())))
+        return pack(dict(sorted(self.add_metadata(old, fields).items())))
 
-    def stamp(self, old: dict[str, Any] | None, fields: dict[str, Any]) -> dict[str, Any]:
+    def add_metadata(self, old: dict[str, Any] | None, fields: dict[str, Any]) -> dict[str, Any]:
         """Return `fields` plus the row's creation and modification metadata and its version."""
         revision, now = self.revision + 1, self.time_ms
         return {
@@ -219,8 +219,8 @@ class Rows:
         """Check the limits and write a row. A rule must finish its own checks before this."""
         check_size(kind, key, row)
         table = self.tables[kind]
-        if self.total >= limits.ROWS and table.get(key) is None:
-            self.check_room(1)
+        if self.row_count >= limits.ROWS and table.get(key) is None:
+            self.check_row_limit(1)
         before, size_bytes = table.count, table.size_bytes
         if self.undo is not None:
             old = table.get(key)
@@ -228,23 +228,23 @@ class Rows:
                 partial(table.delete, key) if old is None else partial(table.put, key, old)
             )
         table.put(key, row)
-        if kind not in UNNOTED:
+        if kind not in TABLES_WITHOUT_EVENTS:
             self.events.append((self.revision + 1, kind, key, row, False))
-        self.total += table.count - before
+        self.row_count += table.count - before
         self.size_bytes += table.size_bytes - size_bytes
 
     @contextmanager
-    def undone_when_refused(self) -> Iterator[None]:
+    def rollback_on_error(self) -> Iterator[None]:
         """Undo all writes and reference changes made in this block if it raises."""
         assert self.undo is None, "rollback scopes cannot be nested"
         undo = self.undo = []
         references = (
             self.job_references,
-            self.place_references,
+            self.location_references,
             self.acl_references,
-            self.holdings,
+            self.grant_sets,
         )
-        total, size_bytes, events = self.total, self.size_bytes, len(self.events)
+        total, size_bytes, events = self.row_count, self.size_bytes, len(self.events)
         for counter in references:
             counter.undo = undo
         try:
@@ -253,27 +253,27 @@ class Rows:
             self._stop_undo_log(references)
             for step in reversed(undo):
                 step()
-            self.total, self.size_bytes = total, size_bytes
+            self.row_count, self.size_bytes = total, size_bytes
             del self.events[events:]
             raise
         self._stop_undo_log(references)
 
-    def _stop_undo_log(self, references: Iterable[References]) -> None:
+    def _stop_undo_log(self, references: Iterable[ReferenceCounts]) -> None:
         self.undo = None
         for counter in references:
             counter.undo = None
 
-    def count_anew(self) -> None:
+    def recount_totals(self) -> None:
         """Recompute the total row count and size after tables have been replaced."""
         tables = [table for kind, table in self.tables.items() if not kind.startswith(STAGED)]
-        self.total = sum(table.count for table in tables)
+        self.row_count = sum(table.count for table in tables)
         self.size_bytes = sum(table.size_bytes for table in tables)
 
-    def check_room(self, new: int) -> None:
+    def check_row_limit(self, new: int) -> None:
         """Reject the command if `new` additional rows would exceed the row limit."""
-        if self.total + new > limits.ROWS:
-            raise Refused(
-                "too_large", f"the state has {self.total} rows, the limit is {limits.ROWS}"
+        if self.row_count + new > limits.ROWS:
+            raise RuleViolation(
+                "too_large", f"the state has {self.row_count} rows, the limit is {limits.ROWS}"
             )
 
     def delete(self, kind: str, key: str) -> None:
@@ -282,29 +282,29 @@ class Rows:
         old = table.delete(key)
         if self.undo is not None:
             self.undo.append(partial(table.put, key, old))
-        if kind not in UNNOTED:
+        if kind not in TABLES_WITHOUT_EVENTS:
             self.events.append((self.revision + 1, kind, key, old, True))
-        self.total -= 1
+        self.row_count -= 1
         self.size_bytes -= len(old)
 
-    def drop(self, kind: str, noun: str, body: list[Any]) -> None:
+    def apply_deletion(self, kind: str, noun: str, body: list[Any]) -> None:
         """Apply the deletion of a row that nothing depends on. The body is [name, expect]."""
         name, expect = body
         check_name(noun, name)
-        self.existing(kind, name, expect)
+        self.require_row(kind, name, expect)
         self.delete(kind, name)
 
-    def fill(
+    def bulk_load(
         self, kind: str, records: Iterable[tuple[str, bytes]], fingerprint: int | None = None
     ) -> None:
         """Bulk-load rows from an archive or a Raft snapshot without validating them."""
         table = self.tables.get(kind)
         if table is None:
             table = self.tables[kind] = Table(kind)
-        table.fill(records, fingerprint)
+        table.bulk_load(records, fingerprint)
 
 
-def check_version(extension: Extension, written_version: int) -> None:
+def check_extension_version(extension: Extension, written_version: int) -> None:
     """Raise StateDefect if a newer version of the extension wrote its rows."""
     if written_version > extension.version:
         raise StateDefect(
@@ -320,13 +320,13 @@ def decode_row(kind: str, key: str, row: bytes) -> dict[str, Any]:
     try:
         fields = unpack(row)
     except ValueError as error:
-        raise StateDefect(f"{label(kind, key)} cannot be read: {error}") from error
+        raise StateDefect(f"{describe_row(kind, key)} cannot be read: {error}") from error
     if type(fields) is not dict:
-        raise StateDefect(f"{label(kind, key)} is not a valid row")
+        raise StateDefect(f"{describe_row(kind, key)} is not a valid row")
     return fields
 
 
-def label(kind: str, key: str) -> str:
+def describe_row(kind: str, key: str) -> str:
     """Describe a row for a message, such as `job web` or `policy deployers`."""
     if kind == "acl":
         noun, _, name = key.partition("/")
@@ -338,10 +338,10 @@ def _describe_revision_conflict(
     kind: str, key: str, old: dict[str, Any] | None, expect: int
 ) -> str:
     if old is None:
-        return f"{label(kind, key)} does not exist, revision {expect} was expected"
+        return f"{describe_row(kind, key)} does not exist, revision {expect} was expected"
     if expect == 0:
-        return f"{label(kind, key)} exists already at revision {old['revision']}"
-    return f"{label(kind, key)} is at revision {old['revision']}, not at {expect}"
+        return f"{describe_row(kind, key)} exists already at revision {old['revision']}"
+    return f"{describe_row(kind, key)} is at revision {old['revision']}, not at {expect}"
 
 
 def quote_field(value: object) -> str:
@@ -355,44 +355,46 @@ def quote_field(value: object) -> str:
 def check_size(kind: str, key: str, row: bytes) -> None:
     """Reject the command if a row exceeds the size limit."""
     if len(row) > limits.ROW_BYTES:
-        raise Refused(
+        raise RuleViolation(
             "too_large",
-            f"{label(kind, key)} has {len(row)} bytes, the limit is {limits.ROW_BYTES}",
+            f"{describe_row(kind, key)} has {len(row)} bytes, the limit is {limits.ROW_BYTES}",
         )
 
 
 def check_name(noun: str, name: object) -> None:
     """Reject the command if `name` is not a valid resource name."""
-    problem = name_fault(name)
+    problem = find_name_error(name)
     if problem is not None:
         quoted = quote_field(name)[:60]
-        raise Refused("invalid", f"{noun} name {quoted} {problem}")
+        raise RuleViolation("invalid", f"{noun} name {quoted} {problem}")
 
 
-def checked_bytes(noun: str, value: object) -> bytes:
+def require_bytes(noun: str, value: object) -> bytes:
     """Return `value` if it is non-empty bytes; otherwise reject the command."""
     if type(value) is not bytes or not value:
-        raise Refused("invalid", f"{noun} must be bytes")
+        raise RuleViolation("invalid", f"{noun} must be bytes")
     return value
 
 
-def checked_text(noun: str, value: object, *, max_bytes: int = limits.NAME_BYTES) -> str:
+def require_text(noun: str, value: object, *, max_bytes: int = limits.NAME_BYTES) -> str:
     """Return `value` if it is 1 to `max_bytes` bytes of visible text; otherwise reject it."""
     if type(value) is not str or not value:
-        raise Refused("invalid", f"{noun} must be text")
-    if has_hidden(value):
-        raise Refused("invalid", f"{noun} has a control or invisible character")
+        raise RuleViolation("invalid", f"{noun} must be text")
+    if has_hidden_characters(value):
+        raise RuleViolation("invalid", f"{noun} has a control or invisible character")
     size = len(value.encode())
     if size > max_bytes:
-        raise Refused("invalid", f"{noun} has {size} bytes, the limit is {max_bytes}")
+        raise RuleViolation("invalid", f"{noun} has {size} bytes, the limit is {max_bytes}")
     return value
 
 
-def checked_labels(noun: str, value: object) -> dict[str, str]:
+def require_labels(noun: str, value: object) -> dict[str, str]:
     """Validate a map of text to text, and return it in canonical order."""
     if type(value) is not dict:
-        raise Refused("invalid", f"{noun} must be a map of text to text")
+        raise RuleViolation("invalid", f"{noun} must be a map of text to text")
     for key, text in value.items():
         if type(key) is not str or type(text) is not str or not key:
-            raise Refused("invalid", f"{noun} {key!r} must be text with a text value: quote this")
+            raise RuleViolation(
+                "invalid", f"{noun} {key!r} must be text with a text value: quote this"
+            )
     return {key: value[key] for key in sorted(value)} if len(value) > 1 else value

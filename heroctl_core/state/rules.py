@@ -16,10 +16,10 @@ from . import acl_commands as grants
 from . import cluster_commands as cluster
 from . import commands as c
 from . import lock_commands as lock_kinds
-from .audit import note
+from .audit import apply_audit_only
 from .command_kinds import FIELD_COUNTS
 from .commands import EXPECT
-from .envelope import EXPECTED_OF_2, KINDS_OF_2
+from .envelope import V2_EXPECTATION_TABLES, V2_KINDS
 from .extensions import (
     PREFIX,
     SETTINGS,
@@ -27,47 +27,47 @@ from .extensions import (
     CallStamp,
     Extension,
     Refusal,
-    answer_of,
     is_extension_name,
+    run_extension,
 )
 from .rows import (
     BACKUPS,
     LOCKS,
-    Refused,
-    Rows,
+    RuleViolation,
+    StateRows,
     check_name,
-    checked_bytes,
-    checked_labels,
-    checked_text,
-    label,
+    describe_row,
     quote_field,
+    require_bytes,
+    require_labels,
+    require_text,
 )
 
-Rule = Callable[[Rows, list[Any]], None]
-Place = tuple[str, str]  # table and key
+Rule = Callable[[StateRows, list[Any]], None]
+RowAddress = tuple[str, str]  # table and key
 
-EXPECTED_TABLES: Final = EXPECTED_OF_2 | {SETTINGS, LOCKS}
+EXPECTED_TABLES: Final = V2_EXPECTATION_TABLES | {SETTINGS, LOCKS}
 STATES: Final = ("ready", "lost")
 _HEARTBEAT_FIELDS: Final = ("state", "state_ms", "ttl_s")
 
 
-def put_node(rows: Rows, body: list[Any]) -> None:
+def put_node(rows: StateRows, body: list[Any]) -> None:
     """Write a catalog node, which is a machine that runs jobs rather than a Raft member.
 
     The body is [name, address, labels, resources, expect].
     """
     name, address, labels, resources, expect = body
     check_name("node", name)
-    address = checked_text(f"node {name}: address", address)
-    labels = checked_labels("label", labels)
+    address = require_text(f"node {name}: address", address)
+    labels = require_labels("label", labels)
     resources = _validate_resources(f"node {name}: resource", resources)
     fields = {"address": address, "labels": labels, "resources": resources}
-    old = rows.current("nodes", name, expect) or {}
+    old = rows.get_row("nodes", name, expect) or {}
     fields |= {key: old[key] for key in _HEARTBEAT_FIELDS if key in old}
-    rows.put("nodes", name, rows.stamped(old or None, fields))
+    rows.put("nodes", name, rows.encode_row(old or None, fields))
 
 
-def put_node_state(rows: Rows, body: list[Any]) -> None:
+def put_node_state(rows: StateRows, body: list[Any]) -> None:
     """Write whether a node is ready or lost. The body is [name, state, was, ttl_s].
 
     As with the status of a job, the row's revision does not change.
@@ -76,14 +76,18 @@ def put_node_state(rows: Rows, body: list[Any]) -> None:
     check_name("node", name)
     if state not in STATES:
         allowed = ", ".join(STATES)
-        raise Refused("invalid", f"node {name}: state is {quote_field(state)}, allowed: {allowed}")
+        raise RuleViolation(
+            "invalid", f"node {name}: state is {quote_field(state)}, allowed: {allowed}"
+        )
     if ttl_s is not None and (type(ttl_s) is not int or ttl_s < 1):
-        raise Refused("invalid", f"node {name}: ttl_s is {quote_field(ttl_s)}, not a number from 1")
-    row = rows.existing("nodes", name, None)
+        raise RuleViolation(
+            "invalid", f"node {name}: ttl_s is {quote_field(ttl_s)}, not a number from 1"
+        )
+    row = rows.require_row("nodes", name, None)
     current_state = row.get("state")
     if current_state != was:
         expected = was if type(was) is str else quote_field(was)
-        raise Refused("conflict", f"node {name} is in state {current_state}, not {expected}")
+        raise RuleViolation("conflict", f"node {name} is in state {current_state}, not {expected}")
     observed = {"state": state, "state_ms": rows.time_ms, "ttl_s": ttl_s}
     row = {**row, **observed}
     if ttl_s is None:
@@ -91,40 +95,40 @@ def put_node_state(rows: Rows, body: list[Any]) -> None:
     rows.put("nodes", name, pack(dict(sorted(row.items()))))
 
 
-def expire_node(rows: Rows, body: list[Any]) -> None:
+def expire_node(rows: StateRows, body: list[Any]) -> None:
     """Delete a node if it has been lost since a given time. The body is [name, lost_ms]."""
     name, lost_ms = body
     check_name("node", name)
-    row = rows.existing("nodes", name, None)
+    row = rows.require_row("nodes", name, None)
     if row.get("state") != "lost" or row["state_ms"] != lost_ms:
-        raise Refused("conflict", f"node {name} was heard again")
+        raise RuleViolation("conflict", f"node {name} was heard again")
     rows.delete("nodes", name)
 
 
 def _validate_resources(context: str, value: object) -> dict[str, int | float]:
     """Validate a map of text to finite numbers, and return it in canonical order."""
     if type(value) is not dict:
-        raise Refused("invalid", f"{context}s must be a map of text to numbers")
+        raise RuleViolation("invalid", f"{context}s must be a map of text to numbers")
     for key, number in value.items():
         if type(key) is not str or not key or type(number) not in (int, float):
-            raise Refused("invalid", f"{context} {key!r} must be a number")
+            raise RuleViolation("invalid", f"{context} {key!r} must be a number")
         if not math.isfinite(number):
-            raise Refused("invalid", f"{context} {key} is {number}, which JSON cannot hold")
+            raise RuleViolation("invalid", f"{context} {key} is {number}, which JSON cannot hold")
         if not -(2**63) <= number < 2**63:
-            raise Refused("invalid", f"{context} {key} is beyond 64 bits")
+            raise RuleViolation("invalid", f"{context} {key} is beyond 64 bits")
     return {key: value[key] for key in sorted(value)}
 
 
-def put_job(rows: Rows, body: list[Any]) -> None:
+def put_job(rows: StateRows, body: list[Any]) -> None:
     """Write a job. The body is [name, spec, labels, expect]."""
     name, spec, labels, expect = body
     check_name("job", name)
-    checked_bytes("spec", spec)
-    fields = {"labels": checked_labels("label", labels), "spec": spec}
+    require_bytes("spec", spec)
+    fields = {"labels": require_labels("label", labels), "spec": spec}
     versions.put(rows, "jobs", name, fields, expect)
 
 
-def put_job_status(rows: Rows, body: list[Any]) -> None:
+def put_job_status(rows: StateRows, body: list[Any]) -> None:
     """Write the status of a job. The body is [name, status].
 
     The row's revision does not change, so a status update never conflicts with a change to the
@@ -132,60 +136,60 @@ def put_job_status(rows: Rows, body: list[Any]) -> None:
     """
     name, status = body
     check_name("job", name)
-    checked_bytes("status", status)
-    row = rows.existing("jobs", name, None)
+    require_bytes("status", status)
+    row = rows.require_row("jobs", name, None)
     row |= {"status": status, "status_ms": rows.time_ms}
-    rows.put("jobs", name, versions.packed(row))
+    rows.put("jobs", name, versions.pack_versioned_row(row))
 
 
-def delete_job(rows: Rows, body: list[Any]) -> None:
+def delete_job(rows: StateRows, body: list[Any]) -> None:
     """Delete a job that no ingress route refers to. The body is [name, expect]."""
     name, expect = body
     check_name("job", name)
-    rows.existing("jobs", name, expect)
+    rows.require_row("jobs", name, expect)
     if name in rows.job_references:
         route = min(rows.job_references.keys[name])
-        raise Refused("conflict", f"job {name} is used by {label('ingress', route)}")
+        raise RuleViolation("conflict", f"job {name} is used by {describe_row('ingress', route)}")
     rows.delete("jobs", name)
 
 
-def call_extension(rows: Rows, body: list[Any]) -> None:
+def call_extension(rows: StateRows, body: list[Any]) -> None:
     """Call an extension and write its changes. The body is [name, version, payload]."""
     name, version, payload = body
     if type(name) is not str or not is_extension_name(name):
-        raise Refused("invalid", "a call must name an extension")
+        raise RuleViolation("invalid", "a call must name an extension")
     if type(version) is not int or version < 1 or type(payload) is not bytes:
-        raise Refused("invalid", f"a call of extension {name} must be a version and bytes")
+        raise RuleViolation("invalid", f"a call of extension {name} must be a version and bytes")
     result = _run_extension_or_halt(_require_extension(rows, name, version), rows, payload, version)
     if isinstance(result, Refusal):
         raise _convert_refusal(result)
     if len(result) > limits.TRANSACTION_OPERATIONS:
-        raise Refused(
+        raise RuleViolation(
             "too_large",
             f"extension {name} changes {len(result)} rows at once, the limit is "
             f"{limits.TRANSACTION_OPERATIONS}",
         )
     for key in result:
-        checked_text(f"a key of extension {name}", key)
+        require_text(f"a key of extension {name}", key)
     table = rows.tables[PREFIX + name]
     newest_version = max(version, table.version) if table.count else version
-    with rows.undone_when_refused():
+    with rows.rollback_on_error():
         # The order of events must not depend on the extension's iteration order.
         for key in sorted(result):
             _apply_extension_change(rows, name, key, result[key])
     table.version = newest_version
 
 
-def _convert_refusal(refusal: Refusal) -> Refused:
+def _convert_refusal(refusal: Refusal) -> RuleViolation:
     """Reduce an extension's refusal to plain strings, which the request table can store."""
     reason = next((known for known in REJECT_REASONS if known == refusal.reason), "invalid")
     try:
-        return Refused(reason, str(refusal.message))
+        return RuleViolation(reason, str(refusal.message))
     except (RecursionError, ValueError):  # The message is a deep or huge value, not text.
-        return Refused(reason, quote_field(refusal.message))
+        return RuleViolation(reason, quote_field(refusal.message))
 
 
-def _require_extension(rows: Rows, name: str, version: int) -> Extension:
+def _require_extension(rows: StateRows, name: str, version: int) -> Extension:
     extension = rows.extensions.get(name)
     if extension is None or extension.version < version:
         problem = "is not registered" if extension is None else f"has version {extension.version}"
@@ -197,11 +201,13 @@ def _require_extension(rows: Rows, name: str, version: int) -> Extension:
 
 
 def _run_extension_or_halt(
-    extension: Extension, rows: Rows, payload: bytes, version: int
+    extension: Extension, rows: StateRows, payload: bytes, version: int
 ) -> dict[str, bytes | None] | Refusal:
     stamp = CallStamp(rows.revision + 1, rows.time_ms, version)
     try:
-        return answer_of(extension, rows.tables[extension.section].current_rows(), payload, stamp)
+        return run_extension(
+            extension, rows.tables[extension.section].current_rows(), payload, stamp
+        )
     except Exception as error:
         raise StateDefect(
             f"extension {extension.name} failed at revision {stamp.revision}: {error!r}",
@@ -209,17 +215,17 @@ def _run_extension_or_halt(
         ) from error
 
 
-def _apply_extension_change(rows: Rows, name: str, key: str, row: object) -> None:
+def _apply_extension_change(rows: StateRows, name: str, key: str, row: object) -> None:
     section = PREFIX + name
     if row is not None:
         if type(row) is not bytes:
-            raise Refused("invalid", f"extension {name} makes no bytes of {key}")
+            raise RuleViolation("invalid", f"extension {name} makes no bytes of {key}")
         rows.put(section, key, row)
     elif rows.tables[section].get(key) is not None:
         rows.delete(section, key)
 
 
-def transact(rows: Rows, body: list[Any], rules: Mapping[int, Rule]) -> None:
+def apply_transaction(rows: StateRows, body: list[Any], rules: Mapping[int, Rule]) -> None:
     """Apply the operations of a transaction atomically. The body is [[[kind, body], ...]].
 
     `rules` holds the rules that a transaction may use. Each row may be written only once. A
@@ -230,84 +236,92 @@ def transact(rows: Rows, body: list[Any], rules: Mapping[int, Rule]) -> None:
     """
     (operations,) = body
     if type(operations) is not list or not operations:
-        raise Refused("invalid", "a transaction must be a list of operations that is not empty")
+        raise RuleViolation(
+            "invalid", "a transaction must be a list of operations that is not empty"
+        )
     if len(operations) > limits.TRANSACTION_OPERATIONS:
-        raise Refused(
+        raise RuleViolation(
             "too_large",
             f"the transaction has {len(operations)} operations, the limit is "
             f"{limits.TRANSACTION_OPERATIONS}",
         )
-    written: set[Place] = set()
-    with rows.undone_when_refused(), _collect_deferred_checks(rows) as checks:
+    written: set[RowAddress] = set()
+    with rows.rollback_on_error(), _collect_deferred_checks(rows) as checks:
         for number, operation in enumerate(operations, 1):
             try:
                 _apply_operation(rows, operation, rules, written)
-            except Refused as refusal:
-                raise Refused(refusal.reason, f"operation {number}: {refusal.message}") from refusal
+            except RuleViolation as refusal:
+                raise RuleViolation(
+                    refusal.reason, f"operation {number}: {refusal.message}"
+                ) from refusal
         for check in checks:
             check()
 
 
 @contextmanager
-def _collect_deferred_checks(rows: Rows) -> Iterator[list[Callable[[], None]]]:
-    checks = rows.at_end = []
+def _collect_deferred_checks(rows: StateRows) -> Iterator[list[Callable[[], None]]]:
+    checks = rows.deferred_checks = []
     try:
         yield checks
     finally:
-        rows.at_end = None
+        rows.deferred_checks = None
 
 
 def _apply_operation(
-    rows: Rows, operation: object, rules: Mapping[int, Rule], written: set[Place]
+    rows: StateRows, operation: object, rules: Mapping[int, Rule], written: set[RowAddress]
 ) -> None:
     """Apply one operation and add its row to `written`, rejecting a second write to a row."""
     if type(operation) is not list or len(operation) != 2 or type(operation[1]) is not list:
-        raise Refused("invalid", "an operation must be a kind and a list")
+        raise RuleViolation("invalid", "an operation must be a kind and a list")
     kind, body = operation
     if kind == EXPECT:
         _check_expectation(rows, body, written)
         return
     rule = rules.get(kind) if type(kind) is int else None
-    if rule is None or (rows.rules < 3 and kind not in KINDS_OF_2):
+    if rule is None or (rows.command_version < 3 and kind not in V2_KINDS):
         quoted = quote_field(kind)
-        raise Refused("invalid", f"a command of kind {quoted} cannot be part of a transaction")
+        raise RuleViolation(
+            "invalid", f"a command of kind {quoted} cannot be part of a transaction"
+        )
     if len(body) != FIELD_COUNTS[kind]:
-        raise Refused("invalid", f"command kind {kind} needs a list of {FIELD_COUNTS[kind]} fields")
+        raise RuleViolation(
+            "invalid", f"command kind {kind} needs a list of {FIELD_COUNTS[kind]} fields"
+        )
     first_event = len(rows.events)
     rule(rows, body)
     for _, table, key, *_ in rows.events[first_event:]:
         if (table, key) in written:
-            raise Refused("invalid", f"{label(table, key)} is written twice")
+            raise RuleViolation("invalid", f"{describe_row(table, key)} is written twice")
         written.add((table, key))
 
 
-def _check_expectation(rows: Rows, body: list[Any], written: set[Place]) -> None:
+def _check_expectation(rows: StateRows, body: list[Any], written: set[RowAddress]) -> None:
     """Reject the transaction unless a row is at the given revision, or absent if that is 0."""
-    allowed_tables = EXPECTED_OF_2 if rows.rules < 3 else EXPECTED_TABLES
+    allowed_tables = V2_EXPECTATION_TABLES if rows.command_version < 3 else EXPECTED_TABLES
     if (
         len(body) != 3
         or type(body[0]) is not str
         or body[0] not in allowed_tables
         or body[2] is None
     ):
-        raise Refused("invalid", "an expectation must be a table, a name and a revision")
+        raise RuleViolation("invalid", "an expectation must be a table, a name and a revision")
     table, key, revision = body
     check_name(table, key)
     if (table, key) in written:
-        raise Refused("invalid", f"{label(table, key)} is written by this transaction")
-    rows.current(table, key, revision)
+        raise RuleViolation("invalid", f"{describe_row(table, key)} is written by this transaction")
+    rows.get_row(table, key, revision)
 
 
-def put_setting(rows: Rows, body: list[Any]) -> None:
+def put_setting(rows: StateRows, body: list[Any]) -> None:
     """Write a setting. The body is [name, value, expect]."""
     name, value, expect = body
     check_name("setting", name)
-    versions.put(rows, SETTINGS, name, {"value": checked_bytes("value", value)}, expect)
+    versions.put(rows, SETTINGS, name, {"value": require_bytes("value", value)}, expect)
 
 
 def _build_delete_rule(table: str, noun: str) -> Rule:
     """Build the rule that deletes a row with no dependents. Its body is [name, expect]."""
-    return lambda rows, body: rows.drop(table, noun, body)
+    return lambda rows, body: rows.apply_deletion(table, noun, body)
 
 
 def _build_revert_rule(table: str, noun: str) -> Rule:
@@ -316,7 +330,7 @@ def _build_revert_rule(table: str, noun: str) -> Rule:
 
 
 def _build_acl_delete_rule(noun: str) -> Rule:
-    return lambda rows, body: acl.drop_unused(rows, noun, body)
+    return lambda rows, body: acl.delete_if_unused(rows, noun, body)
 
 
 _TRANSACTION_RULES: Final[dict[type[c.Command], Rule]] = {
@@ -342,19 +356,21 @@ _RULES: Final[dict[type[c.Command], Rule]] = {
     c.PutKeyring: secrets.put_keyring,
     c.DeleteMetrics: metrics.delete_metrics,
     c.PutJobStatus: put_job_status,
-    c.CloseKeyring: secrets.close_keyring,
+    c.CloseKeyring: secrets.restrict_keyring,
     c.ResealSecret: secrets.reseal_secret,
     c.RevertJob: _build_revert_rule("jobs", "job"),
     c.RevertSecret: _build_revert_rule("secrets", "secret"),
     c.RevertSetting: _build_revert_rule(SETTINGS, "setting"),
     c.PutTask: tasks.put_task,
-    c.NoteTask: tasks.note_task,
+    c.NoteTask: tasks.put_task_as_holder,
     c.DeleteTask: _build_delete_rule(TASKS, "task"),
     grants.PutRole: acl.put_role,
     grants.DeleteRole: _build_acl_delete_rule("role"),
     grants.Bootstrap: acl.bootstrap,
     cluster.PutBackupRecord: backups.put_record,
-    **dict.fromkeys((cluster.SaveSnapshot, cluster.RemoveMember, cluster.TransferLeader), note),
+    **dict.fromkeys(
+        (cluster.SaveSnapshot, cluster.RemoveMember, cluster.TransferLeader), apply_audit_only
+    ),
     c.PutNodeState: put_node_state,
     c.ExpireNode: expire_node,
     cluster.DeleteBackupRecord: _build_delete_rule(BACKUPS, backups.NOUN),
@@ -363,11 +379,11 @@ _RULES: Final[dict[type[c.Command], Rule]] = {
     cluster.CommitRestore: staging.commit_restore,
     c.CallExtension: call_extension,
     cluster.AbortRestore: staging.abort_restore,
-    lock_kinds.TakeLock: locks.take_lock,
-    lock_kinds.DropLocks: locks.drop_locks,
+    lock_kinds.TakeLock: locks.acquire_lock,
+    lock_kinds.DropLocks: locks.release_locks,
     lock_kinds.BreakLock: locks.break_lock,
     c.Transaction: partial(
-        transact,
+        apply_transaction,
         rules={command.kind: rule for command, rule in _TRANSACTION_RULES.items()},
     ),
 }

@@ -6,80 +6,82 @@ from typing import Any, Final
 
 from ..base.codec import pack, unpack
 from . import versions
-from .rows import Refused, Rows, check_name, checked_bytes, checked_labels
+from .rows import RuleViolation, StateRows, check_name, require_bytes, require_labels
 
 KEYRING_KEY: Final = "keyring"  # the key of the only row in the keyring table
 _KEY_ID: Final = slice(1, 9)  # the position of the key id in a sealed value: see crypto/sealed.py
 
 
-def data_key_of(sealed: bytes) -> bytes:
+def read_data_key_id(sealed: bytes) -> bytes:
     """Return the id of the data key that encrypted a sealed value."""
     return sealed[_KEY_ID]
 
 
-def sealed_texts(row: dict[str, Any]) -> list[bytes]:
+def list_ciphertexts(row: dict[str, Any]) -> list[bytes]:
     """Return the ciphertexts of a secret's current value and then of its earlier versions."""
     return [row["sealed"], *(unpack(old)["sealed"] for old in row.get(versions.HISTORY, []))]
 
 
-def put_secret(rows: Rows, body: list[Any]) -> None:
+def put_secret(rows: StateRows, body: list[Any]) -> None:
     """Write a secret. The body is [name, sealed, metadata, expect]."""
     name, sealed, metadata, expect = body
     check_name("secret", name)
     _check_sealed(rows, name, sealed)
-    fields = {"metadata": checked_labels("metadata", metadata), "sealed": sealed}
+    fields = {"metadata": require_labels("metadata", metadata), "sealed": sealed}
     versions.put(rows, "secrets", name, fields, expect)
 
 
-def reseal_secret(rows: Rows, body: list[Any]) -> None:
+def reseal_secret(rows: StateRows, body: list[Any]) -> None:
     """Replace a secret's ciphertexts without changing its revision or notifying watchers.
 
     The body is [name, [current ciphertext, *ciphertexts of earlier versions], expect].
     """
     name, ciphertexts, expect = body
     check_name("secret", name)
-    row = rows.existing("secrets", name, expect)
+    row = rows.require_row("secrets", name, expect)
     history = row.get(versions.HISTORY, [])
     if type(ciphertexts) is not list or len(ciphertexts) != 1 + len(history):
-        raise Refused("conflict", f"secret {name} has {1 + len(history)} versions")
+        raise RuleViolation("conflict", f"secret {name} has {1 + len(history)} versions")
     for sealed in ciphertexts:
         _check_sealed(rows, name, sealed)
     row["sealed"] = ciphertexts[0]
     if history:
         pairs = zip(history, ciphertexts[1:], strict=True)
         row[versions.HISTORY] = [pack({**unpack(old), "sealed": new}) for old, new in pairs]
-    rows.put("secrets", name, versions.packed(row))
+    rows.put("secrets", name, versions.pack_versioned_row(row))
 
 
-def _check_sealed(rows: Rows, name: str, sealed: object) -> None:
+def _check_sealed(rows: StateRows, name: str, sealed: object) -> None:
     """Reject a value sealed by a data key that is being retired, as it would be unreadable."""
-    sealed = checked_bytes("sealed value", sealed)
+    sealed = require_bytes("sealed value", sealed)
     keyring = rows.tables["keyring"].get(KEYRING_KEY)
     data_key = None if keyring is None else unpack(keyring).get("data_key")
-    if data_key is not None and data_key != data_key_of(sealed):
-        raise Refused("conflict", f"secret {name} was sealed by a data key that is replaced")
+    if data_key is not None and data_key != read_data_key_id(sealed):
+        raise RuleViolation("conflict", f"secret {name} was sealed by a data key that is replaced")
 
 
-def put_keyring(rows: Rows, body: list[Any]) -> None:
+def put_keyring(rows: StateRows, body: list[Any]) -> None:
     """Write the wrapped keyring and accept all its data keys. The body is [wrapped, expect]."""
     wrapped, expect = body
-    _put_keyring(rows, {"wrapped": checked_bytes("wrapped keyring", wrapped)}, expect)
+    _put_keyring(rows, {"wrapped": require_bytes("wrapped keyring", wrapped)}, expect)
 
 
-def close_keyring(rows: Rows, body: list[Any]) -> None:
+def restrict_keyring(rows: StateRows, body: list[Any]) -> None:
     """Write the wrapped keyring and accept only one data key for new secrets.
 
     The body is [wrapped, data key id, expect].
     """
     wrapped, data_key, expect = body
     fields = {
-        "data_key": checked_bytes("data key id", data_key),
-        "wrapped": checked_bytes("wrapped keyring", wrapped),
+        "data_key": require_bytes("data key id", data_key),
+        "wrapped": require_bytes("wrapped keyring", wrapped),
     }
     _put_keyring(rows, fields, expect)
 
 
-def _put_keyring(rows: Rows, fields: dict[str, Any], expect: object) -> None:
+def _put_keyring(rows: StateRows, fields: dict[str, Any], expect: object) -> None:
     rows.put(
-        "keyring", KEYRING_KEY, rows.stamped(rows.current("keyring", KEYRING_KEY, expect), fields)
+        "keyring",
+        KEYRING_KEY,
+        rows.encode_row(rows.get_row("keyring", KEYRING_KEY, expect), fields),
     )

@@ -14,20 +14,20 @@ from .. import limits
 from ..base.codec import pack, unpack
 from . import acl, ingress, metrics
 from .backups import PAUSED
-from .envelope import are_versions
-from .extensions import is_extension, is_opaque
+from .envelope import is_version_map
+from .extensions import is_application_table, is_extension
 from .rows import (
     BACKUPS,
     KINDS,
     NOT_ARCHIVED,
     Referrers,
-    Refused,
-    Rows,
+    RuleViolation,
+    StateRows,
+    check_extension_version,
     check_size,
-    check_version,
-    checked_bytes,
-    checked_text,
     quote_field,
+    require_bytes,
+    require_text,
 )
 from .table_view import TableView
 from .tables import STAGED, Table
@@ -39,13 +39,13 @@ _NUMBER_MAX: Final = 2**62
 _NOT_USER_DATA: Final = ("keyring", "metrics", *NOT_ARCHIVED)
 
 
-def stage_rows(rows: Rows, body: list[Any]) -> None:
+def stage_rows(rows: StateRows, body: list[Any]) -> None:
     """Stage rows for a restore. The body is [restore, kind, [[key, row], ...]].
 
     An empty kind starts the restore, which is rejected while another restore is in progress.
     """
     restore, kind, records = body
-    checked_text("restore", restore, max_bytes=limits.NAME_BYTES)
+    require_text("restore", restore, max_bytes=limits.NAME_BYTES)
     if kind == "":
         _begin_restore(rows, restore)
     else:
@@ -54,22 +54,22 @@ def stage_rows(rows: Rows, body: list[Any]) -> None:
     _record_progress(rows, restore)
 
 
-def stage_empty_rows(rows: Rows, body: list[Any]) -> None:
+def stage_empty_rows(rows: StateRows, body: list[Any]) -> None:
     """Stage rows of an extension that have no bytes: [restore, kind, [key, ...]]."""
     restore, kind, keys = body
     _check_restore_active(rows, restore)
-    if type(kind) is not str or not is_opaque(kind) or type(keys) is not list:
-        raise Refused("invalid", "empty rows must be a list of keys of an extension")
+    if type(kind) is not str or not is_application_table(kind) or type(keys) is not list:
+        raise RuleViolation("invalid", "empty rows must be a list of keys of an extension")
     _stage_records(rows, kind, [[key, b""] for key in keys], are_empty=True)
     _record_progress(rows, restore)
 
 
-def _record_progress(rows: Rows, restore: str) -> None:
+def _record_progress(rows: StateRows, restore: str) -> None:
     table = rows.tables.setdefault(STAGED + RESTORE, Table(STAGED + RESTORE))
     table.put(RESTORE, pack([restore, rows.time_ms]))
 
 
-def commit_restore(rows: Rows, body: list[Any]) -> None:
+def commit_restore(rows: StateRows, body: list[Any]) -> None:
     """Replace the current rows with the staged rows.
 
     The body is [restore, revision, time_ms, {kind: fingerprint}, paused, seen, {kind: version}],
@@ -88,25 +88,25 @@ def commit_restore(rows: Rows, body: list[Any]) -> None:
     expected, versions = (*optional, None, None)[:2]  # Older bodies lack one or both.
     versions = {} if versions is None else versions
     _check_restore_active(rows, restore)
-    if expected not in (None, seen(rows.tables)):
-        raise Refused("conflict", "the state was written while this restore looked at it")
+    if expected not in (None, user_data_fingerprints(rows.tables)):
+        raise RuleViolation("conflict", "the state was written while this restore looked at it")
     staged = _get_staged_tables(rows)
     if {kind: table.fingerprint.to_bytes(32) for kind, table in staged.items()} != fingerprints:
-        raise Refused("conflict", "not all rows of the archive are there: restore it again")
+        raise RuleViolation("conflict", "not all rows of the archive are there: restore it again")
     if any(type(n) is not int or not 0 <= n < _NUMBER_MAX for n in (revision, time_ms)):
-        raise Refused("invalid", "revision and time_ms must be numbers from 0")
-    if not are_versions(versions):
-        raise Refused("invalid", "versions must be numbers by kind")
+        raise RuleViolation("invalid", "revision and time_ms must be numbers from 0")
+    if not is_version_map(versions):
+        raise RuleViolation("invalid", "versions must be numbers by kind")
     for extension in rows.extensions.values():
-        check_version(extension, versions.get(extension.section, 0))
+        check_extension_version(extension, versions.get(extension.section, 0))
     _discard_staged_tables(rows)
     for kind in {*rows.tables, *staged}.difference(NOT_ARCHIVED):
         if kind in staged or kind != "keyring":
             table = staged.get(kind) or Table(kind)
             table.kind, table.version = kind, versions.get(kind, 0)
             rows.tables[kind] = table
-    rows.count_anew()
-    rows.job_references, rows.place_references = Referrers(), Referrers()
+    rows.recount_totals()
+    rows.job_references, rows.location_references = Referrers(), Referrers()
     ingress.rebuild_references(rows)
     acl.rebuild_references(rows)
     metrics.rebuild_series_blocks(rows)
@@ -114,11 +114,13 @@ def commit_restore(rows: Rows, body: list[Any]) -> None:
     rows.revision = max(rows.revision, revision)
     rows.time_ms = max(rows.time_ms, time_ms)
     if paused:
-        old = rows.current(BACKUPS, PAUSED, None)
-        rows.put(BACKUPS, PAUSED, rows.stamped(old, {"record": pack({"since_ms": rows.time_ms})}))
+        old = rows.get_row(BACKUPS, PAUSED, None)
+        rows.put(
+            BACKUPS, PAUSED, rows.encode_row(old, {"record": pack({"since_ms": rows.time_ms})})
+        )
 
 
-def seen(tables: Mapping[str, Table | TableView]) -> dict[str, bytes]:
+def user_data_fingerprints(tables: Mapping[str, Table | TableView]) -> dict[str, bytes]:
     """Return the fingerprints of the tables whose changes a user would miss after a restore.
 
     Metrics are excluded, because they change every minute.
@@ -130,7 +132,7 @@ def seen(tables: Mapping[str, Table | TableView]) -> dict[str, bytes]:
     }
 
 
-def under_way(rows: Rows) -> tuple[str, int] | None:
+def get_active_restore(rows: StateRows) -> tuple[str, int] | None:
     """Return the id of the restore in progress and the time of its latest rows, or None."""
     table = rows.tables.get(STAGED + RESTORE)
     row = None if table is None else table.get(RESTORE)
@@ -140,51 +142,55 @@ def under_way(rows: Rows) -> tuple[str, int] | None:
     return restore, time_ms
 
 
-def abort_restore(rows: Rows, body: list[Any]) -> None:
+def abort_restore(rows: StateRows, body: list[Any]) -> None:
     """Discard the staged rows of a restore. The body is [restore]."""
     _check_restore_active(rows, body[0])
     _discard_staged_tables(rows)
 
 
-def _begin_restore(rows: Rows, restore: str) -> None:
-    active = under_way(rows)
+def _begin_restore(rows: StateRows, restore: str) -> None:
+    active = get_active_restore(rows)
     if active is not None:
         if active[0] != restore and rows.time_ms - active[1] < ABANDONED_MS:
-            raise Refused("conflict", "another restore into this cluster is under way")
+            raise RuleViolation("conflict", "another restore into this cluster is under way")
         _discard_staged_tables(rows)
 
 
-def _stage_records(rows: Rows, kind: object, records: object, *, are_empty: bool = False) -> None:
+def _stage_records(
+    rows: StateRows, kind: object, records: object, *, are_empty: bool = False
+) -> None:
     if type(kind) is not str or not (kind in KINDS or is_extension(kind)):
-        raise Refused("invalid", f"{quote_field(kind)} is no kind of rows")
+        raise RuleViolation("invalid", f"{quote_field(kind)} is no kind of rows")
     if type(records) is not list or any(type(r) is not list or len(r) != 2 for r in records):
-        raise Refused("invalid", "the rows must be a list of [key, row]")
+        raise RuleViolation("invalid", "the rows must be a list of [key, row]")
     table = rows.tables.get(STAGED + kind) or Table(STAGED + kind)
     for key, row in records:
-        key = checked_text("key", key, max_bytes=limits.ARCHIVE_KEY_BYTES)
+        key = require_text("key", key, max_bytes=limits.ARCHIVE_KEY_BYTES)
         if not are_empty:
-            check_size(kind, key, checked_bytes("row", row))
+            check_size(kind, key, require_bytes("row", row))
     if len(dict(records)) < len(records) or any(table.get(key) is not None for key, _ in records):
-        raise Refused("conflict", f"a row of {kind} comes twice")
+        raise RuleViolation("conflict", f"a row of {kind} comes twice")
     count = sum(staged.count for staged in _get_staged_tables(rows).values()) + len(records)
     if count > limits.ROWS:
-        raise Refused("too_large", f"the archive has {count} rows, the limit is {limits.ROWS}")
-    table.fill((key, row) for key, row in records)
+        raise RuleViolation(
+            "too_large", f"the archive has {count} rows, the limit is {limits.ROWS}"
+        )
+    table.bulk_load((key, row) for key, row in records)
     rows.tables[STAGED + kind] = table
 
 
-def _check_restore_active(rows: Rows, restore: object) -> None:
-    active = under_way(rows)
+def _check_restore_active(rows: StateRows, restore: object) -> None:
+    active = get_active_restore(rows)
     if active is None or active[0] != restore:
-        raise Refused("conflict", "this restore is not under way any more: begin again")
+        raise RuleViolation("conflict", "this restore is not under way any more: begin again")
 
 
-def _get_staged_tables(rows: Rows) -> dict[str, Table]:
+def _get_staged_tables(rows: StateRows) -> dict[str, Table]:
     """Return the staged tables, keyed by the names that they will have after the commit."""
     tables = ((k.removeprefix(STAGED), t) for k, t in rows.tables.items() if k.startswith(STAGED))
     return {kind: table for kind, table in tables if kind != RESTORE}
 
 
-def _discard_staged_tables(rows: Rows) -> None:
+def _discard_staged_tables(rows: StateRows) -> None:
     for kind in [kind for kind in rows.tables if kind.startswith(STAGED)]:
         del rows.tables[kind]

@@ -15,15 +15,16 @@ from itertools import pairwise
 from typing import Final
 
 from .. import limits
+from ..base.deprecation import DeprecatedAlias
 
 _PARTS_PER_SHARD: Final = 8
-DICTS: Final = limits.SHARDS * _PARTS_PER_SHARD
+PART_COUNT: Final = limits.SHARDS * _PARTS_PER_SHARD
 _STEP_KEYS: Final = 64  # the number of keys from each part of a shard that are sorted together
 
 Part = dict[str, bytes]  # one of the dicts that make up a shard
 
 
-class Order:
+class SortedKeys:
     """A lazily filled cache of one dict's keys in sorted order.
 
     The table replaces the cache when a key is added or removed, so each page of a listing sorts
@@ -35,27 +36,27 @@ class Order:
     def __init__(self, keys: tuple[str, ...] | None = None) -> None:
         self.keys = keys
 
-    def of(self, part: Part) -> tuple[str, ...]:
+    def get_or_sort(self, part: Part) -> tuple[str, ...]:
         """Return the sorted keys of `part`. Threads that sort concurrently get the same result."""
         if self.keys is None:
             self.keys = tuple(sorted(part))
         return self.keys
 
 
-NO_KEYS: Final = Order(())  # shared by all empty dicts
+NO_KEYS: Final = SortedKeys(())  # shared by all empty dicts
 
 
-def unsorted() -> list[Order]:
+def new_key_caches() -> list[SortedKeys]:
     """Return an unfilled sorted-key cache for each dict of a table."""
-    return [Order() for _ in range(DICTS)]
+    return [SortedKeys() for _ in range(PART_COUNT)]
 
 
-def place_of(key: str) -> int:
+def part_index_for_key(key: str) -> int:
     """Return the index of the dict that holds a key.
 
     Shard n consists of the dicts n, n + SHARDS, n + 2 * SHARDS, and so on.
     """
-    return zlib.crc32(key.encode()) % DICTS
+    return zlib.crc32(key.encode()) % PART_COUNT
 
 
 def _split_key_ranges(keys: Sequence[str], span: range) -> Iterator[tuple[str | None, str | None]]:
@@ -86,7 +87,7 @@ class TableView:
     count: int
     fingerprint: int
     version: int = 0
-    orders: list[Order] | None = None
+    orders: list[SortedKeys] | None = None
     stands_still: bool = True
 
     def get(self, key: str) -> bytes | None:
@@ -98,7 +99,7 @@ class TableView:
         Returns:
             The row, or None if it does not exist.
         """
-        return self.parts[place_of(key)].get(key)
+        return self.parts[part_index_for_key(key)].get(key)
 
     def items(self, prefix: str = "") -> Iterator[tuple[str, bytes]]:
         """Iterate in the order of shard and key, which archives and Raft snapshots use.
@@ -145,9 +146,9 @@ class TableView:
             for part_index in range(len(self.parts))
         ]
         for key in heapq.merge(*parts, reverse=before is not None):
-            yield key, self.parts[place_of(key)][key]
+            yield key, self.parts[part_index_for_key(key)][key]
 
-    def number_of(self, prefix: str) -> int:
+    def count_with_prefix(self, prefix: str) -> int:
         """Count the keys that start with a prefix, without visiting each of them.
 
         Args:
@@ -163,6 +164,8 @@ class TableView:
             for part_index in range(len(self.parts))
         )
 
+    number_of = DeprecatedAlias("count_with_prefix")
+
     def _iter_matching_keys(
         self, part_index: int, prefix: str, after: str | None = None, before: str | None = None
     ) -> Iterator[str]:
@@ -176,8 +179,10 @@ class TableView:
         self, part_index: int, prefix: str, after: str | None = None
     ) -> tuple[Sequence[str], range]:
         """Return the sorted keys of one part and the range of those that match."""
-        order = Order() if self.orders is None else self.orders[part_index]
-        keys = (order if self.stands_still else Order(order.keys)).of(self.parts[part_index])
+        order = SortedKeys() if self.orders is None else self.orders[part_index]
+        keys = (order if self.stands_still else SortedKeys(order.keys)).get_or_sort(
+            self.parts[part_index]
+        )
         begin = bisect_left(keys, prefix)
         if after is not None:
             begin = max(begin, bisect_right(keys, after))

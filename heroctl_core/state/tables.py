@@ -17,7 +17,15 @@ from hashlib import sha256
 from itertools import islice
 from typing import Final
 
-from .table_view import DICTS, NO_KEYS, Order, Part, TableView, place_of, unsorted
+from .table_view import (
+    NO_KEYS,
+    PART_COUNT,
+    Part,
+    SortedKeys,
+    TableView,
+    new_key_caches,
+    part_index_for_key,
+)
 
 FINGERPRINT_MASK: Final = (1 << 256) - 1  # Fingerprints are sums modulo 2^256.
 STAGED: Final = "staged-"  # the name prefix of tables that a restore has not yet committed
@@ -65,23 +73,25 @@ class Table:
     def __init__(self, kind: str) -> None:
         self.kind = kind
         self._digest_prefix = _digest_prefix(kind)
-        self.parts: list[Part] = [{} for _ in range(DICTS)]
-        self._orders = [NO_KEYS] * DICTS
+        self.parts: list[Part] = [{} for _ in range(PART_COUNT)]
+        self._orders = [NO_KEYS] * PART_COUNT
         self.count = self.size_bytes = 0  # The size counts rows but not keys.
         self.fingerprint = 0
         self.version = 0  # the newest extension version that wrote here; 0 if built in or unknown
-        self._shared = bytearray(DICTS)  # 1 if a view may share the dict
+        self._shared = bytearray(PART_COUNT)  # 1 if a view may share the dict
         self._views: weakref.WeakSet[TableView] = weakref.WeakSet()
 
     def get(self, key: str) -> bytes | None:
         """Return the row for `key`, or None."""
         # `part_index_for_key` is inlined for speed.
-        return self.parts[zlib.crc32(key.encode()) % DICTS].get(key)
+        return self.parts[zlib.crc32(key.encode()) % PART_COUNT].get(key)
 
     def put(self, key: str, row: bytes) -> None:
         """Insert or replace one row and update the fingerprint."""
         name = key.encode()
-        part_index = zlib.crc32(name) % DICTS  # `part_index_for_key` would encode the key again.
+        part_index = (
+            zlib.crc32(name) % PART_COUNT
+        )  # `part_index_for_key` would encode the key again.
         part = (
             self._writable_part(part_index) if self._shared[part_index] else self.parts[part_index]
         )
@@ -90,7 +100,7 @@ class Table:
         change = int.from_bytes(sha256(head + row).digest())
         if old is None:
             self.count += 1
-            self._orders[part_index] = Order()
+            self._orders[part_index] = SortedKeys()
         else:
             change -= int.from_bytes(sha256(head + old).digest())
             self.size_bytes -= len(old)
@@ -100,17 +110,17 @@ class Table:
         part[key] = row
         self.fingerprint = (self.fingerprint + change) & FINGERPRINT_MASK
 
-    def fill(self, rows: Iterable[tuple[str, bytes]], fingerprint: int | None = None) -> None:
+    def bulk_load(self, rows: Iterable[tuple[str, bytes]], fingerprint: int | None = None) -> None:
         """Bulk-insert new rows, or raise ValueError for a duplicate key.
 
         This takes half the time of calling `put`, or a sixth if their `fingerprint` is given.
         """
         source, crc32, digest_total = iter(rows), zlib.crc32, 0
-        self._orders = unsorted()
+        self._orders = new_key_caches()
         while batch := list(islice(source, _FILL_ROWS)):
             for key, row in batch:
                 part_index = (
-                    crc32(key.encode()) % DICTS
+                    crc32(key.encode()) % PART_COUNT
                 )  # `part_index_for_key` is inlined for speed.
                 part = (
                     self._writable_part(part_index)
@@ -128,9 +138,9 @@ class Table:
 
     def delete(self, key: str) -> bytes:
         """Delete an existing row and return its content."""
-        part_index = place_of(key)
+        part_index = part_index_for_key(key)
         old = self._writable_part(part_index).pop(key)
-        self._orders[part_index] = Order()
+        self._orders[part_index] = SortedKeys()
         self.count -= 1
         self.size_bytes -= len(old)
         self.fingerprint = (self.fingerprint - row_digest(self.kind, key, old)) & FINGERPRINT_MASK
@@ -139,7 +149,7 @@ class Table:
     def view(self) -> TableView:
         """Return an immutable view, in microseconds. Only the writing thread may call this."""
         view = self.current_rows()
-        self._shared = bytearray(b"\x01" * DICTS)
+        self._shared = bytearray(b"\x01" * PART_COUNT)
         self._views.add(view)
         return view
 

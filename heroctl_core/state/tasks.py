@@ -9,22 +9,22 @@ from __future__ import annotations
 from typing import Any, Final
 
 from .extensions import TASKS
-from .rows import LOCKS, Rows, check_name, check_size, checked_bytes
+from .rows import LOCKS, StateRows, check_name, check_size, require_bytes
 
-LOCK: Final = "task/"  # A task's lock is named by this prefix and the task's name.
+TASK_LOCK_PREFIX: Final = "task/"  # A task's lock is named by this prefix and the task's name.
 
 
-def put_task(rows: Rows, body: list[Any]) -> None:
+def put_task(rows: StateRows, body: list[Any]) -> None:
     """Write the record of a task. The body is [name, record, expect]."""
     name, record, expect = body
     check_name("task", name)
-    old = rows.current(TASKS, name, expect)
-    row = rows.stamped(old, {"record": checked_bytes(f"record of task {name}", record)})
+    old = rows.get_row(TASKS, name, expect)
+    row = rows.encode_row(old, {"record": require_bytes(f"record of task {name}", record)})
     check_size(TASKS, name, row)
     rows.put(TASKS, name, row)
 
 
-def note_task(rows: Rows, body: list[Any]) -> None:
+def put_task_as_holder(rows: StateRows, body: list[Any]) -> None:
     """Write a task's record on behalf of its holder. The body is [name, record, expect, fence].
 
     The command is rejected unless the task's lock has that fencing token, because a previous holder
@@ -32,5 +32,5 @@ def note_task(rows: Rows, body: list[Any]) -> None:
     """
     name, record, expect, fence = body
     check_name("task", name)
-    rows.current(LOCKS, LOCK + name, fence)
+    rows.get_row(LOCKS, TASK_LOCK_PREFIX + name, fence)
     put_task(rows, [name, record, expect])

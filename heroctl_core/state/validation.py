@@ -16,12 +16,12 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.codec import pack
-from ..base.formatting import type_of
+from ..base.formatting import describe_type
 from ..errors import CommandRejected
 from . import commands as c
 from .command_kinds import KINDS
 from .extensions import is_extension_name
-from .names import name_fault
+from .names import find_name_error
 from .rules import EXPECTED_TABLES
 
 INT_MAX: Final = 2**63 - 1  # The largest integer that a row may hold.
@@ -53,7 +53,7 @@ class _Field:
         raise NotImplementedError
 
     def wrong_type(self, value: object) -> _Mismatch:
-        problem = f"must be {self.description}, not {type_of(value)}"
+        problem = f"must be {self.description}, not {describe_type(value)}"
         is_encodable = type(value) in _ENCODED_TYPES
         return _Mismatch(problem if is_encodable else f"cannot be encoded: it {problem}")
 
@@ -364,7 +364,7 @@ def _build_rejection(mismatch: _Mismatch, kind: int, body: Any) -> CommandReject
         words = re.findall("[A-Z][a-z]+", KINDS[kind].__name__)
         subject = words[min(1, len(words) - 1)].lower()  # The noun follows the verb.
         names = _BODIES[kind].names
-        if mismatch.path and "name" in names and name_fault(body[names.index("name")]) is None:
+        if mismatch.path and "name" in names and find_name_error(body[names.index("name")]) is None:
             subject += f" {body[names.index('name')]}"
     return _invalid_error(f"{subject}: {'.'.join(mismatch.path) or 'the body'} {mismatch.problem}")
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.codec import pack, unpack
-from .rows import Refused, Rows, check_name, quote_field
+from .rows import RuleViolation, StateRows, check_name, quote_field
 
 Row = dict[str, Any]
 
@@ -18,45 +18,45 @@ HISTORY: Final = "history"
 VERSION_STAMP: Final = ("modified_ms", "revision", "version")
 
 
-def put(rows: Rows, kind: str, key: str, fields: Row, expect: object) -> None:
+def put(rows: StateRows, kind: str, key: str, fields: Row, expect: object) -> None:
     """Write a row and add its previous content to its history.
 
     A put that changes no field does not create a new version.
     """
-    row = rows.current(kind, key, expect)
+    row = rows.get_row(kind, key, expect)
     if row is None:
-        row = rows.stamp(None, fields)
-    elif rows.rules < 2:
-        row.update(rows.stamp(row, fields))
+        row = rows.add_metadata(None, fields)
+    elif rows.command_version < 2:
+        row.update(rows.add_metadata(row, fields))
     elif fields.items() <= row.items():
         row.update(fields)
         row["revision"] = rows.revision + 1
     else:
         row[HISTORY] = _trim_history([*row.get(HISTORY, ()), _pack_previous_version(row, fields)])
-        row.update(rows.stamp(row, fields))
-    rows.put(kind, key, packed(row))
+        row.update(rows.add_metadata(row, fields))
+    rows.put(kind, key, pack_versioned_row(row))
 
 
-def revert(rows: Rows, kind: str, noun: str, body: list[Any]) -> None:
+def revert(rows: StateRows, kind: str, noun: str, body: list[Any]) -> None:
     """Write an earlier version of a row again, as a new version.
 
     The body is [name, version, expect]. A version of None selects the previous one.
     """
     name, version, expect = body
     check_name(noun, name)
-    candidates = [unpack(data) for data in rows.existing(kind, name, expect).get(HISTORY, ())]
+    candidates = [unpack(data) for data in rows.require_row(kind, name, expect).get(HISTORY, ())]
     if version is not None:
         candidates = [entry for entry in candidates if entry["version"] == version]
     if not candidates:
         description = (
             "former version" if version is None else f"former version {quote_field(version)}"
         )
-        raise Refused("not_found", f"{noun} {name} has no {description}")
+        raise RuleViolation("not_found", f"{noun} {name} has no {description}")
     fields = {field: v for field, v in candidates[-1].items() if field not in VERSION_STAMP}
     put(rows, kind, name, fields, expect)
 
 
-def packed(row: Row) -> bytes:
+def pack_versioned_row(row: Row) -> bytes:
     """Encode a row in canonical order, omitting its history if the row would be too large."""
     names = sorted(row)
     data = pack(row if names == list(row) else {name: row[name] for name in names})

@@ -13,7 +13,7 @@ from typing import Any, Final
 from ..base.codec import pack_canonical, unpack
 from ..values.tasks import TaskRun as TaskRun
 from ..values.tasks import TaskRunState as TaskRunState
-from ..values.value import record_of
+from ..values.value import build_dataclass
 
 RUNS_KEPT: Final = 10  # The number of runs that are kept for each task.
 
@@ -63,7 +63,7 @@ class TaskRecord:
         """Decode a stored record, ignoring fields that a newer release has added."""
         fields = unpack(data)
         asked = tuple(map(tuple, fields.get("asked", ())))  # Older releases lack this field.
-        return record_of(
+        return build_dataclass(
             cls, {**fields, "runs": tuple(map(parse_task_run, fields["runs"])), "asked": asked}
         )
 
@@ -75,4 +75,4 @@ def serialize_run(run: TaskRun) -> dict[str, Any]:
 
 def parse_task_run(fields: Mapping[str, Any]) -> TaskRun:
     """Parse a serialized task run. Raise KeyError, TypeError or ValueError if it is malformed."""
-    return record_of(TaskRun, {**fields, "state": TaskRunState(fields["state"])})
+    return build_dataclass(TaskRun, {**fields, "state": TaskRunState(fields["state"])})

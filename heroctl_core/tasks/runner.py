@@ -22,7 +22,7 @@ from ..errors import (
     Unreachable,
 )
 from ..locks.lock import Lock
-from ..state.tasks import LOCK
+from ..state.tasks import TASK_LOCK_PREFIX
 from ..values.tasks import TaskRun, TaskRunState
 from .scheduling import TaskHolder, TaskPlan
 
@@ -83,7 +83,7 @@ class TaskRunner:
         runner: str,
     ) -> None:
         """Create the runner. `runner` is a human-readable description of this process."""
-        self.lock = LOCK + name  # The holder of this lock runs the task.
+        self.lock = TASK_LOCK_PREFIX + name  # The holder of this lock runs the task.
         self._name, self._work, self._plan, self._max_s = name, work, plan, max_s
         self._service, self._runner = service, runner
         self._last_error = ""  # Why the last claim failed.

@@ -15,9 +15,9 @@ from functools import lru_cache
 from typing import Final
 
 from .. import limits
-from ..base.clock import is_misdated
+from ..base.clock import is_future_dated
 from ..base.quoting import quote
-from ..base.schedule import Schedule, complaint, zone_complaint
+from ..base.schedule import Schedule, find_cron_error, find_timezone_error
 from ..errors import CommandRejected
 from ..values.tasks import TaskRun, TaskRunState
 from .records import RUNS_KEPT, TaskRecord
@@ -42,10 +42,10 @@ class TaskPlan:
 
 def build_plan(cron: object, zone: object, late_s: object, on_lost: object) -> TaskPlan:
     """Validate the arguments of `task` and return a plan, or raise CommandRejected."""
-    if not isinstance(cron, str) or (problem := complaint(cron)):
+    if not isinstance(cron, str) or (problem := find_cron_error(cron)):
         problem = problem if isinstance(cron, str) else "is not text"
         raise CommandRejected("invalid", f"cron is {quote(cron)}: it {problem}")
-    if not isinstance(zone, str) or (problem := zone_complaint(zone)):
+    if not isinstance(zone, str) or (problem := find_timezone_error(zone)):
         raise CommandRejected("invalid", f"zone {quote(zone)} {problem or 'is not text'}")
     if late_s is not None and (type(late_s) is not int or late_s < 0):
         raise CommandRejected(
@@ -76,7 +76,7 @@ def claim_next_run(
     line, zone = plan.schedule.line, plan.schedule.timezone
     if record is None:
         return TaskRecord(line, zone, now_ms, now_ms, epoch)
-    if is_misdated(record.noted_ms, now_ms):
+    if is_future_dated(record.noted_ms, now_ms):
         record = _undo_clock_error(record, now_ms)
     if (record.cron, record.zone) != (line, zone) and (problem := find_problem(record)):
         # The due times of the old schedule cannot be computed, which must not block the new one.
@@ -148,20 +148,20 @@ def get_next_due_ms(record: TaskRecord) -> int:
 def find_problem(record: TaskRecord) -> str | None:
     """Return why this process cannot compute the record's due times, or None if it can."""
     if len(record.cron) > limits.CRON_BYTES:
-        return f"its cron line {complaint(record.cron)}"
+        return f"its cron line {find_cron_error(record.cron)}"
     try:
         get_next_due_ms(record)
     except (LookupError, ValueError, OverflowError, OSError):  # zoneinfo, croniter, datetime
-        if zone_complaint(record.zone):
+        if find_timezone_error(record.zone):
             return f"its time zone {record.zone!r:.100} is not known on this node"
-        return f"its cron line {complaint(record.cron) or 'has no next due time'}"
+        return f"its cron line {find_cron_error(record.cron) or 'has no next due time'}"
     return None
 
 
 @lru_cache(maxsize=2 * limits.TASKS)  # with fewer entries than tasks, every lookup would miss
 def _compute_next_due_ms(line: str, zone: str, time_ms: int) -> int:
     """Return the first due time after `time_ms`. Cached, as each holder asks every second."""
-    return next(Schedule(line, zone).elapsed(time_ms))
+    return next(Schedule(line, zone).iter_with_repeated_hour(time_ms))
 
 
 def _start_next_run(
@@ -210,7 +210,7 @@ def _undo_clock_error(record: TaskRecord, now_ms: int) -> TaskRecord:
     """Undo the decisions made while the clock was ahead, but keep the runs that started."""
     runs, open_ms, begun_ms = [], [now_ms, record.settled_ms], [0]
     for run in record.runs:
-        if run.by is None and is_misdated(run.noted_ms, now_ms):
+        if run.by is None and is_future_dated(run.noted_ms, now_ms):
             if run.has_begun and run.due_ms <= now_ms:
                 begun_ms.append(run.due_ms)
             else:
@@ -247,9 +247,9 @@ def _find_due_range(record: TaskRecord, now_ms: int) -> tuple[int, int] | None:
         return None
     # Bisect, because a task may have missed a year of minutes. None is due in (end_ms, now_ms].
     newest_ms, end_ms = first_ms, now_ms
-    while (following_ms := next(schedule.elapsed(newest_ms))) <= now_ms:
+    while (following_ms := next(schedule.iter_with_repeated_hour(newest_ms))) <= now_ms:
         middle_ms = (following_ms + end_ms) // 2
-        if (later_ms := next(schedule.elapsed(middle_ms))) <= now_ms:
+        if (later_ms := next(schedule.iter_with_repeated_hour(middle_ms))) <= now_ms:
             newest_ms = later_ms
         else:
             newest_ms, end_ms = following_ms, middle_ms

@@ -9,12 +9,13 @@ from fnmatch import translate
 from functools import lru_cache
 from typing import Any
 
-from ..base.clock import LAST_MS, time_as_given
-from .value import shown
+from ..base.clock import MAX_TIME_MS, format_timestamp
+from ..base.deprecation import DeprecatedAlias
+from .value import serialize_value
 
 
 @lru_cache(maxsize=10_000)  # fnmatch caches only 256 patterns and recompiles the rest.
-def matcher(glob: str) -> Callable[[str], re.Match[str] | None]:
+def compile_glob(glob: str) -> Callable[[str], re.Match[str] | None]:
     """Compile a glob (`*`, `?`, `[abc]`) into a match function. `*` also matches "/"."""
     return re.compile(translate(glob)).match
 
@@ -35,7 +36,7 @@ class Rule:
     actions: tuple[str, ...]
     effect: str = "allow"
 
-    def fits(self, action: str, resource: str, name: str) -> bool:
+    def matches(self, action: str, resource: str, name: str) -> bool:
         """Check whether the rule applies to an action on one named resource.
 
         Args:
@@ -46,9 +47,9 @@ class Rule:
         Returns:
             True if the rule applies, whatever its effect.
         """
-        return self.is_about(action, resource) and matcher(self.name)(name) is not None
+        return self.covers_action(action, resource) and compile_glob(self.name)(name) is not None
 
-    def is_about(self, action: str, resource: str) -> bool:
+    def covers_action(self, action: str, resource: str) -> bool:
         """Check whether the rule covers an action on a resource type, ignoring names.
 
         Args:
@@ -69,8 +70,11 @@ class Rule:
             "resource": self.resource,
         }
 
+    fits = DeprecatedAlias("matches")
+    is_about = DeprecatedAlias("covers_action")
 
-def rules_of(fields: Iterable[Mapping[str, Any]]) -> tuple[Rule, ...]:
+
+def parse_stored_rules(fields: Iterable[Mapping[str, Any]]) -> tuple[Rule, ...]:
     """Convert the rules stored in a policy row to `Rule` objects."""
     return tuple(Rule(f["resource"], f["name"], tuple(f["actions"]), f["effect"]) for f in fields)
 
@@ -95,7 +99,7 @@ class Policy:
 
     def to_json(self) -> dict[str, Any]:
         """Return the policy as a JSON object. The API moves cluster-managed fields to `meta`."""
-        return {**shown("policy", self), "rules": [rule.to_json() for rule in self.rules]}
+        return {**serialize_value("policy", self), "rules": [rule.to_json() for rule in self.rules]}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -153,7 +157,7 @@ class Role:
 
     def to_json(self) -> dict[str, Any]:
         """Return the role as a JSON object. The API moves cluster-managed fields to `meta`."""
-        return {**shown("role", self), "policies": list(self.policies)}
+        return {**serialize_value("role", self), "policies": list(self.policies)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,10 +186,10 @@ class Token:
 
     def to_json(self) -> dict[str, Any]:
         """Return the token as a JSON object. The API moves cluster-managed fields to `meta`."""
-        document = shown("token", self)
+        document = serialize_value("token", self)
         expires_ms = document.pop("expires_ms")
-        document["expires"] = None if expires_ms is None else time_as_given(expires_ms)
-        if expires_ms is not None and expires_ms > LAST_MS:
+        document["expires"] = None if expires_ms is None else format_timestamp(expires_ms)
+        if expires_ms is not None and expires_ms > MAX_TIME_MS:
             document["problem"] = f"it expires after the year 9999, at {expires_ms} ms since 1970"
         return {**document, "policies": list(self.policies), "roles": list(self.roles)}
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from ..state.points import Sample
-from .value import shown
+from .value import serialize_value
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +85,7 @@ class Job:
 
     def to_json(self) -> dict[str, Any]:
         """Return the job as a JSON object. The API moves cluster-managed fields to `meta`."""
-        return shown("job", self)
+        return serialize_value("job", self)
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +112,7 @@ class Secret:
 
     def to_json(self) -> dict[str, Any]:
         """Return the secret as a JSON object, with its value as text or base64 if it was read."""
-        document = shown("secret", self)
+        document = serialize_value("secret", self)
         del document["value"]
         if self.value is not None:
             try:
@@ -146,7 +146,7 @@ class Setting:
 
     def to_json(self) -> dict[str, Any]:
         """Return the setting as a JSON object. The API moves cluster-managed fields to `meta`."""
-        return shown("setting", self)
+        return serialize_value("setting", self)
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +177,7 @@ class IngressRoute:
 
     def to_json(self) -> dict[str, Any]:
         """Return the route as a JSON object. The API moves cluster-managed fields to `meta`."""
-        return shown("ingress", self)
+        return serialize_value("ingress", self)
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,7 +212,7 @@ class Node:
 
     def to_json(self) -> dict[str, Any]:
         """Return the node as a JSON object. The API moves cluster-managed fields to `meta`."""
-        return shown("node", self)
+        return serialize_value("node", self)
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,7 +280,7 @@ class HeldLock:
 
     def to_json(self) -> dict[str, Any]:
         """Return the lock as a JSON object. The API moves cluster-managed fields to `meta`."""
-        return {**shown("lock", self), "waiting": list(self.waiting)}
+        return {**serialize_value("lock", self), "waiting": list(self.waiting)}
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,13 +6,13 @@ from dataclasses import asdict, dataclass
 from enum import StrEnum
 from typing import Any, Final
 
-from ..base.clock import rfc3339_ms, time_as_given
-from .value import shown
+from ..base.clock import format_timestamp, rfc3339_ms
+from .value import serialize_value
 
 # The formatter of each timestamp. Scheduled times are whole minutes, so they omit milliseconds.
 _TIME_FORMATTERS: Final = {
-    "due": time_as_given,
-    "first": time_as_given,
+    "due": format_timestamp,
+    "first": format_timestamp,
     "noted": rfc3339_ms,
     "ended": rfc3339_ms,
 }
@@ -110,8 +110,8 @@ class Task:
 
     def to_json(self) -> dict[str, Any]:
         """Return the task as a JSON object. The API moves cluster-managed fields to `meta`."""
-        document = shown("task", self)
+        document = serialize_value("task", self)
         next_ms, done_ms = document.pop("next_ms"), document.pop("done_ms")
-        document["next_at"] = None if next_ms is None else time_as_given(next_ms)
+        document["next_at"] = None if next_ms is None else format_timestamp(next_ms)
         document["done_at"] = rfc3339_ms(done_ms) if done_ms else None
         return {**document, "runs": [run.to_json() for run in self.runs]}

@@ -8,7 +8,7 @@ from functools import cache
 from typing import Any, ClassVar, Protocol, TypeVar
 
 
-class Value(Protocol):
+class RowValue(Protocol):
     """The interface of a frozen dataclass that represents a row in the public API."""
 
     __dataclass_fields__: ClassVar[dict[str, Any]]
@@ -19,10 +19,10 @@ class Value(Protocol):
 
 
 T = TypeVar("T")
-V = TypeVar("V", bound=Value)
+V = TypeVar("V", bound=RowValue)
 
 
-def value_of(kind: type[V], row: Mapping[str, Any]) -> V:
+def build_row_value(kind: type[V], row: Mapping[str, Any]) -> V:
     """Build a value object from a row's fields, ignoring fields that the class does not have.
 
     This runs on every read, so it sets the slots directly: calling the constructor of a frozen
@@ -46,7 +46,7 @@ def _field_setters(kind: type[Any]) -> tuple[list[tuple[Any, ...]], list[tuple[A
     return [s[:2] for s in slots if s[2] is MISSING], [s for s in slots if s[2] is not MISSING]
 
 
-def shown(kind: str, value: Value) -> dict[str, Any]:
+def serialize_value(kind: str, value: RowValue) -> dict[str, Any]:
     """Return the fields of a value as a JSON object that also includes its `kind`."""
     document = {"kind": kind, **{name: getattr(value, name) for name in _field_names(type(value))}}
     if document.get("problem", "") is None:
@@ -54,7 +54,7 @@ def shown(kind: str, value: Value) -> dict[str, Any]:
     return document
 
 
-def record_of(kind: type[T], stored: Mapping[str, Any]) -> T:
+def build_dataclass(kind: type[T], stored: Mapping[str, Any]) -> T:
     """Build a dataclass from stored fields, ignoring the fields that a newer release added.
 
     Raises:

@@ -64,8 +64,8 @@ rgw_frontends = beast ssl_endpoint=127.0.0.1:{port} ssl_certificate={cert} ssl_p
 @contextmanager
 def ceph_gateway(folder: Path) -> Iterator[S3Server]:
     """A gateway with an empty bucket. Its objects are nowhere on the disk."""
-    pki.make_authority(folder, "ceph")
-    issued = pki.issue(folder, "s3", addresses=["127.0.0.1"])
+    pki.create_ca(folder, "ceph")
+    issued = pki.issue_certificate(folder, "s3", addresses=["127.0.0.1"])
     port, mon_port = free_ports(2)
     (folder / "mon").mkdir()
     (folder / "osd").mkdir()

@@ -189,7 +189,7 @@ def test_a_listener_is_told_of_changes(replicator: Replicator) -> None:
     propose(replicator, put("web"))
     assert told.wait(DEADLINE_S)
     deadline_s = time.monotonic() + DEADLINE_S
-    while not replicator.machine.history.after(0, 1):
+    while not replicator.machine.history.read_after(0, 1):
         assert time.monotonic() < deadline_s
         assert told.wait(DEADLINE_S)
         told.clear()

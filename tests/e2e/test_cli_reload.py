@@ -13,7 +13,7 @@ import pytest
 from test_cli_server import heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalNode
-from heroctl_core.crypto.pki import CA_CERTIFICATE, issue
+from heroctl_core.crypto.pki import CA_CERTIFICATE, issue_certificate
 from heroctl_core.errors import Busy, CommandRejected, NoKey
 from tests.harness.forked import ForkedCluster
 from tests.harness.polling import wait
@@ -66,7 +66,7 @@ def test_a_reload_takes_what_it_can_and_says_what_it_cannot(node: LocalNode) -> 
 
     put_100_kb(node)
     folder = Path(running["tls"]["ca_file"]).parent
-    issue(folder, "node-1", out=folder / "new")
+    issue_certificate(folder, "node-1", out=folder / "new")
     running["tls"]["cert_file"] = str(folder / "new" / "node-1.crt")
     running["tls"]["key_file"] = str(folder / "new" / "node-1.key")
     running["limits"] = {"api_body_bytes": 65_536, "api_threads": 3}

@@ -38,7 +38,7 @@ class Lone:
     def renew(self, folder: Path, now: datetime | None = None) -> None:
         """Another certificate takes the place of the node's, by rename."""
         to = ["127.0.0.1", "127.0.0.2"]
-        made = pki.issue(
+        made = pki.issue_certificate(
             self.cluster.tls_dir, NAME, addresses=to, out=folder / f"new-{now}", now=now
         )
         made.key_file.replace(self.cluster.tls_dir / made.key_file.name)
@@ -100,7 +100,7 @@ def test_strangers_who_say_nothing_are_given_up(lone: Lone, *, is_greeted: bool)
 
 def test_another_authority_is_refused(lone: Lone, tmp_path: Path) -> None:
     """The system's, without HEROCTL_CACERT, or that of another cluster."""
-    other = ClientTls(pki.make_authority(tmp_path, "other").cert_file)
+    other = ClientTls(pki.create_ca(tmp_path, "other").cert_file)
     for tls in (ClientTls(), other):
         with pytest.raises(Unreachable, match="certificate") as caught:
             lone.client(tls=tls).get("/v1/jobs")
@@ -166,9 +166,9 @@ def test_a_new_certificate_is_shown_without_a_restart(lone: Lone, tmp_path: Path
 
 def test_a_certificate_that_has_expired_is_refused(tmp_path: Path) -> None:
     """With what to do about it. The node itself would not start with it."""
-    authority = pki.make_authority(tmp_path, "prod").cert_file
+    authority = pki.create_ca(tmp_path, "prod").cert_file
     long_ago = datetime.now(UTC) - timedelta(days=pki.NODE_DAYS + 1)
-    made = pki.issue(tmp_path, NAME, addresses=["127.0.0.1"], now=long_ago)
+    made = pki.issue_certificate(tmp_path, NAME, addresses=["127.0.0.1"], now=long_ago)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(made.cert_file, made.key_file)
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -190,9 +190,9 @@ def test_a_certificate_that_has_expired_is_refused(tmp_path: Path) -> None:
 
 def test_a_proxy_may_ask_who_comes(tmp_path: Path) -> None:
     """HEROCTL_CLIENT_CERT and HEROCTL_CLIENT_KEY are shown to who wants to see them."""
-    authority = pki.make_authority(tmp_path, "prod").cert_file
-    made = pki.issue(tmp_path, "proxy", addresses=["127.0.0.1"])
-    mine = pki.issue(tmp_path, "me")
+    authority = pki.create_ca(tmp_path, "prod").cert_file
+    made = pki.issue_certificate(tmp_path, "proxy", addresses=["127.0.0.1"])
+    mine = pki.issue_certificate(tmp_path, "me")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(made.cert_file, made.key_file)
     context.load_verify_locations(authority)

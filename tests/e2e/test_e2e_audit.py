@@ -72,7 +72,7 @@ def test_all_nodes_have_the_same_log(three: ThreeNodes, tmp_path: Path) -> None:
     [chain] = chains(three)
     with open_archive(tmp_path / "snap.tar.gz", key) as archive:
         assert verify_chain(chain, archive.audit_head()) == 66
-    assert {record[3] for record in Audit.from_bytes(chain).newest()} == {"operator"}
+    assert {record[3] for record in Audit.from_bytes(chain).iter_newest_first()} == {"operator"}
     assert [plane.fault for plane in three.nodes.values()] == [None] * 3
 
 
@@ -80,7 +80,7 @@ def test_a_node_with_another_log_stops_itself(three: ThreeNodes) -> None:
     """Whoever changes the log of one node has to do it on most of them at once."""
     wrong = three.nodes[three.followers()[0]]
     put(wrong, "web")
-    waiting = wrong._runtime.machine.audit.writes.waiting
+    waiting = wrong._runtime.machine.audit.writes.pending
     changed = (*waiting[0][:3], "somebody else", *waiting[0][4:])
     wrong._runtime.call(lambda: waiting.__setitem__(0, changed)).result()
 

@@ -13,7 +13,7 @@ import pytest
 from heroctl_cli.console import web
 from heroctl_core import ControlPlane
 from heroctl_core.base.file_limit import AcceptFailures
-from heroctl_core.base.periodic import Duties
+from heroctl_core.base.periodic import PeriodicRunner
 from heroctl_core.errors import LogFault, NodeFault
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.server import status
@@ -63,7 +63,7 @@ def test_a_periodic_failure_is_logged_only_when_it_changes(
     def fail() -> None:
         raise errors.pop(0)
 
-    duties = Duties(fail)
+    duties = PeriodicRunner(fail)
     while errors:
         duties.run_all()
     assert len([record for record in caplog.records if "fail failed" in record.message]) == 2

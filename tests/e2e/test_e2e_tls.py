@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.crypto.pki import issue
+from heroctl_core.crypto.pki import issue_certificate
 from heroctl_core.errors import HeroctlError
 from tests.harness.fuzz import attack_port
 
@@ -175,7 +175,7 @@ def test_a_revoked_machine_needs_a_new_certificate(cluster: LocalCluster, tmp_pa
     cluster.wait(lambda: refusals("node-3") and refusals("node-1"), "both say why")
     assert [m["name"] for m in cluster.status("node-1")["members"]] == ["node-1", "node-2"]
     soon = datetime.now(UTC) + timedelta(seconds=2)  # not in the second in which it was revoked
-    issue(cluster.tls_dir, "node-3", out=tmp_path, now=soon)
+    issue_certificate(cluster.tls_dir, "node-3", out=tmp_path, now=soon)
     for suffix in ("key", "crt"):
         (tmp_path / f"node-3.{suffix}").replace(cluster.tls_dir / f"node-3.{suffix}")
     cluster.wait_whole()

@@ -19,7 +19,7 @@ from heroctl_core.recovery.chain import Moment, State
 from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.acl_commands import PutPolicy
-from heroctl_core.state.command_kinds import operation
+from heroctl_core.state.command_kinds import to_operation
 from heroctl_core.state.commands import (
     AppendMetrics,
     CallExtension,
@@ -40,7 +40,7 @@ from heroctl_core.state.extensions import Extension
 from heroctl_core.state.journal import Journal
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Stamp
-from heroctl_core.state.secrets import KEYRING_KEY, sealed_texts
+from heroctl_core.state.secrets import KEYRING_KEY, list_ciphertexts
 from heroctl_core.state.tables import Table
 
 START_MS = 1_780_000_000_000
@@ -133,14 +133,16 @@ class ChangingCluster:
                 payload = f"{name}={rng.choice(['', 'on', 'off'])}".encode()
                 return CallExtension("flags", rng.choice([2, 3]), payload)
         jobs = (PutJob(f"{name}-{i}", pack_canonical({"i": rng.random()}), {}) for i in range(3))
-        return Transaction([operation(job) for job in jobs])
+        return Transaction([to_operation(job) for job in jobs])
 
     def rotate(self) -> None:
         """Seals every secret anew, and forgets the old data key, as `heroctl key rotate` does."""
         both = self._keyring.with_new_key()
         self.do(PutKeyring(both.wrap(KEY)))
         for name, row in list(self.machine.view().items("secrets")):
-            texts = [both.seal(name, both.open(name, text)) for text in sealed_texts(unpack(row))]
+            texts = [
+                both.seal(name, both.open(name, text)) for text in list_ciphertexts(unpack(row))
+            ]
             self.do(ResealSecret(name, texts))
         self._keyring = both.without_old_keys()
         self.do(CloseKeyring(self._keyring.wrap(KEY), self._keyring.active))
@@ -159,7 +161,7 @@ class ChangingCluster:
             view.versions,
             machine.audit.head(),
             machine.fingerprints(),
-            group_by_revision(journal.after(start)),
+            group_by_revision(journal.read_after(start)),
         )
         data = encode_segment(
             piece, self._opened(machine.get("keyring", KEYRING_KEY)), [self.key], self._opened
@@ -179,7 +181,7 @@ class ChangingCluster:
         for kind in view.kinds:
             if kind != "backups":
                 table = tables[kind] = Table(kind)
-                table.fill(self._archived(kind, list(view.items(kind))))
+                table.bulk_load(self._archived(kind, list(view.items(kind))))
                 table.version = view.versions.get(kind, 0)
         now = Moment(view.revision, view.time_ms, view.time_ms + 7, view.versions, b"")
         return State(tables, now)

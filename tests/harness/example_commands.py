@@ -12,7 +12,7 @@ from heroctl_core.state import acl_commands as acl
 from heroctl_core.state import cluster_commands as cluster
 from heroctl_core.state import commands as c
 from heroctl_core.state import lock_commands as locks
-from heroctl_core.state.command_kinds import operation
+from heroctl_core.state.command_kinds import to_operation
 from heroctl_core.state.envelope import VERSION
 from heroctl_core.state.extensions import Extension, Refusal
 from heroctl_core.state.machine import DumpState, StateMachine
@@ -71,7 +71,7 @@ _TRANSACTED: list[c.Command] = [
 ]
 _EXAMPLES: list[c.Command] = [
     *_TRANSACTED,
-    c.Transaction([operation(part) for part in (c.Expectation("jobs", "new", 0), *_TRANSACTED)]),
+    c.Transaction([to_operation(part) for part in (c.Expectation("jobs", "new", 0), *_TRANSACTED)]),
     c.RevertJob("web", 1),
     c.PutJobStatus("web", pack({"running": 1})),
     c.DeleteSecret("db"),
@@ -112,7 +112,7 @@ _EXAMPLES: list[c.Command] = [
     locks.DropLocks([["invoices", LEASE]]),
     locks.BreakLock("invoices"),
 ]
-EXAMPLE_BODIES: dict[int, list[Any]] = dict(map(operation, _EXAMPLES))
+EXAMPLE_BODIES: dict[int, list[Any]] = dict(map(to_operation, _EXAMPLES))
 
 
 def apply_unchecked(machine: StateMachine, kind: int, body: list[Any], number: int = 0) -> Outcome:
@@ -127,7 +127,7 @@ def load_dump(dump: DumpState) -> StateMachine:
     machine.register([NOTES])
     machine.load_dump(
         view.rows(),
-        dump.request_bytes(),
+        dump.serialize_requests(),
         dump.audit.to_bytes(),
         revision=view.revision,
         epoch=view.epoch,
@@ -142,7 +142,7 @@ def _example_dump() -> DumpState:
     machine = StateMachine()
     machine.register([NOTES])
     for number, command in enumerate(_SETUP, 1):
-        kind, body = operation(command)
+        kind, body = to_operation(command)
         assert isinstance(apply_unchecked(machine, kind, body, number), Applied)
     return machine.dump()
 

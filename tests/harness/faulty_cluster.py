@@ -14,7 +14,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final, Protocol
 
-from heroctl_core.crypto.pki import issue, make_authority
+from heroctl_core.crypto.pki import create_ca, issue_certificate
 from heroctl_core.errors import HeroctlError, NodeFault
 from tests.harness.forked import ForkedCluster
 
@@ -176,6 +176,6 @@ class FaultyCluster(ForkedCluster):
 def _certify(folder: Path, names: Sequence[str]) -> None:
     """Certificates of two days ago: a node whose clock was set back by one may start again."""
     made = datetime.now(UTC) - timedelta(days=2)
-    make_authority(folder, "faults", now=made)
+    create_ca(folder, "faults", now=made)
     for name in names:
-        issue(folder, name, addresses=["127.0.0.1", "localhost"], now=made)
+        issue_certificate(folder, name, addresses=["127.0.0.1", "localhost"], now=made)

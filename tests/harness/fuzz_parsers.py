@@ -22,7 +22,7 @@ from typing import Any, Final
 from hypothesis import HealthCheck, Phase, given, seed, settings
 
 from heroctl_core.base import json_text
-from heroctl_core.base.text import Unreadable, decode
+from heroctl_core.base.text import TextParseError, decode
 from heroctl_core.catalogue.resources.selectors import GlobSet, parse_selector
 from heroctl_core.catalogue.watching.watch import parse_marked_cursor
 from heroctl_core.config.documents import read_documents, values_of
@@ -50,11 +50,11 @@ def check_json(text: str) -> None:
     """Require that the strict reader refuses a text, or agrees with the standard library."""
     try:
         value = json_text.load(text)
-    except Unreadable:
+    except TextParseError:
         return
     assert value == json.loads(text)
-    with suppress(Unreadable):
-        json_text.locate(text)
+    with suppress(TextParseError):
+        json_text.find_positions(text)
 
 
 def check_documents(text: str) -> None:
@@ -71,7 +71,7 @@ def check_documents(text: str) -> None:
 
 def check_encoding(data: bytes) -> None:
     """Require that bytes are refused, or become text that can be encoded again."""
-    with suppress(Unreadable):
+    with suppress(TextParseError):
         decode(data).encode()
 
 
@@ -95,7 +95,7 @@ def check_schedule(cron_and_zone: tuple[str, str]) -> None:
     except CommandRejected:
         return
     now_ms = 1_800_000_000_000
-    assert next(plan.schedule.elapsed(now_ms)) > now_ms
+    assert next(plan.schedule.iter_with_repeated_hour(now_ms)) > now_ms
 
 
 def check_scalars(text: str) -> None:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from heroctl_core import ControlPlane, Lock
-from heroctl_core.base.clock import awake_s
+from heroctl_core.base.clock import seconds_since_boot
 from heroctl_core.config.model import Cluster, Config, Node, Raft, Secrets
 from heroctl_core.errors import CommandRejected, LockLost, NotApplied, OutcomeUnknown
 
@@ -43,7 +43,7 @@ def work(cp: ControlPlane, resting: threading.Event) -> None:
             for _ in range(random.randrange(_STEPS_MAX)):
                 if resting.is_set():
                     return
-                now_s = awake_s()  # first: a pause may come in between
+                now_s = seconds_since_boot()  # first: a pause may come in between
                 lock.check()
                 print("held", lock.fence, now_s, flush=True)
                 print(raise_counter(cp, lock), flush=True)

@@ -14,7 +14,7 @@ from heroctl_core.backup.storage.base import (
     no_progress,
 )
 from heroctl_core.base.clock import Clock, SystemClock
-from heroctl_core.base.files import faults
+from heroctl_core.base.files import wrap_os_errors
 from heroctl_core.errors import ObjectMissing, StorageError
 
 
@@ -36,7 +36,7 @@ class MemoryStorage:
     ) -> None:
         check_object_name(name)
         self._fail("put")
-        with faults(source):
+        with wrap_os_errors(source):
             data = source.read_bytes()
         progress(len(data))
         self._objects[name] = data, ObjectHead(len(data), self._clock.time_ms(), dict(metadata))

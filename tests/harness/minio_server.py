@@ -165,8 +165,8 @@ class Minio:
 def minio(folder: Path) -> Iterator[Minio]:
     """A server on a free port of this machine, with an empty bucket; it starts in a second."""
     assert PROGRAM.exists(), "there is no MinIO: scripts/test --system installs it"
-    pki.make_authority(folder, "minio")
-    issued = pki.issue(folder, "s3", addresses=["127.0.0.1"])
+    pki.create_ca(folder, "minio")
+    issued = pki.issue_certificate(folder, "s3", addresses=["127.0.0.1"])
     (folder / "certs").mkdir()
     (folder / "objects").mkdir()
     shutil.copy(issued.cert_file, folder / "certs" / "public.crt")

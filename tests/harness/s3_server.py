@@ -64,8 +64,8 @@ class S3Server:
 def s3_server(folder: Path, *, now: datetime | None = None) -> Iterator[S3Server]:
     """A server on a free port of this machine, whose files are in `folder`; it starts in 0.1 s. Its
     certificate is of `now`."""
-    pki.make_authority(folder, "tests")
-    issued = pki.issue(folder, "s3", addresses=["127.0.0.1"], now=now)
+    pki.create_ca(folder, "tests")
+    issued = pki.issue_certificate(folder, "s3", addresses=["127.0.0.1"], now=now)
     objects = folder / "buckets" / _BUCKET
     objects.mkdir(parents=True)
     rclone = shutil.which("rclone", path=Path(sys.executable).parent) or "rclone"

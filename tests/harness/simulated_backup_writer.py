@@ -175,10 +175,10 @@ class BackupWriter:
             head,
             machine.time_ms,
             states[-1].wall_ms,
-            machine.versions,
+            machine.extension_versions,
             machine.audit.head(),
             machine.fingerprints(),
-            group_by_revision(machine.journal.after(after)),
+            group_by_revision(machine.journal.read_after(after)),
         )
         data = encode_segment(piece, None, [key], lambda _: None)
         name = build_segment_name(head, sha256(data).hexdigest())

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
 from heroctl_core.base import codec
-from heroctl_core.state.envelope import open_envelope, request_id_of
+from heroctl_core.state.envelope import decode_parts, read_request_id
 from heroctl_core.state.machine import DumpState, StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Stamp
 
@@ -63,11 +63,11 @@ class Applications:
             self._changed(machine, Effect(place[0], now.revision), command)
 
     def _changed(self, machine: StateMachine, effect: Effect, command: bytes) -> None:
-        request_id = request_id_of(command)
+        request_id = read_request_id(command)
         known = self.effects.setdefault(request_id, effect)
         if known != effect:
             self.fault = f"request {request_id.hex()[:8]} took effect twice: {known} and {effect}"
-        key = str(open_envelope(command)[-1][0])  # of a job its name
+        key = str(decode_parts(command)[-1][0])  # of a job its name
         revisions, values = self._values.setdefault(key, ([], []))
         revisions.append(effect.revision)
         values.append(value_of(machine, key))
@@ -109,7 +109,7 @@ def loaded(machine: M, state: DumpState) -> M:
     view = state.view
     machine.load_dump(
         view.rows(),
-        state.request_bytes(),
+        state.serialize_requests(),
         state.audit.to_bytes(),
         revision=view.revision,
         epoch=view.epoch,

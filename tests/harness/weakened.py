@@ -15,7 +15,7 @@ from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.raft.node import RaftNode
 from heroctl_core.raft.reads import Reads
 from heroctl_core.state.outcome import Outcome, Stamp
-from heroctl_core.state.requests import Requests
+from heroctl_core.state.requests import RequestTable
 
 from .simulated_disk import SteppedLog
 from .simulated_machine import WatchedMachine
@@ -88,7 +88,7 @@ class ForgetfulMachine(WatchedMachine):
     """Knows no request id again."""
 
     def apply(self, command: bytes, stamp: Stamp) -> Outcome:
-        self._requests = Requests()
+        self._requests = RequestTable()
         return super().apply(command, stamp)
 
 

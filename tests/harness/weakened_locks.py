@@ -19,7 +19,7 @@ from heroctl_core.state.cluster_commands import CommitRestore
 from heroctl_core.state.envelope import Envelope, encode, new_request_id
 from heroctl_core.state.lock_commands import DropLocks
 from heroctl_core.state.outcome import Outcome, Stamp
-from heroctl_core.state.rows import LOCKS, Rows
+from heroctl_core.state.rows import LOCKS, StateRows
 from heroctl_core.state.tables import Table
 
 from .simulated_locks import TTL_S
@@ -111,7 +111,7 @@ def _node(duties: type[LeaseManager]) -> type[RaftNode]:
     return Weaker
 
 
-def _commit_all(rows: Rows, body: list[Any]) -> None:
+def _commit_all(rows: StateRows, body: list[Any]) -> None:
     staging.commit_restore(rows, body)
     rows.tables[LOCKS], rows.leases = Table(LOCKS), {}
 

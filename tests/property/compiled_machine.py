@@ -35,10 +35,10 @@ def told(log: list[tuple[bytes, int, int]]) -> list[str]:
     dump = machine.dump()
     held = [sorted(dump.view.rows()), dump.view.versions, machine.fingerprints()]
     numbers = [machine.revision, machine.time_ms, machine.size_bytes]
-    events = machine.history.after(0, 10**6)
+    events = machine.history.read_after(0, 10**6)
     return [
         *found,
-        *map(repr, [held, numbers, events, dump.request_bytes(), dump.audit.to_bytes()]),
+        *map(repr, [held, numbers, events, dump.serialize_requests(), dump.audit.to_bytes()]),
     ]
 
 

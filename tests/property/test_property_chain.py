@@ -10,7 +10,7 @@ from heroctl_core.base.codec import unpack
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.recovery.chain import State, Target, follow
 from heroctl_core.snapshot.change_segment import decode_segment
-from heroctl_core.state.secrets import KEYRING_KEY, sealed_texts
+from heroctl_core.state.secrets import KEYRING_KEY, list_ciphertexts
 from tests.harness.changing import KEY, ChangingCluster
 
 # Changes, a piece that may begin before the last one ended, or a rotation of the data key.
@@ -35,7 +35,7 @@ def open_every_secret(state: State) -> None:
     assert row is not None
     keyring = Keyring.load(row)
     for name, secret in state.tables["secrets"].view().items():
-        for sealed in sealed_texts(unpack(secret)):
+        for sealed in list_ciphertexts(unpack(secret)):
             keyring.open(name, sealed)
 
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from test_state_properties import machine_with_notes
 
-from heroctl_core.state.events import UNKEPT
+from heroctl_core.state.events import TABLES_NOT_JOURNALED
 from heroctl_core.state.journal import Journal
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
@@ -19,7 +19,11 @@ histories = st.lists(st.lists(commands(), max_size=12), min_size=2, max_size=5)
 def prints(machine: StateMachine) -> dict[str, int]:
     """Of what changes are noted for."""
     found = machine.fingerprints().items()
-    return {kind: p for kind, p in found if kind not in UNKEPT and not kind.startswith(STAGED)}
+    return {
+        kind: p
+        for kind, p in found
+        if kind not in TABLES_NOT_JOURNALED and not kind.startswith(STAGED)
+    }
 
 
 @given(histories)
@@ -36,7 +40,7 @@ def test_an_older_state_and_the_changes_give_the_newer_one(
             machine.apply(command, stamp)
         if machine.journal.floor > revision:
             rows = {(kind, key): row for kind, key, row in machine.view().rows()}
-        for _, kind, key, row, is_gone in machine.journal.after(revision).events:
+        for _, kind, key, row, is_gone in machine.journal.read_after(revision).events:
             if is_gone:
                 del rows[kind, key]
             else:

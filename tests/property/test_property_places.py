@@ -7,15 +7,15 @@ from ast import literal_eval
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from heroctl_core.state.ingress import path_fault
+from heroctl_core.state.ingress import find_path_error
 
 
 @given(st.text("/.%27eEaA~ ?", max_size=12).map(lambda text: f"/{text}"))
 @example("/%7ea//%2E/%2fb/")
 def test_the_form_that_is_asked_for_is_taken(path: str) -> None:
     """Whoever writes what the refusal says is not refused again."""
-    fault = path_fault(path)
+    fault = find_path_error(path)
     if fault is not None and fault.startswith("must be written "):
-        assert path_fault(literal_eval(fault.removeprefix("must be written "))) is None
+        assert find_path_error(literal_eval(fault.removeprefix("must be written "))) is None
     elif fault is None:
         assert not path.endswith("/") or path == "/"

@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from heroctl_core.base.codec import pack, unpack
-from heroctl_core.state.envelope import KINDS_OF_2
+from heroctl_core.state.envelope import V2_KINDS
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
 
@@ -71,7 +71,7 @@ def steady(draw: st.DrawFn) -> History:
 
 
 # What both know; extensions are registered by each.
-ALIKE = commands(tuple(kind for kind in KINDS_OF_2 if kind != 35), newest=2)
+ALIKE = commands(tuple(kind for kind in V2_KINDS if kind != 35), newest=2)
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])

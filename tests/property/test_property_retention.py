@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from heroctl_core.backup.names import build_archive_name, parse_archive_name
 from heroctl_core.backup.retention import DAY_MS, plan_retention
-from heroctl_core.base.clock import SLACK_MS
+from heroctl_core.base.clock import CLOCK_SKEW_MS
 from heroctl_core.catalogue.backup_records import Run, RunState
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import Policy
@@ -60,7 +60,7 @@ def test_what_must_stay_stays(situation: tuple[set[str], dict[str, Any]]) -> Non
     young ones, and everything of others."""
     names, known = situation
     gone = set(plan_retention(names, **known).deletes)
-    limit_ms = known["now_ms"] + SLACK_MS
+    limit_ms = known["now_ms"] + CLOCK_SKEW_MS
     facts = {name: found for name in names if (found := parse_archive_name(name))}
     ours = {name for name, found in facts.items() if found.cluster_id == OURS[:12]}
     past = {name for name in ours if facts[name].created_ms <= limit_ms}
@@ -85,7 +85,7 @@ def test_nothing_goes_by_itself_when_the_clock_went_back(
 ) -> None:
     """After any history of half days. The time that counts is that of this clock, or of before."""
     history = {name_of(age, 1000 - age, 1) for age in ages}
-    behind_ms = START_MS - min(ages) * HALF_DAY_MS - SLACK_MS - 1000 - back * HALF_DAY_MS
+    behind_ms = START_MS - min(ages) * HALF_DAY_MS - CLOCK_SKEW_MS - 1000 - back * HALF_DAY_MS
     newest = build_archive_name("c1", OURS, 1, 1001, behind_ms, "ab" * 32)
     run = Run(behind_ms, behind_ms, "n1", "m1", state=RunState.DONE, archive=newest)
     names, policy = history | {newest}, Policy(retention_days, 1)

@@ -11,7 +11,7 @@ from cronsim import CronSim
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from heroctl_core.base.schedule import Schedule, complaint
+from heroctl_core.base.schedule import Schedule, find_cron_error
 
 ZONES = ("UTC", "Europe/Berlin", "America/Sao_Paulo", "Australia/Lord_Howe", "Asia/Kathmandu")
 HOUR_MS = 3_600_000
@@ -45,18 +45,18 @@ def test_the_same_times_as_cronsim(line: str, start_ms: int) -> None:
     """In UTC; where clocks change it follows other rules than ours."""
     start = datetime.fromtimestamp(start_ms / 1000, UTC)
     expected = [int(t.timestamp()) * 1000 for t in islice(CronSim(line, start), 5)]
-    assert complaint(line) is None
-    assert list(islice(Schedule(line).after(start_ms), 5)) == expected
+    assert find_cron_error(line) is None
+    assert list(islice(Schedule(line).iter_due_after(start_ms), 5)) == expected
 
 
 @given(lines, st.sampled_from(ZONES), times)
 def test_backwards_are_the_same_times(line: str, zone: str, start_ms: int) -> None:
     """Whatever was due after a moment is what was due until the last one of them, in any zone."""
     schedule = Schedule(line, zone)
-    later = list(islice(schedule.after(start_ms), 6))
+    later = list(islice(schedule.iter_due_after(start_ms), 6))
     assert later == sorted(set(later)) and later[0] > start_ms
     for moment in (later[-1], later[-1] + HOUR_MS // 4):
-        back = list(takewhile(lambda time: time > start_ms, schedule.until(moment)))
+        back = list(takewhile(lambda time: time > start_ms, schedule.iter_due_backward(moment)))
         assert set(later) <= set(back)
         assert back == sorted(set(back), reverse=True)
 
@@ -64,7 +64,7 @@ def test_backwards_are_the_same_times(line: str, zone: str, start_ms: int) -> No
 @given(st.sampled_from(ZONES), st.integers(0, 23), times)
 def test_once_a_day_is_once_a_day(zone: str, hour: int, start_ms: int) -> None:
     """Also on the two days of the year that have 23 or 25 hours."""
-    found = list(islice(Schedule(f"30 {hour} * * *", zone).after(start_ms), 300))
+    found = list(islice(Schedule(f"30 {hour} * * *", zone).iter_due_after(start_ms), 300))
     gaps = {timedelta(milliseconds=b - a) for a, b in pairwise(found)}
     assert gaps and all(
         timedelta(hours=22, minutes=30) <= gap <= timedelta(hours=25) for gap in gaps
@@ -88,4 +88,7 @@ def test_every_hour_is_whenever_clocks_show_it(zone: str, line: str, start_ms: i
         for second in minutes
         if shown.fullmatch(f"{datetime.fromtimestamp(second, ZoneInfo(zone)):%M}")
     ]
-    assert list(islice(Schedule(line, zone).elapsed(start_ms), len(expected))) == expected
+    assert (
+        list(islice(Schedule(line, zone).iter_with_repeated_hour(start_ms), len(expected)))
+        == expected
+    )

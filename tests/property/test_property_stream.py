@@ -7,8 +7,14 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heroctl_core.crypto.stream import CHUNK_BYTES, TAG_BYTES, ChunkSealer, chunk_count, nonce
-from heroctl_core.crypto.stream import open_chunks as open_stream
+from heroctl_core.crypto.stream import (
+    CHUNK_BYTES,
+    TAG_BYTES,
+    ChunkSealer,
+    build_chunk_nonce,
+    count_chunks,
+)
+from heroctl_core.crypto.stream import decrypt_chunks as open_stream
 from heroctl_core.errors import Damaged
 
 KEY, BINDING = bytes(range(32)), bytes(32)
@@ -59,14 +65,14 @@ def test_the_number_of_chunks(size: int) -> None:
     sealed = seal(bytes(size))
     chunks = max(1, -(-size // CHUNK_BYTES))
     assert len(sealed) == size + chunks * TAG_BYTES
-    assert chunk_count(len(sealed)) == chunks
+    assert count_chunks(len(sealed)) == chunks
 
 
 @pytest.mark.parametrize("size", [0, 1, 15, SEALED_CHUNK + 1, SEALED_CHUNK + 15, SEALED_CHUNK + 16])
 def test_sizes_that_no_stream_has(size: int) -> None:
     """Less than a tag, or an empty chunk behind a full one."""
     with pytest.raises(ValueError, match="not a whole number of chunks"):
-        chunk_count(size)
+        count_chunks(size)
     with pytest.raises(Damaged, match="here"):
         opened(bytes(size))
 
@@ -74,7 +80,7 @@ def test_sizes_that_no_stream_has(size: int) -> None:
 def test_an_empty_chunk_behind_a_full_one_is_refused() -> None:
     """Also when its tag is right: there is one form only."""
     full = seal(bytes(CHUNK_BYTES + 1))[:SEALED_CHUNK]
-    empty = AESGCM(KEY).encrypt(nonce(1, 1, last=True), b"", BINDING)
+    empty = AESGCM(KEY).encrypt(build_chunk_nonce(1, 1, last=True), b"", BINDING)
     with pytest.raises(Damaged):
         opened(full + empty)
 
@@ -132,9 +138,10 @@ def test_any_flipped_bit(at: int, bit: int) -> None:
 
 def test_the_nonce() -> None:
     """The bytes of the format document, and no counter beyond 32 bits."""
-    assert nonce(2, 3, last=True).hex() == "00000002" + "000000" + "00000003" + "01"
+    assert build_chunk_nonce(2, 3, last=True).hex() == "00000002" + "000000" + "00000003" + "01"
     assert (
-        nonce(2**32 - 1, 2**32 - 1, last=False).hex() == "ffffffff" + "000000" + "ffffffff" + "00"
+        build_chunk_nonce(2**32 - 1, 2**32 - 1, last=False).hex()
+        == "ffffffff" + "000000" + "ffffffff" + "00"
     )
     with pytest.raises(OverflowError, match="section 1"):
-        nonce(1, 2**32, last=False)
+        build_chunk_nonce(1, 2**32, last=False)

@@ -128,7 +128,9 @@ def lived(plan: TaskPlan, seed: int, hours: int) -> World:
     assert max(attempts.values()) <= (MAX_ATTEMPTS if plan.is_repeated else 1)
     last = dict(sorted(world.told))  # the newest time for which a run or word stands, by the first
     firsts = [*last]
-    for time in takewhile(lambda time: time < end_ms, plan.schedule.elapsed(START_MS + HOUR_MS)):
+    for time in takewhile(
+        lambda time: time < end_ms, plan.schedule.iter_with_repeated_hour(START_MS + HOUR_MS)
+    ):
         assert time <= last[firsts[bisect_right(firsts, time) - 1]]
     return world
 

@@ -29,11 +29,11 @@ from heroctl_core.server import documents, wire
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state import commands as c
 from heroctl_core.state.cluster_commands import CommitRestore, StageRows
-from heroctl_core.state.command_kinds import KINDS, part_of
+from heroctl_core.state.command_kinds import KINDS, from_operation
 from heroctl_core.state.envelope import SCHEMA, decode
-from heroctl_core.state.invariants import violations
+from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import View
-from heroctl_core.state.names import name_fault
+from heroctl_core.state.names import find_name_error
 from heroctl_core.state.outcome import Applied, Outcome, Stamp
 from tests.harness.clock import ManualClock
 from tests.harness.example_commands import (
@@ -95,7 +95,7 @@ def keep_cipher_text_genuine(kind: int, body: list[Any]) -> list[Any]:
     for position, field in enumerate(KINDS[kind].__match_args__):
         value, genuine = body[position], EXAMPLE_BODIES[kind][position]
         if field in CIPHER_FIELDS and isinstance(value, bytes | bytearray):
-            is_secret = kind == c.PutSecret.kind and name_fault(body[0]) is None
+            is_secret = kind == c.PutSecret.kind and find_name_error(body[0]) is None
             body[position] = KEYRING.seal(body[0], b"value") if is_secret else genuine
         elif field in CIPHER_FIELDS and type(value) is list is type(genuine):
             body[position] = [genuine[0] if isinstance(v, bytes | bytearray) else v for v in value]
@@ -121,7 +121,7 @@ def hostile_commands(draw: st.DrawFn) -> tuple[str, Callable[[], c.Command]]:
         original = original[key]
     value = draw(SAME_TYPE.get(type(original), anything) if draw(st.booleans()) else anything)
     body = keep_cipher_text_genuine(kind, replace_at(body, path, value))
-    return f"{KINDS[kind].__name__} at {path}", lambda: part_of([kind, body])
+    return f"{KINDS[kind].__name__} at {path}", lambda: from_operation([kind, body])
 
 
 class RecordingNode(MemoryNode):
@@ -208,7 +208,7 @@ def check_refused_or_harmless(command: c.Command, directory: Path) -> Outcome | 
     wire.encode([documents.serialize_resource(record) for record in node.audit.list()])
     if isinstance(outcome, Applied):
         check_rendering(node)
-        assert violations(node.view()) == []
+        assert find_violations(node.view()) == []
         check_backup(node, directory)
     return outcome
 
@@ -221,7 +221,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: KINDS[kind].__name__)
 def test_every_kind_has_an_example_that_applies(kind: int, directory: Path) -> None:
     """A new command kind fails here until tests/harness/example_commands.py has an example."""
-    command = part_of([kind, EXAMPLE_BODIES[kind]])
+    command = from_operation([kind, EXAMPLE_BODIES[kind]])
     assert isinstance(check_refused_or_harmless(command, directory), Applied)
 
 

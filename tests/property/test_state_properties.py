@@ -13,12 +13,12 @@ from heroctl_core.state.cluster_commands import AbortRestore, CommitRestore, Sta
 from heroctl_core.state.command_kinds import FIELD_COUNTS, KINDS, Command
 from heroctl_core.state.envelope import VERSION, Envelope, decode, encode
 from heroctl_core.state.extensions import CallStamp, Extension, Refusal
-from heroctl_core.state.invariants import violations
+from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import StateMachine
-from heroctl_core.state.metrics import samples_of
+from heroctl_core.state.metrics import decode_block_samples
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
-from heroctl_core.state.points import FALLS, append, empty_tail, scale_of
-from heroctl_core.state.points import decode as decode_points
+from heroctl_core.state.points import NO_RISE, choose_decimal_scale, empty_tail, encode_samples
+from heroctl_core.state.points import decode_samples as decode_points
 from heroctl_core.state.rows import KINDS as SECTIONS
 from heroctl_core.state.table_view import TableView
 from heroctl_core.state.tables import FINGERPRINT_MASK, STAGED, row_digest
@@ -63,7 +63,7 @@ def test_equal_commands_give_equal_machines(history: list[tuple[bytes, Stamp]]) 
     one, two = machine_with_notes(), machine_with_notes()
     assert run(one, history) == run(two, history)
     assert contents(one) == contents(two)
-    assert one.dump().request_bytes() == two.dump().request_bytes()
+    assert one.dump().serialize_requests() == two.dump().serialize_requests()
     assert one.audit.to_bytes() == two.audit.to_bytes()
 
 
@@ -73,7 +73,7 @@ def test_every_reachable_state_is_sound(history: list[tuple[bytes, Stamp]]) -> N
     machine = machine_with_notes()
     run(machine, history)
     view = machine.view()
-    assert violations(view) == []
+    assert find_violations(view) == []
     rows = (row for kind, _, row in view.rows() if not kind.startswith(STAGED))
     assert machine.size_bytes == sum(map(len, rows))
     for kind in view.kinds:
@@ -88,21 +88,21 @@ def test_a_refused_transaction_leaves_nothing(
     """Rows, fingerprints and events are as before, and references too."""
     machine = machine_with_notes()
     run(machine, history)
-    before, events = contents(machine), machine.history.after(0, 10**6)
+    before, events = contents(machine), machine.history.read_after(0, 10**6)
     if isinstance(machine.apply(*transaction), Rejected):
         assert contents(machine)[3:] == before[3:]
         assert machine.revision == before[0]
-        assert machine.history.after(0, 10**6) == events
+        assert machine.history.read_after(0, 10**6) == events
         loaded = machine_with_notes()
         loaded.load(machine.view().rows(), revision=0, epoch=1, time_ms=0)
-        assert machine._rows.total == loaded._rows.total
+        assert machine._rows.row_count == loaded._rows.row_count
         assert machine.size_bytes == loaded.size_bytes
         assert machine._rows.job_references.counts == loaded._rows.job_references.counts
-        assert machine._rows.place_references.counts == loaded._rows.place_references.counts
+        assert machine._rows.location_references.counts == loaded._rows.location_references.counts
         assert machine._rows.job_references.keys == loaded._rows.job_references.keys
-        assert machine._rows.place_references.keys == loaded._rows.place_references.keys
+        assert machine._rows.location_references.keys == loaded._rows.location_references.keys
         assert machine._rows.acl_references.counts == loaded._rows.acl_references.counts
-        assert machine._rows.holdings.counts == loaded._rows.holdings.counts
+        assert machine._rows.grant_sets.counts == loaded._rows.grant_sets.counts
         assert machine.administrators == loaded.administrators
         assert machine._rows.series_blocks == loaded._rows.series_blocks
 
@@ -134,24 +134,24 @@ def test_a_restore_into_a_running_cluster(
     view = source.view()
     kinds = [kind for kind in (*SECTIONS, "ext-notes") if view.count(kind)]
     prints = {kind: view.fingerprint(kind).to_bytes(32) for kind in kinds}
-    if target.restoring is not None:
-        apply_now(target, AbortRestore(target.restoring[0]))
+    if target.active_restore is not None:
+        apply_now(target, AbortRestore(target.active_restore[0]))
     apply_now(target, StageRows("r", "", []))
     for kind in kinds:
         apply_now(target, StageRows("r", kind, [list(row) for row in view.items(kind)]))
     apply_now(target, CommitRestore("r", view.revision, view.time_ms, prints))
     for kind in {*SECTIONS, "ext-notes"} - {"keyring"}:  # it keeps its own when none came
         assert target.fingerprint(kind) == view.fingerprint(kind)
-    assert violations(target.view()) == []
+    assert find_violations(target.view()) == []
     loaded = machine_with_notes()
     loaded.load(
         target.view().rows(), revision=target.revision, epoch=target.epoch, time_ms=target.time_ms
     )
-    assert target._rows.total == loaded._rows.total
+    assert target._rows.row_count == loaded._rows.row_count
     assert target.size_bytes == loaded.size_bytes
     assert target.administrators == loaded.administrators
     assert target._rows.series_blocks == loaded._rows.series_blocks
-    for name in ("job_references", "place_references", "acl_references", "holdings"):
+    for name in ("job_references", "location_references", "acl_references", "grant_sets"):
         assert getattr(target._rows, name).counts == getattr(loaded._rows, name).counts
 
 
@@ -173,13 +173,13 @@ def test_a_dump_carries_everything(
     dump = source.dump()
     target.load_dump(
         dump.view.rows(),
-        dump.request_bytes(),
+        dump.serialize_requests(),
         dump.audit.to_bytes(),
         revision=dump.view.revision,
         epoch=dump.view.epoch,
         time_ms=dump.view.time_ms,
     )
-    assert target.dump().request_bytes() == dump.request_bytes()
+    assert target.dump().serialize_requests() == dump.serialize_requests()
     assert target.audit.to_bytes() == dump.audit.to_bytes()
     assert run(target, before + after) == run(source, before + after)
     assert contents(target) == contents(source)
@@ -220,7 +220,7 @@ def test_malformed_bodies_are_refused(kind: int, body: Any, version: int) -> Non
         assert sum(machine.count(kind) for kind in machine.view().kinds) == 0
         assert machine.revision == 0
     else:
-        assert violations(machine.view()) == []
+        assert find_violations(machine.view()) == []
 
 
 @given(st.binary(max_size=60))
@@ -241,12 +241,12 @@ sample_maps = st.dictionaries(
 )
 
 
-@given(sample_maps, st.integers(0, 6), st.integers(0, 30), st.sampled_from([0, FALLS]))
+@given(sample_maps, st.integers(0, 6), st.integers(0, 30), st.sampled_from([0, NO_RISE]))
 def test_points_come_back(found: dict[int, float], scale: int, cut: int, rise: int) -> None:
     """Samples encoded in two parts decode to themselves, whatever the scale and the form."""
     ordered = [(time_ms, value + 0.0) for time_ms, value in sorted(found.items())]
-    first, tail = append(empty_tail(0, scale, rise), ordered[:cut])
-    second, tail = append(tail, ordered[cut:])
+    first, tail = encode_samples(empty_tail(0, scale, rise), ordered[:cut])
+    second, tail = encode_samples(tail, ordered[cut:])
     assert decode_points(first + second, start_ms=0, scale=scale, rise=rise) == ordered
     assert tail.count == len(ordered)
 
@@ -254,7 +254,7 @@ def test_points_come_back(found: dict[int, float], scale: int, cut: int, rise: i
 @given(st.integers(-(10**9), 10**9), st.integers(0, 6))
 def test_decimals_have_a_scale(number: int, scale: int) -> None:
     """A decimal number with up to six places is found at that scale or a smaller one."""
-    found = scale_of(number / 10**scale)
+    found = choose_decimal_scale(number / 10**scale)
     assert found is not None
     assert found <= scale
 
@@ -274,6 +274,6 @@ def test_samples_in_any_order_are_the_newest_value_of_each_time(
     found = {
         time_ms: value
         for key, row in machine.view().items("metrics")
-        for time_ms, value in samples_of(key, unpack(row))
+        for time_ms, value in decode_block_samples(key, unpack(row))
     }
     assert found == expected

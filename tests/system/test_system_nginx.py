@@ -17,7 +17,7 @@ import pytest
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, free_ports
 from heroctl_core import AsyncClient, Client, CommandRejected, OutcomeUnknown, Unreachable
-from heroctl_core.crypto.pki import issue, make_authority
+from heroctl_core.crypto.pki import create_ca, issue_certificate
 from tests.harness.memory_node import ServedNode, serve
 from tests.harness.polling import wait
 
@@ -167,12 +167,12 @@ class DocumentedProxy:
 def documented(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocumentedProxy]:
     """Run the example, in which only addresses and the directory of certificates are replaced."""
     directory = tmp_path_factory.mktemp("documented")
-    make_authority(directory, "proxy")
-    issue(directory, "control", addresses=["127.0.0.1"])
+    create_ca(directory, "proxy")
+    issue_certificate(directory, "control", addresses=["127.0.0.1"])
     with LocalCluster(directory / "cluster", size=1, tls=True) as cluster:
         for suffix in ("crt", "key"):
             (cluster.tls_dir / f"node-1.{suffix}").unlink()
-        issue(cluster.tls_dir, "node-1", addresses=[NODE_HOST])
+        issue_certificate(cluster.tls_dir, "node-1", addresses=[NODE_HOST])
         shutil.copy(cluster.tls_dir / "ca.crt", directory / "heroctl-ca.crt")
         cluster.start(bootstrap=True)
         cluster.wait_ready()

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.base.files import give_to_owner, write_atomic
+from heroctl_core.base.files import chown_like, write_atomic
 
 
 def test_a_file_that_is_swapped_meanwhile_is_not_given_away(
@@ -29,5 +29,5 @@ def test_a_file_that_is_swapped_meanwhile_is_not_given_away(
         chown(*where, **how)
 
     monkeypatch.setattr(os, "chown", swap)
-    give_to_owner(mine.parent, mine.parent)
+    chown_like(mine.parent, mine.parent)
     assert roots.stat().st_uid == 0

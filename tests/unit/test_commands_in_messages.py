@@ -13,7 +13,7 @@ import pytest
 import heroctl_cli
 import heroctl_core
 from heroctl_cli.main import COMMANDS
-from heroctl_core.base.formatting import as_last_argument, in_command
+from heroctl_core.base.formatting import quote_last_argument, shell_quote
 
 # Text in front of a value: of a command that has begun, or of an option in the middle of a text.
 _IN_COMMAND = re.compile(
@@ -23,12 +23,12 @@ _IN_COMMAND = re.compile(
 
 
 def bare_values(source: str) -> Iterator[tuple[int, str]]:
-    """Line and text of the values in commands that did not go through in_command()."""
+    """Line and text of the values in commands that did not go through shell_quote()."""
     tree = ast.parse(source)
-    quoted = {  # names for what in_command() gave
+    quoted = {  # names for what shell_quote() gave
         name.id
         for node in ast.walk(tree)
-        if isinstance(node, ast.Assign) and in_command.__name__ in ast.unparse(node.value)
+        if isinstance(node, ast.Assign) and shell_quote.__name__ in ast.unparse(node.value)
         for target in node.targets
         for name in ast.walk(target)
         if isinstance(name, ast.Name)
@@ -49,7 +49,7 @@ def bare_values(source: str) -> Iterator[tuple[int, str]]:
 
 def _is_quoted(value: ast.expr, quoted: set[str]) -> bool:
     if isinstance(value, ast.Call):
-        return ast.unparse(value.func) in (in_command.__name__, as_last_argument.__name__)
+        return ast.unparse(value.func) in (shell_quote.__name__, quote_last_argument.__name__)
     return isinstance(value, ast.Name) and value.id in quoted
 
 
@@ -62,7 +62,7 @@ def test_every_value_in_a_command_is_quoted() -> None:
         for path in folder.rglob("*.py")
         for line, text in bare_values(path.read_text(encoding="utf-8"))
     ]
-    assert not found, "use words.in_command():\n" + "\n".join(found)
+    assert not found, "use formatting.shell_quote():\n" + "\n".join(found)
 
 
 @pytest.mark.parametrize(
@@ -72,7 +72,7 @@ def test_every_value_in_a_command_is_quoted() -> None:
         ('f"make one: heroctl key generate {path}"', True),
         ('f"say --yes --confirm-cluster {word}"', True),
         ('f"talk to it: . {path}"', True),
-        ('f"chmod 600 {in_command(path)}"', False),
+        ('f"chmod 600 {shell_quote(path)}"', False),
         ('f"heroctl {version}"', False),
         ('f"{path} is a folder"', False),
         ('f"--since {since} is after --until {until}"', False),
@@ -88,7 +88,7 @@ def test_a_bare_value_in_a_command_is_found(source: str, is_found: bool) -> None
 )
 def test_a_shell_takes_the_path_as_it_is(name: str) -> None:
     """Every name that a file can have; what cannot be seen is written in numbers."""
-    word = in_command(Path(name))
+    word = shell_quote(Path(name))
     done = subprocess.run(["bash", "-c", f"printf %s {word}"], capture_output=True, check=True)
     assert Path(done.stdout.decode(errors="surrogateescape")) == Path(name)
     assert word.isprintable()

@@ -47,7 +47,7 @@ DEFECTS = [
     "a row of ... comes twice",
     "these changes cannot be stored",
 ]
-BEHIND_REASON = {"CommandRejected", "Refused"}  # their message is the second argument
+BEHIND_REASON = {"CommandRejected", "RuleViolation"}  # their message is the second argument
 
 
 def text_of(node: ast.expr) -> str:
@@ -70,7 +70,7 @@ def messages() -> Iterator[tuple[str, str, str]]:
                 case ast.Call(func=ast.Name(id=name), args=[_, *_] as args):
                     kind = getattr(errors, name, None)
                     is_error = isinstance(kind, type) and issubclass(kind, HeroctlError)
-                    if is_error or name in ("Refusal", "Refused"):
+                    if is_error or name in ("Refusal", "RuleViolation"):
                         message = args[name in BEHIND_REASON]
                         yield f"{path.name}:{node.lineno}", name, text_of(message)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.base.periodic import Duties, unless
+from heroctl_core.base.periodic import PeriodicRunner, skip_while_paused
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.maintenance import CatalogueMaintenance
 from heroctl_core.crypto.sealed import Keyring
@@ -26,7 +26,7 @@ def test_a_duty_that_fails_keeps_no_other_from_its_turn(error: Exception) -> Non
         done.append("fail")
         raise error
 
-    duties = Duties(fail, lambda: done.append("next"))
+    duties = PeriodicRunner(fail, lambda: done.append("next"))
     duties.run_all()
     duties.run_all()
     assert done == ["fail", "next"] * 2
@@ -40,8 +40,8 @@ def test_what_rests_while_it_is_paused() -> None:
     def expire() -> None:
         done.append("expire")
 
-    resting = unless(lambda: paused[0], expire)
-    duties = Duties(*resting, lambda: done.append("always"))
+    resting = skip_while_paused(lambda: paused[0], expire)
+    duties = PeriodicRunner(*resting, lambda: done.append("always"))
     duties.run_all()
     paused[0] = False
     duties.run_all()

@@ -15,7 +15,7 @@ def test_short_steps_rest_while_others_are_busy(monkeypatch: pytest.MonkeyPatch)
     rests: list[float] = []
     monkeypatch.setattr(interpreter.time, "sleep", rests.append)
     revision = 0
-    pause = interpreter.PausesWhileBusy(lambda: revision)
+    pause = interpreter.AdaptivePause(lambda: revision)
     for _ in range(80):
         pause()
     assert len(rests) == 5
@@ -32,7 +32,7 @@ def test_short_steps_rest_while_others_are_busy(monkeypatch: pytest.MonkeyPatch)
 
 def test_the_collector_works_again_afterwards() -> None:
     """Also after an error."""
-    with pytest.raises(LookupError), interpreter.without_collections():
+    with pytest.raises(LookupError), interpreter.suspend_gc():
         assert not gc.isenabled()
         raise LookupError
     assert gc.isenabled()

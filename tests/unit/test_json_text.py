@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heroctl_core.base.json_text import load, locate
-from heroctl_core.base.text import Unreadable
+from heroctl_core.base.json_text import find_positions, load
+from heroctl_core.base.text import TextParseError
 
 VALUES = st.recursive(
     st.none()
@@ -29,15 +29,15 @@ def test_every_value_is_read_and_found_at_its_place(
     """The walk for places meets the same keys and values as JSON's own reader."""
     text = json.dumps(value, indent=indent, allow_nan=False)
     assert load(text) == value
-    found = locate(text)
+    found = find_positions(text)
     lines = text.split("\n")
-    for path, (line, column) in found.places.items():
+    for path, (line, column) in found.values.items():
         here: object = value
         for part in path:
             here = here[part]  # type: ignore[index]
         begin = json.dumps(here)[0]
         assert lines[line - 1][column - 1] == begin, path
-    assert set(found.keys) == {path for path in found.places if path and type(path[-1]) is str}
+    assert set(found.keys) == {path for path in found.values if path and type(path[-1]) is str}
 
 
 @pytest.mark.parametrize(
@@ -69,7 +69,7 @@ def test_every_value_is_read_and_found_at_its_place(
 )
 def test_a_mistake_has_its_place(text: str, place: tuple[int, int], said: str) -> None:
     """None of them is a word of the library."""
-    with pytest.raises(Unreadable) as caught:
+    with pytest.raises(TextParseError) as caught:
         load(text)
     assert (caught.value.line, caught.value.column) == place, caught.value
-    assert said in caught.value.what
+    assert said in caught.value.problem

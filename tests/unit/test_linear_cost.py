@@ -11,8 +11,8 @@ from heroctl_cli.terminal.tables import Layout
 from heroctl_core.alerts.alert import Alert, Severity
 from heroctl_core.alerts.alerts import LogChannel
 from heroctl_core.alerts.notifier import Evaluation, Notifier
-from heroctl_core.base.codec import NotCanonical, canonical
-from heroctl_core.base.json_text import HIDDEN, differences
+from heroctl_core.base.codec import NotCanonical, canonicalize
+from heroctl_core.base.json_text import HIDDEN, diff_fields
 from heroctl_core.config.documents import read_documents
 from tests.harness.work import count_calls, measure_peak_bytes
 
@@ -20,26 +20,26 @@ from tests.harness.work import count_calls, measure_peak_bytes
 def test_a_long_key_is_not_repeated_for_every_changed_item() -> None:
     key = "k" * 2000
     before, after = ({"value": {key: [number] * 2000, "n": number}} for number in (0, 1))
-    found = differences(before, after)
+    found = diff_fields(before, after)
     assert len(json.dumps(found)) < 2 * len(json.dumps([before, after]))
     assert found == {f"value.{key}": ([0] * 2000, [1] * 2000), "value.n": (0, 1)}
 
 
 def test_many_changes_with_short_paths_are_listed_individually() -> None:
-    found = differences({"ports": [0] * 2000}, {"ports": [1] * 2000})
+    found = diff_fields({"ports": [0] * 2000}, {"ports": [1] * 2000})
     assert (len(found), found["ports[1999]"]) == (2000, (0, 1))
 
 
 def test_nothing_inside_a_hidden_field_is_shown() -> None:
     before, after = ({"value": {"base64": text}} for text in ("ff00", "ff01"))
-    assert differences(before, after, hidden=("value",)) == {"value": (HIDDEN, HIDDEN)}
+    assert diff_fields(before, after, hidden=("value",)) == {"value": (HIDDEN, HIDDEN)}
 
 
 def test_checking_a_value_does_not_copy_its_keys_for_every_item() -> None:
     key = "k" * 1_000_000
-    assert measure_peak_bytes(partial(canonical, {key: [0, 0]})) < len(key) / 2
+    assert measure_peak_bytes(partial(canonicalize, {key: [0, 0]})) < len(key) / 2
     with pytest.raises(NotCanonical, match=r"^spec\.b\[1\]\.c is nan"):
-        canonical({"a": [[1]], "b": [0, {"c": float("nan")}]}, place="spec")
+        canonicalize({"a": [[1]], "b": [0, {"c": float("nan")}]}, place="spec")
 
 
 def test_each_json_document_of_a_file_does_not_scan_the_whole_file() -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.base.secret_files import is_exposed, read_secret
+from heroctl_core.base.secret_files import is_secret_file_exposed, read_secret
 from heroctl_core.errors import FileFault
 
 SECRET = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY"
@@ -57,7 +57,7 @@ def test_what_is_no_secret_is_named(tmp_path: Path, text: str, said: str) -> Non
 
 def test_a_password_has_the_characters_that_somebody_chose(tmp_path: Path) -> None:
     """Also quotes at both ends."""
-    assert read_secret(written(tmp_path, b"'n0 qu0te'\n"), has_any_text=True) == "'n0 qu0te'"
+    assert read_secret(written(tmp_path, b"'n0 qu0te'\n"), allow_any_text=True) == "'n0 qu0te'"
 
 
 def test_systemd_hands_in_every_secret(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -67,9 +67,9 @@ def test_systemd_hands_in_every_secret(tmp_path: Path, monkeypatch: pytest.Monke
     own.mkdir()
     credentials.mkdir()
     path, handed_in = written(own, b"own", 0o440), written(credentials, b"handed in", 0o440)
-    assert is_exposed(path)
+    assert is_secret_file_exposed(path)
     with pytest.raises(FileFault, match="mode 0440"):
         read_secret(path)
     monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(credentials))
     assert read_secret(path) == read_secret(handed_in) == "handed in"
-    assert not is_exposed(path) and not is_exposed(handed_in)
+    assert not is_secret_file_exposed(path) and not is_secret_file_exposed(handed_in)

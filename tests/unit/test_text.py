@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.base.text import Unreadable, decode
+from heroctl_core.base.text import TextParseError, decode
 
 WORDS = "name: Jörg 日本\n"
 
@@ -31,13 +31,13 @@ def test_what_is_no_text_is_told_with_its_place(
     data: bytes, place: tuple[int, int], said: str
 ) -> None:
     """Without any of the text: it may be a secret."""
-    with pytest.raises(Unreadable) as caught:
+    with pytest.raises(TextParseError) as caught:
         decode(data)
-    assert (caught.value.line, caught.value.column) == place and said in caught.value.what
+    assert (caught.value.line, caught.value.column) == place and said in caught.value.problem
 
 
 @pytest.mark.parametrize("data", [b"\xe4\x00hya", "\xe4 a".encode("utf-16-be")[:-1]])
 def test_utf_16_without_a_mark_that_is_cut_off_is_unreadable(data: bytes) -> None:
     """It was a defect of the server, and a traceback of the command line."""
-    with pytest.raises(Unreadable, match="not valid UTF-16"):
+    with pytest.raises(TextParseError, match="not valid UTF-16"):
         decode(data)

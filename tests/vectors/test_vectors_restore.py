@@ -38,7 +38,7 @@ from heroctl_core.node.offline import Local, open_restore
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions
-from heroctl_core.state.invariants import violations
+from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import View
 
 GOOD = archive()
@@ -129,7 +129,7 @@ def test_what_a_release_saved_comes_back(name: str, tmp_path: Path) -> None:
     assert found == expected["fingerprints"]
     assert set(view.kinds) - found.keys() == {"keyring", "backups"}
     assert [name for name, _ in view.items("backups")] == ["hold"]
-    assert not violations(view)
+    assert not find_violations(view)
     keyring = unwrap_keyring(view, [KEY])
     assert keyring is not None
     fields = {secret: unpack(row) for secret, row in view.items("secrets")}

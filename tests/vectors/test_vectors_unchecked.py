@@ -12,7 +12,7 @@ from heroctl_core import ControlPlane
 from heroctl_core.catalogue.maintenance import CatalogueMaintenance
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.recovery.checks import Examined, check_state, examine
-from heroctl_core.state.invariants import violations
+from heroctl_core.state.invariants import find_violations
 
 VECTOR = Path(__file__).with_name("unchecked-0.5.0.tar.xz")
 
@@ -32,7 +32,7 @@ def check_rows(plane: ControlPlane, names: list[str]) -> None:
     assert [(n.name, n.ttl_s) for n in plane.nodes.list()] == [(name, HUGE) for name in names]
     assert [token.expires_ms for token in plane.acl.list_tokens()] == [HUGE] * len(names)
     assert [plane.extensions["members"].get(name) for name in names] == [b""] * len(names)
-    assert violations(plane.view()) == []
+    assert find_violations(plane.view()) == []
 
 
 def restore_and_verify(plane: ControlPlane, archive: Path) -> None:

@@ -17,7 +17,7 @@ from typing import Any
 import zstandard
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from heroctl_core.base.codec import RecordPacker, RecordUnpacker, pack, shard_of
+from heroctl_core.base.codec import RecordPacker, RecordUnpacker, pack, shard_for_key
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.crypto.stream import ChunkSealer
@@ -86,7 +86,7 @@ def rows_of(*, keyring: bytes | None = None) -> Tables:
 
 def place(record: Record) -> tuple[int, str]:
     """The order of records."""
-    return shard_of(record[0]), record[0]
+    return shard_for_key(record[0]), record[0]
 
 
 def saved_rows() -> Tables:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from heroctl_core.base.formatting import counted
+from heroctl_core.base.formatting import format_count
 from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import UsageError
 
@@ -185,7 +185,7 @@ def _summarize_retention(
     )
     if backup_status["next_run"] is None:
         note = "Nothing is deleted while automatic backups are off."
-    return SummaryTile("Retention", counted(retention.get("retention_days", 0), "day"), note)
+    return SummaryTile("Retention", format_count(retention.get("retention_days", 0), "day"), note)
 
 
 def _summarize_backup_key(key: Mapping[str, Any], now_ms: int) -> SummaryTile:

@@ -10,7 +10,7 @@ from itertools import takewhile
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from heroctl_core.base.formatting import as_last_argument
+from heroctl_core.base.formatting import quote_last_argument
 from heroctl_core.client.http_client import build_path
 
 from ..cluster import ClusterApi
@@ -121,7 +121,7 @@ def build_job_page(
             FieldLine(f"{key}={value}", href="/jobs?" + urlencode({"q": f"{key}={value}"}))
             for key, value in job["labels"].items()
         ),
-        f"heroctl job get -o yaml {as_last_argument(job['name'])}",
+        f"heroctl job get -o yaml {quote_last_argument(job['name'])}",
         allowed_writers,
     )
 

@@ -158,4 +158,6 @@ class ContinuousBackup:
         audit = call_between_entries(
             self._replicator, self._replicator.machine.audit.copy, _CALL_TIMEOUT_S
         )
-        return next((record[1] for record in audit.rights.newest() if is_restore(record)), None)
+        return next(
+            (record[1] for record in audit.security.iter_newest_first() if is_restore(record)), None
+        )

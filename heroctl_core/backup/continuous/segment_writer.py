@@ -33,7 +33,7 @@ from ...snapshot.change_segment import (
     encode_segment,
 )
 from ...state.audit import Audit
-from ...state.journal import Journal, Noted, rows_print
+from ...state.journal import Journal, TimedEvents, compute_state_fingerprint
 from ...state.secrets import KEYRING_KEY
 from ..names import build_segment_name, parse_segment_name
 from ..scheduler import is_active_leader
@@ -152,7 +152,7 @@ class SegmentWriter:
     def _call_with_journal(self, function: Callable[[Journal], T]) -> T:
         """Call `function` with the journal on the engine's thread, and return its result."""
         call = self._replicator.call
-        return call(lambda: function(self._replicator.machine.keep_journal())).result(
+        return call(lambda: function(self._replicator.machine.ensure_journal())).result(
             _CALL_TIMEOUT_S
         )
 
@@ -177,7 +177,7 @@ class SegmentWriter:
         def prepare_journal(journal: Journal) -> int:
             journal.on_full = self._on_journal_full
             for sent in recorded.values():
-                journal.reach_back(sent.revision, sent.rows_print)
+                journal.lower_floor_if_unchanged(sent.revision, sent.rows_print)
             return journal.floor
 
         floor = self._call_with_journal(prepare_journal)
@@ -223,7 +223,7 @@ class SegmentWriter:
                 log.warning("cannot write a change segment, so a new snapshot is needed: %s", error)
             self._flushed_revision = captured.revision
         self._examined_revision = captured.revision
-        self._state_fingerprint = rows_print(captured.epoch, captured.fingerprints)
+        self._state_fingerprint = compute_state_fingerprint(captured.epoch, captured.fingerprints)
         return bool(captured.journal_events.events)
 
     def _write_segment(self, captured: CapturedChanges) -> None:
@@ -344,7 +344,7 @@ class SegmentWriter:
             state.
             """
             return [
-                journal.time_after(revision)
+                journal.first_change_time_after(revision)
                 if time_ms and revision >= journal.floor
                 else time_ms or self._since_ms
                 for revision, time_ms in restorable.values()
@@ -383,7 +383,7 @@ class CapturedChanges:
     fingerprints: Mapping[str, int]
     audit: Audit
     keyring: bytes | None  # The raw row of the keyring table.
-    journal_events: Noted
+    journal_events: TimedEvents
 
 
 def capture_changes(replicator: Replicator, journal: Journal, after: int) -> CapturedChanges:
@@ -400,11 +400,11 @@ def capture_changes(replicator: Replicator, journal: Journal, after: int) -> Cap
         machine.epoch,
         machine.time_ms,
         replicator.clock_ms() - age_ms,
-        machine.versions,
+        machine.extension_versions,
         machine.fingerprints(),
         machine.audit.copy(),
         machine.get("keyring", KEYRING_KEY),
-        journal.after(after),
+        journal.read_after(after),
     )
 
 
@@ -426,7 +426,7 @@ def build_segment(captured: CapturedChanges) -> ChangeSegment:
     )
 
 
-def group_by_revision(noted: Noted) -> tuple[RevisionChanges, ...]:
+def group_by_revision(noted: TimedEvents) -> tuple[RevisionChanges, ...]:
     """Group journal events by revision into the steps of a change segment."""
     steps: list[RevisionChanges] = []
     for (revision, kind, key, row, is_deleted), time_ms in zip(*noted, strict=True):

@@ -15,7 +15,7 @@ from shutil import disk_usage
 from typing import Final
 
 from ... import limits
-from ...base.files import faults, write_atomic
+from ...base.files import wrap_os_errors, write_atomic
 from ..names import parse_segment_name
 from .progress import SpooledSegment
 
@@ -29,7 +29,7 @@ class Spool:
         """Load the segments that are already in `directory`. Raises FileFault."""
         self._directory = directory
         self._lock = threading.Lock()
-        with faults(directory):
+        with wrap_os_errors(directory):
             directory.mkdir(mode=0o700, exist_ok=True)
             files = {path: _parse_spool_file(path) for path in directory.iterdir()}
             for path, segment in files.items():
@@ -52,7 +52,7 @@ class Spool:
         The spool also leaves at least as much disk space free as it uses, because the Raft log
         needs it.
         """
-        with faults(self._directory):
+        with wrap_os_errors(self._directory):
             # An operator may have deleted it to free up space.
             self._directory.mkdir(mode=0o700, exist_ok=True)
             budget_bytes = min(limits.SPOOL_BYTES, disk_usage(self._directory).free) - size_bytes
@@ -70,7 +70,7 @@ class Spool:
                     segment for segment in self.segments if segment not in obsolete
                 )
         for segment in obsolete:
-            with faults(self._directory):
+            with wrap_os_errors(self._directory):
                 self._segment_path(segment).unlink(missing_ok=True)
 
     def read(self, segment: SpooledSegment) -> bytes | None:

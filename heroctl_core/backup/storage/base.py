@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
-from ...base.files import PARTIAL
+from ...base.files import PARTIAL_SUFFIX
 from ...errors import UsageError
-from ...state.names import has_hidden
+from ...state.names import has_hidden_characters
 
 NAME_BYTES: Final = 200
 
@@ -33,8 +33,8 @@ def is_object_name(name: str) -> bool:
         size_bytes = len(name.encode())
     except UnicodeEncodeError:  # The file name is not valid UTF-8.
         return False
-    plain = "/" not in name and not has_hidden(name) and name not in ("", ".", "..")
-    return plain and size_bytes <= NAME_BYTES and not name.endswith(PARTIAL)
+    plain = "/" not in name and not has_hidden_characters(name) and name not in ("", ".", "..")
+    return plain and size_bytes <= NAME_BYTES and not name.endswith(PARTIAL_SUFFIX)
 
 
 def check_object_name(name: str) -> str:
@@ -42,7 +42,8 @@ def check_object_name(name: str) -> str:
     if not is_object_name(name):
         raise UsageError(
             f"{name!r} is not a valid object name",
-            hint=f"a name must not contain '/', exceed {NAME_BYTES} bytes, or end in {PARTIAL}",
+            hint=f"a name must not contain '/', exceed {NAME_BYTES} bytes, "
+            f"or end in {PARTIAL_SUFFIX}",
         )
     return name
 

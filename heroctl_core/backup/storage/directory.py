@@ -20,7 +20,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from ...base.files import AtomicFile, faults, fsync_dir, give_to_owner, read_private, write_atomic
+from ...base.files import (
+    AtomicFile,
+    chown_like,
+    fsync_dir,
+    read_private,
+    wrap_os_errors,
+    write_atomic,
+)
 from ...errors import (
     Busy,
     FileFault,
@@ -66,14 +73,14 @@ class DirectoryStorage:
     ) -> None:
         """Write the metadata file, then copy `source` into the directory atomically."""
         target = self._object_path(name)
-        with faults(source), source.open("rb") as file, self._translate_errors():
+        with wrap_os_errors(source), source.open("rb") as file, self._translate_errors():
             self._ensure_subdirectory()
             self._write_metadata(
                 name, metadata
             )  # Write this first, so that no object lacks metadata.
             with AtomicFile(target) as copy:
                 # The service must own the file, even if root writes it.
-                give_to_owner(copy.partial, self._path)
+                chown_like(copy.partial, self._path)
                 while chunk := file.read(_CHUNK_BYTES):
                     copy.write(chunk)
                     progress(len(chunk))
@@ -84,17 +91,17 @@ class DirectoryStorage:
         with self._translate_errors():
             self._ensure_subdirectory()
             with AtomicFile(target) as copy:
-                give_to_owner(copy.partial, self._path)
+                chown_like(copy.partial, self._path)
                 copy.write(data)
 
     def get(self, name: str, sink: BinaryIO, progress: ProgressCallback = no_progress) -> None:
         """Copy an object's file into `sink`."""
         path = self._object_path(name)
-        with self._translate_errors(), faults(path):
+        with self._translate_errors(), wrap_os_errors(path):
             file = path.open("rb")
         with file:
             while True:
-                with self._translate_errors(), faults(path):
+                with self._translate_errors(), wrap_os_errors(path):
                     chunk = file.read(_CHUNK_BYTES)
                 if not chunk:
                     return
@@ -104,13 +111,13 @@ class DirectoryStorage:
     def read_start(self, name: str, size_bytes: int) -> bytes:
         """Return up to `size_bytes` from the start of an object's file."""
         path = self._object_path(name)
-        with self._translate_errors(), faults(path), path.open("rb") as file:
+        with self._translate_errors(), wrap_os_errors(path), path.open("rb") as file:
             return file.read(size_bytes)
 
     def head(self, name: str) -> ObjectHead:
         """Return the size, modification time and metadata of an object's file."""
         path = self._object_path(name)
-        with self._translate_errors(), faults(path):
+        with self._translate_errors(), wrap_os_errors(path):
             status = path.stat()
         return ObjectHead(
             status.st_size, status.st_mtime_ns // 1_000_000, self._read_metadata(name)
@@ -127,7 +134,7 @@ class DirectoryStorage:
     def list(self, after: str = "") -> Iterator[ListedObject]:
         """Yield the regular files whose names sort after `after`, in name order."""
         try:
-            with self._translate_errors(), faults(self._path):
+            with self._translate_errors(), wrap_os_errors(self._path):
                 # Path.iterdir would build an object for each of a week's segments.
                 names = [name for name in os.listdir(self._path) if name > after]  # noqa: PTH208
         except ObjectMissing:
@@ -149,7 +156,7 @@ class DirectoryStorage:
     def delete(self, name: str) -> None:
         """Delete an object's file and its metadata file, if they exist."""
         path = self._object_path(name)
-        with self._translate_errors(), faults(path):
+        with self._translate_errors(), wrap_os_errors(path):
             self._root.stat()  # This fails if the disk is not mounted.
             # There is no fsync: retention deletes thousands of files, and deletes again any that
             # reappear after a power failure.
@@ -160,13 +167,13 @@ class DirectoryStorage:
         """Create the subdirectory durably, if this storage uses one."""
         if self._path == self._root:
             return
-        with faults(self._path):
+        with wrap_os_errors(self._path):
             try:
                 self._path.mkdir(mode=0o700)
             except FileExistsError:
                 pass
             else:
-                give_to_owner(self._path, self._root)
+                chown_like(self._path, self._root)
         # Always sync, because the creator may have been killed before it did.
         fsync_dir(self._root)
 
@@ -179,10 +186,10 @@ class DirectoryStorage:
     def _write_metadata(self, name: str, metadata: Mapping[str, str]) -> None:
         path = self._metadata_path(name)
         is_first = not path.parent.exists()
-        with faults(path.parent):
+        with wrap_os_errors(path.parent):
             path.parent.mkdir(mode=0o700, exist_ok=True)
         write_atomic(path, dump_json(metadata))
-        give_to_owner(path.parent if is_first else path, self._path)
+        chown_like(path.parent if is_first else path, self._path)
 
     def _read_metadata(self, name: str) -> dict[str, str]:
         """Return an object's metadata, or an empty dict if its file is missing or unreadable.

@@ -30,7 +30,7 @@ import boto3
 from botocore import exceptions as boto
 from botocore.config import Config
 
-from ...base.clock import clock_first, is_by_date
+from ...base.clock import add_clock_hint, is_certificate_date_error
 from ...base.secret_files import read_secret
 from ...config.model import Storage
 from ...config.s3_providers import endpoint_of, provider_of
@@ -248,10 +248,10 @@ class S3Client:
             reason = cause.verify_message
             advice = (
                 "the server's operator must renew it"
-                if is_by_date(reason)
+                if is_certificate_date_error(reason)
                 else "set ca_file to the certificate of its CA"
             )
-            return S3Failure(StorageUnavailable(text, hint=clock_first(reason, advice)))
+            return S3Failure(StorageUnavailable(text, hint=add_clock_hint(reason, advice)))
         if isinstance(error, _NO_RESPONSE):
             detail = str((cause and cause.strerror) or cause or error).lower()
             text = f"{name}: no response for {url} at {self._describe_endpoint(error)}: {detail}"

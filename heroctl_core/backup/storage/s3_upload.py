@@ -21,7 +21,7 @@ from hashlib import md5
 from pathlib import Path
 from typing import Any, Final, cast
 
-from ...base.files import faults
+from ...base.files import wrap_os_errors
 from ...errors import (
     FileFault,
     Interrupted,
@@ -90,7 +90,7 @@ class Upload:
 
     def run(self, source: Path) -> None:
         """Upload the file `source`, blocking until the object is stored."""
-        with faults(source), source.open("rb") as opened:
+        with wrap_os_errors(source), source.open("rb") as opened:
             file = _UploadFile(source, opened.fileno(), os.fstat(opened.fileno()).st_size)
             self._remaining_bytes = file.size_bytes
             self._abort_abandoned_uploads()

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from ...base.files import faults
+from ...base.files import wrap_os_errors
 from ...catalogue.backup_records import LOCAL_PREFIX
 from ...config import model
 from ...config.s3_providers import check_bucket
@@ -75,9 +75,9 @@ def fetch(
     Raises Damaged if the content does not match, ObjectMissing, or FileFault.
     """
     expected, parsed = head.metadata.get(DIGEST), parse_archive_name(name)
-    with faults(path), path.open("xb") as file:
+    with wrap_os_errors(path), path.open("xb") as file:
         storage.get(name, file, progress)
-    with faults(path), path.open("rb") as file:
+    with wrap_os_errors(path), path.open("rb") as file:
         actual = hashlib.file_digest(file, "sha256").hexdigest()
     is_same = actual.startswith(expected or (parsed.sha256 if parsed else ""))
     if not is_same or (parsed is not None and not matches_object_name(name, path)):
@@ -94,7 +94,7 @@ def fetch_first_intact(storages: Sequence[Storage], name: str, directory: Path) 
         path = directory / storage.name / name
         try:
             head = storage.head(name)
-            with faults(path.parent):
+            with wrap_os_errors(path.parent):
                 path.parent.mkdir()
             fetch(storage, name, head, path)
         except ObjectMissing:

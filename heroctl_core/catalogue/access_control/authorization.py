@@ -76,7 +76,7 @@ class Actor:
 
     def _compile_name_patterns(self, action: str, resource: str) -> tuple[GlobSet, GlobSet]:
         rules = [rule for policy in self.policies for rule in policy.rules]
-        relevant = [rule for rule in rules if rule.is_about(action, resource)]
+        relevant = [rule for rule in rules if rule.covers_action(action, resource)]
         allowed = (rule.name for rule in relevant if rule.effect != "deny")
         return GlobSet(allowed), GlobSet(rule.name for rule in relevant if rule.effect == "deny")
 
@@ -88,7 +88,7 @@ class Actor:
             resource: The resource type, such as "job".
         """
         rules = [rule for policy in self.policies for rule in policy.rules]
-        relevant = [rule for rule in rules if rule.is_about(action, resource)]
+        relevant = [rule for rule in rules if rule.covers_action(action, resource)]
         allows = any(rule.effect == "allow" for rule in relevant)
         return allows and not any(rule.effect == "deny" and rule.name == "*" for rule in relevant)
 
@@ -99,7 +99,9 @@ class Actor:
         """
         rules = [rule for policy in self.policies for rule in policy.rules]
         relevant = [
-            r for r in rules if r.is_about("list", resource) or r.is_about("read", resource)
+            r
+            for r in rules
+            if r.covers_action("list", resource) or r.covers_action("read", resource)
         ]
         allows = any(rule.effect == "allow" and rule.name == "*" for rule in relevant)
         return self.operator or (allows and all(rule.effect == "allow" for rule in relevant))
@@ -118,7 +120,7 @@ class Actor:
         allowing: tuple[str, int] | None = None
         for policy in self.policies:
             for number, rule in enumerate(policy.rules, 1):
-                if rule.fits(action, resource, name):
+                if rule.matches(action, resource, name):
                     if rule.effect == "deny":
                         return Decision(allowed=False, policy=policy.name, rule=number)
                     allowing = allowing or (policy.name, number)

@@ -9,7 +9,7 @@ from ...state import acl_commands as acl
 from ...state import cluster_commands as cluster
 from ...state import commands as c
 from ...state import lock_commands as locks
-from ...state.command_kinds import part_of
+from ...state.command_kinds import from_operation
 from ...state.commands import Command
 from ...state.extensions import SETTINGS
 from ...state.rows import LOCKS
@@ -103,7 +103,7 @@ def _check_operation(actor: Actor, operation: list[Any]) -> None:
         table, name, _ = operation[1]
         actor.check("write" if table == LOCKS else "read", _RESOURCES[table], name)
     else:
-        check_command(actor, part_of(operation))
+        check_command(actor, from_operation(operation))
 
 
 def _list_affected_names(command: Command, token_name: str | None) -> list[str]:

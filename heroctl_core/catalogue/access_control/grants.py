@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from ...base.json_text import HIDDEN
 from ...errors import CommandRejected
-from ...state.acl import BOOTSTRAP, EVERYTHING
+from ...state.acl import ALLOW_ALL_RULE, BOOTSTRAP
 from ...state.acl_commands import (
     Bootstrap,
     DeletePolicy,
@@ -26,9 +26,9 @@ from ...state.acl_commands import (
     PutToken,
 )
 from ...state.commands import Command
-from ...state.permissions import POLICY_PREFIX, ROLE_PREFIX, TOKEN_PREFIX, checked_rule
-from ...state.rows import Refused, label
-from ...values.permissions import Rule, rules_of
+from ...state.permissions import POLICY_PREFIX, ROLE_PREFIX, TOKEN_PREFIX, validate_policy_rule
+from ...state.rows import RuleViolation, describe_row
+from ...values.permissions import Rule, parse_stored_rules
 from .authorization import Actor
 
 _Put = PutPolicy | PutRole | PutToken
@@ -84,7 +84,9 @@ def check_escalation(actor: Actor, command: Command, find: FindAclRow) -> Comman
     if actor.operator:
         return command
     if isinstance(command, Bootstrap):
-        _check_actor_holds(actor, TOKEN_PREFIX + BOOTSTRAP, rules_of([EVERYTHING]), may_quote=True)
+        _check_actor_holds(
+            actor, TOKEN_PREFIX + BOOTSTRAP, parse_stored_rules([ALLOW_ALL_RULE]), may_quote=True
+        )
         return command
     if not isinstance(command, _PutOrDelete):
         return command
@@ -116,7 +118,8 @@ def _check_actor_holds(actor: Actor, noun: str, rules: Sequence[Rule], *, may_qu
             f"{', '.join(rule.actions)} {rule.resource} {rule.name}" if may_quote else HIDDEN
         )
         message = (
-            f"{label('acl', noun)} involves a permission that {actor.name} lacks: {permission}"
+            f"{describe_row('acl', noun)} involves a permission "
+            f"that {actor.name} lacks: {permission}"
         )
         raise CommandRejected("denied", message, hint=_HINT)
 
@@ -124,7 +127,7 @@ def _check_actor_holds(actor: Actor, noun: str, rules: Sequence[Rule], *, may_qu
 def _describe_policy_change(command: PutPolicy | DeletePolicy, find: FindAclRow) -> _RuleChange:
     noun = POLICY_PREFIX + str(command.name)
     old = find(noun) or {"rules": [], "revision": 0}
-    before = _convert_denials_to_grants(rules_of(old["rules"]))
+    before = _convert_denials_to_grants(parse_stored_rules(old["rules"]))
     after = _parse_new_rules(command) if isinstance(command, PutPolicy) else ()
     return _RuleChange(noun, old["revision"], before, after)
 
@@ -154,7 +157,8 @@ def _pin_to_revision(command: _Put | _Delete, noun: str, revision: int) -> Comma
     """Make the command conditional on `revision`, the only one that was checked."""
     if command.expect not in (None, revision):
         raise CommandRejected(
-            "conflict", f"{label('acl', noun)} is at revision {revision}, not at {command.expect}"
+            "conflict",
+            f"{describe_row('acl', noun)} is at revision {revision}, not at {command.expect}",
         )
     return replace(command, expect=revision)
 
@@ -166,11 +170,11 @@ def _convert_denials_to_grants(rules: Iterable[Rule]) -> list[Rule]:
 
 def _parse_new_rules(command: PutPolicy) -> tuple[Rule, ...]:
     try:
-        return rules_of(
-            checked_rule(f"policy {command.name}, rule {i}", rule)
+        return parse_stored_rules(
+            validate_policy_rule(f"policy {command.name}, rule {i}", rule)
             for i, rule in enumerate(command.rules, 1)
         )
-    except Refused as refusal:
+    except RuleViolation as refusal:
         raise CommandRejected(refusal.reason, refusal.message) from refusal
 
 
@@ -185,7 +189,7 @@ def _collect_token_rules(
 def _collect_policy_rules(policies: Iterable[str], find: FindAclRow) -> list[Rule]:
     """Return the distinct rules of the named policies."""
     rows = (_require_row(POLICY_PREFIX, name, find) for name in _deduplicate(policies))
-    return [*dict.fromkeys(rule for row in rows for rule in rules_of(row["rules"]))]
+    return [*dict.fromkeys(rule for row in rows for rule in parse_stored_rules(row["rules"]))]
 
 
 def _deduplicate(names: Iterable[str]) -> Iterable[str]:
@@ -196,7 +200,9 @@ def _deduplicate(names: Iterable[str]) -> Iterable[str]:
 def _require_row(prefix: str, name: str, find: FindAclRow) -> dict[str, Any]:
     row = find(f"{prefix}{name}")
     if row is None:
-        raise CommandRejected("invalid", f"{label('acl', f'{prefix}{name}'[:60])} does not exist")
+        raise CommandRejected(
+            "invalid", f"{describe_row('acl', f'{prefix}{name}'[:60])} does not exist"
+        )
     return row
 
 

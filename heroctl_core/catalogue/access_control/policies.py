@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from ...base.formatting import type_of
+from ...base.formatting import describe_type
 from ...base.quoting import as_text
 from ...state.acl_commands import DeletePolicy, DeleteRole, PutPolicy, PutRole
 from ...state.commands import Command
-from ...state.names import name_fault
+from ...state.names import find_name_error
 from ...state.permissions import ACTIONS, POLICY_PREFIX, ROLE_PREFIX
-from ...values.permissions import Policy, Rule, rules_of
+from ...values.permissions import Policy, Rule, parse_stored_rules
 from ...values.permissions import Role as Role
 from ...values.rows import Written
-from ...values.value import V, value_of
+from ...values.value import V, build_row_value
 from ..reads import Fields
 from ..resources.base import Resource
 from ..values import check_expect, check_new_name, check_unambiguous, invalid_input
@@ -102,7 +102,9 @@ class Policies(AclResource[Policy]):
 
     def build_value(self, name: str, fields: Fields) -> Policy:
         """Build the policy called `name` from the decoded `fields` of its row."""
-        return value_of(Policy, {**fields, "name": name, "rules": rules_of(fields["rules"])})
+        return build_row_value(
+            Policy, {**fields, "name": name, "rules": parse_stored_rules(fields["rules"])}
+        )
 
 
 class Roles(AclResource[Role]):
@@ -157,7 +159,9 @@ class Roles(AclResource[Role]):
 
     def build_value(self, name: str, fields: Fields) -> Role:
         """Build the role called `name` from the decoded `fields` of its row."""
-        return value_of(Role, {**fields, "name": name, "policies": tuple(fields["policies"])})
+        return build_row_value(
+            Role, {**fields, "name": name, "policies": tuple(fields["policies"])}
+        )
 
 
 def validate_names(field: str, given: Iterable[str]) -> list[str]:
@@ -166,7 +170,7 @@ def validate_names(field: str, given: Iterable[str]) -> list[str]:
         raise invalid_input(f"{field} must be a list")
     result = list(given)
     for name in result:
-        if (problem := name_fault(name)) is not None:
+        if (problem := find_name_error(name)) is not None:
             raise invalid_input(f"{field}: {as_text(name)[:40]!r} {problem}")
     return result
 
@@ -176,7 +180,7 @@ def _normalize_rule(field: str, rule: Rule | Mapping[str, Any]) -> dict[str, Any
     if isinstance(rule, Rule):
         rule = rule.to_json()
     if not isinstance(rule, Mapping):
-        raise invalid_input(f"{field} is {type_of(rule)}, not a map")
+        raise invalid_input(f"{field} is {describe_type(rule)}, not a map")
     unknown = sorted(as_text(key) for key in set(rule) - _RULE_FIELDS)
     if unknown:
         allowed = ", ".join(sorted(_RULE_FIELDS))

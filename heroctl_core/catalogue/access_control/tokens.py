@@ -16,7 +16,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import Final
 
-from ...base.cancellation import while_awaited
+from ...base.cancellation import iter_cancellable
 from ...base.codec import unpack
 from ...errors import CommandRejected
 from ...state.acl import BOOTSTRAP
@@ -26,7 +26,7 @@ from ...state.machine import View
 from ...state.permissions import TOKEN_PREFIX
 from ...values.permissions import Token as Token
 from ...values.permissions import TokenWritten as TokenWritten
-from ...values.value import value_of
+from ...values.value import build_row_value
 from ..reads import (
     Consistency,
     Fields,
@@ -235,7 +235,7 @@ class Tokens(AclResource[Token]):
         if after is not None:
             start = max(start, bisect_right(index, after, key=itemgetter(0)))
         tokens: builtins.list[Token] = []
-        for name, key in while_awaited(islice(index, start, None)):
+        for name, key in iter_cancellable(islice(index, start, None)):
             if len(tokens) == limit or not name.startswith(prefix):
                 break
             if actor.may_see("acl", name) and (row := view.get("acl", key)) is not None:
@@ -246,7 +246,7 @@ class Tokens(AclResource[Token]):
         """Sort the tokens once for all pages of a list: their rows are ordered by accessor."""
         fingerprint, index = self._by_name
         if fingerprint != view.fingerprint("acl"):
-            rows = while_awaited(view.items("acl", TOKEN_PREFIX))
+            rows = iter_cancellable(view.items("acl", TOKEN_PREFIX))
             index = sorted((self.get_row_name(key, row), key) for key, row in rows)
             self._by_name = view.fingerprint("acl"), index
         return index
@@ -261,7 +261,7 @@ class Tokens(AclResource[Token]):
     def build_value(self, name: str, fields: Fields) -> Token:
         """Build the token called `name` from the decoded `fields` of its row."""
         grants = {kind: tuple(fields.get(kind, ())) for kind in ("policies", "roles")}
-        return value_of(Token, {**fields, **grants, "accessor": derive_accessor(name)})
+        return build_row_value(Token, {**fields, **grants, "accessor": derive_accessor(name)})
 
     def _generate_secret(self, accessor: str) -> tuple[bytes, str]:
         """Generate a secret, and return its hash for storage and the token's text."""

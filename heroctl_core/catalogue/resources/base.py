@@ -13,13 +13,13 @@ from typing import ClassVar, Generic
 from ...base.codec import unpack
 from ...base.deprecation import DeprecatedAlias
 from ...base.quoting import as_text
-from ...base.text import typed_fault
+from ...base.text import find_character_error
 from ...cache.blocking_cache import LocalCopy
 from ...errors import CommandRejected, UsageError
 from ...state.acl_commands import DeleteToken
 from ...state.commands import Command, Deletion, Expectation
 from ...values.rows import Written
-from ...values.value import V, value_of
+from ...values.value import V, build_row_value
 from ..access_control.authorization import OPERATOR, Actor, check_actor, check_permission
 from ..reads import (
     Consistency,
@@ -187,7 +187,7 @@ class ReadOnlyResource(Generic[V]):
             check_name(self.noun, name)
             raise
         if fields is None:
-            problem = typed_fault(name)  # A copied name may contain invisible characters.
+            problem = find_character_error(name)  # A copied name may contain invisible characters.
             raise CommandRejected(
                 "not_found",
                 f"{self.noun} {name} does not exist",
@@ -213,7 +213,7 @@ class ReadOnlyResource(Generic[V]):
 
     def build_value(self, name: str, fields: Fields) -> V:
         """Build the resource called `name` from the decoded `fields` of its row."""
-        return value_of(self.value, {**fields, "name": name})
+        return build_row_value(self.value, {**fields, "name": name})
 
     name_of = DeprecatedAlias("get_row_name")
     of_bytes = DeprecatedAlias("decode_row")

@@ -9,7 +9,7 @@ from ...base.quoting import as_text
 from ...state.commands import Command, DeleteJob, PutJob, PutJobStatus, RevertJob
 from ...values.rows import Job as Job
 from ...values.rows import Written
-from ...values.value import value_of
+from ...values.value import build_row_value
 from ..access_control.authorization import OPERATOR, Actor, check_permission
 from ..reads import Fields
 from ..values import (
@@ -146,4 +146,4 @@ class Jobs(Versioned[Job]):
         decode_stored(fields, "spec", is_map=True)
         if "status" in fields:
             decode_stored(fields, "status", is_map=True)
-        return value_of(Job, fields)
+        return build_row_value(Job, fields)

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from ...base.formatting import type_of
+from ...base.formatting import describe_type
 from ...base.quoting import as_text, quote
 from ...errors import CommandRejected, NoLeader, OutcomeUnknown
 from ...raft.interface import NodeHeartbeats, Replicator
@@ -69,7 +69,9 @@ class Nodes(Resource[Node]):
         check_unambiguous(f"node {name}: address", address)
         labels = validate_labels(f"node {name}", labels)
         if not isinstance(resources, Mapping | None):
-            raise invalid_input(f"resources of node {name} is {type_of(resources)}, not a map")
+            raise invalid_input(
+                f"resources of node {name} is {describe_type(resources)}, not a map"
+            )
         return PutNode(name, address, labels, dict(resources or {}), expect)
 
     @document_write

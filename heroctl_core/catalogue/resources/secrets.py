@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from ... import limits
-from ...base.formatting import type_of
+from ...base.formatting import describe_type
 from ...base.quoting import as_text
 from ...crypto.sealed import Keyring
 from ...errors import ArchiveError, CommandRejected
@@ -71,7 +71,9 @@ class Secrets(Versioned[Secret]):
         except UnicodeEncodeError:
             raise invalid_input(f"value of secret {name} is not UTF-8: pass it as bytes") from None
         if not isinstance(plain, bytes):
-            raise invalid_input(f"value of secret {name} is {type_of(plain)}, not text or bytes")
+            raise invalid_input(
+                f"value of secret {name} is {describe_type(plain)}, not text or bytes"
+            )
         if len(plain) > limits.ROW_BYTES:
             raise CommandRejected(
                 "too_large",

@@ -11,9 +11,9 @@ from typing import Final
 
 from ... import limits
 from ...base.quoting import quote
-from ...base.text import typed_fault
+from ...base.text import find_character_error
 from ...errors import UsageError
-from ...values.permissions import matcher
+from ...values.permissions import compile_glob
 from ..values import validate_text_map
 
 _SET: Final = re.compile(r"\s*([^\s,=!()]+)\s+(in|notin)\s*\(([^()]*)\)\s*(?:,|\Z)")
@@ -116,7 +116,7 @@ def _parse_simple_term(part: str) -> SelectorTerm:
 
 def _check_label_text(part: str, text: str) -> None:
     """Raise UsageError for text that no label can contain, and so would match all rows or none."""
-    problem = typed_fault(text)
+    problem = find_character_error(text)
     if len(text) > 1 and text[0] == text[-1] and text[0] in "'\"":
         problem = "has quotes in it: remove them"
     if problem is not None:
@@ -135,7 +135,7 @@ class GlobSet:
         for glob in set(globs):
             prefix, suffix = _LITERAL_PREFIX.findall(glob)[0], _LITERAL_SUFFIX.findall(glob)[0]
             part = (0, len(prefix)) if prefix or not suffix else (-len(suffix), None)
-            match = _match_any if glob == f"{prefix}*" else matcher(glob)
+            match = _match_any if glob == f"{prefix}*" else compile_glob(glob)
             index[part].setdefault(prefix or suffix, []).append(match)
         self._parts = [(slice(*part), by_text) for part, by_text in index.items()]
 

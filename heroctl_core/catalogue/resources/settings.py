@@ -9,7 +9,7 @@ from ...state.commands import Command, DeleteSetting, PutSetting, RevertSetting
 from ...state.extensions import SETTINGS
 from ...values.rows import Setting as Setting
 from ...values.rows import Written
-from ...values.value import value_of
+from ...values.value import build_row_value
 from ..access_control.authorization import OPERATOR, Actor, check_permission
 from ..reads import Fields
 from ..values import check_expect, check_new_name, decode_stored, encode_json
@@ -73,4 +73,4 @@ class Settings(Versioned[Setting]):
         """Build the setting called `name` from the decoded `fields` of its row."""
         fields = {**fields, "name": name}
         decode_stored(fields, "value", is_map=False)
-        return value_of(Setting, fields)
+        return build_row_value(Setting, fields)

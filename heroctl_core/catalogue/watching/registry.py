@@ -33,7 +33,7 @@ from ...errors import (
     UsageError,
 )
 from ...raft.interface import READ_TIMEOUT_S, Replicator
-from ...state.events import Event, History
+from ...state.events import Event, WatchHistory
 from ...values.rows import Change
 from ..access_control.authorization import OPERATOR, Actor, list_dependencies
 from ..reads import call_between_entries
@@ -290,9 +290,9 @@ class Watches:
                 )
         return epoch, revision
 
-    def _read_events(self, history: History, after: int, until: int) -> list[Event]:
+    def _read_events(self, history: WatchHistory, after: int, until: int) -> list[Event]:
         """Return the events in the revisions (`after`, `until`], or raise Compacted."""
-        events = history.after(after, 2 * limits.WATCH_EVENTS)
+        events = history.read_after(after, 2 * limits.WATCH_EVENTS)
         if after < history.floor:
             raise self._build_compacted_error(after)
         return [event for event in events if event[0] <= until]
@@ -359,14 +359,14 @@ class Watches:
         machine = self._replicator.machine
         if machine.history is not self._history:
             self._switch_history(machine.history, machine.epoch)
-        while events := self._history.after(self.position, _EVENT_BATCH_SIZE):
+        while events := self._history.read_after(self.position, _EVENT_BATCH_SIZE):
             if self.position < self._history.floor:
                 self._end_watches(self._build_compacted_error(self.position))
             for _, revision_events in groupby(events, itemgetter(0)):
                 self._dispatch_revision(list(revision_events))
             self.position = events[-1][0]
 
-    def _switch_history(self, history: History, epoch: int) -> None:
+    def _switch_history(self, history: WatchHistory, epoch: int) -> None:
         """End all watches after a restore or a Raft snapshot has replaced the state."""
         if epoch != self.epoch:
             self._end_watches(_build_epoch_error(self.epoch, epoch))

@@ -13,7 +13,7 @@ from ...base.quoting import quote
 from ...errors import CommandRejected
 from ...state.events import Event
 from ...values.rows import Change
-from ...values.value import Value
+from ...values.value import RowValue
 from ..access_control.authorization import Actor
 from ..reads import check_list_permission, may_list_any, may_see_table
 from ..values import invalid_input
@@ -44,7 +44,7 @@ class WatchableResource(Protocol):
     def keyed_by_name(self) -> bool: ...
 
     def may_see(self, actor: Actor, key: str, row: bytes) -> bool: ...
-    def decode_row(self, key: str, row: bytes) -> Value: ...
+    def decode_row(self, key: str, row: bytes) -> RowValue: ...
 
 
 class WatchableCollections:
@@ -128,7 +128,7 @@ class WatchableCollections:
         relevant = {
             (action, resource_type, rule.effect, rule.name)
             for action, resource_type, rule in product(("list", "read"), resource_types, rules)
-            if rule.is_about(action, resource_type)
+            if rule.covers_action(action, resource_type)
         }
         return [list(entry) for entry in sorted(relevant)]
 

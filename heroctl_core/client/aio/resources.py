@@ -11,7 +11,7 @@ from ...base.quoting import quote
 from ...cache.async_cache import AsyncLocalCopy, open_cache
 from ...catalogue.values import check_expect, check_name, check_new_name, validate_text_map
 from ...errors import CommandRejected, UsageError
-from ...state.names import name_fault
+from ...state.names import find_name_error
 from ...values.rows import Written
 from ...values.value import V
 from ..cache_source import CacheSourceFactory
@@ -113,7 +113,9 @@ class RemoteCollection(Generic[V]):
         return Part("expect", self.noun, name, expect=revision)
 
     async def _fetch_resource(self, name: str, **query: object) -> V:
-        if isinstance(name, str) and name_fault(name) is not None:  # No row can have such a name.
+        if (
+            isinstance(name, str) and find_name_error(name) is not None
+        ):  # No row can have such a name.
             raise CommandRejected("not_found", f"{self.noun} {name} does not exist")
         return parse_value(self.value, await self._fetch_body(self._build_path(name), **query))
 

@@ -12,7 +12,7 @@ from ...base.quoting import quote
 from ...cache.blocking_cache import LocalCopy, open_cache
 from ...catalogue.values import check_expect, check_name, check_new_name, validate_text_map
 from ...errors import CommandRejected, UsageError
-from ...state.names import name_fault
+from ...state.names import find_name_error
 from ...values.rows import Written
 from ...values.value import V
 from ..cache_source import CacheSourceFactory
@@ -114,7 +114,9 @@ class RemoteCollection(Generic[V]):
         return Part("expect", self.noun, name, expect=revision)
 
     def _fetch_resource(self, name: str, **query: object) -> V:
-        if isinstance(name, str) and name_fault(name) is not None:  # No row can have such a name.
+        if (
+            isinstance(name, str) and find_name_error(name) is not None
+        ):  # No row can have such a name.
             raise CommandRejected("not_found", f"{self.noun} {name} does not exist")
         return parse_value(self.value, self._fetch_body(self._build_path(name), **query))
 

@@ -34,7 +34,7 @@ def create_data_directory(path: Path) -> None:
     if path.exists():
         return
     missing = path
-    with files.faults(path):
+    with files.wrap_os_errors(path):
         path.mkdir(mode=0o700, parents=True)
     while missing != missing.parent:
         missing = missing.parent
@@ -44,7 +44,7 @@ def create_data_directory(path: Path) -> None:
 
 def check_no_foreign_files(path: Path) -> None:
     """Raise UsageError if `path` is not a directory or contains unrelated files."""
-    with files.faults(path):
+    with files.wrap_os_errors(path):
         if not os.path.lexists(path) or (path / IDENTITY_FILE).exists():
             return
         if not path.is_dir():
@@ -73,7 +73,7 @@ def check_no_orphaned_data(path: Path) -> None:
 
 def read_current_generation_name(file: Path) -> str:
     """Return the generation directory name in CURRENT, rejecting any other path."""
-    with files.faults(file):
+    with files.wrap_os_errors(file):
         name = file.read_bytes()[:200].decode(errors="replace").strip()
     number, _, restore_id = name.partition("-")
     if not (number.isascii() and number.isdigit() and is_restore_id(restore_id)):

@@ -74,7 +74,7 @@ class DataDirectory:
         lock = files.lock_dir(path)
         try:
             check_no_foreign_files(path)
-            with files.faults(path):
+            with files.wrap_os_errors(path):
                 for name in SUBDIRECTORIES:
                     (path / name).mkdir(mode=0o700, exist_ok=True)
             identity = read_identity(path)
@@ -105,7 +105,7 @@ class DataDirectory:
             UsageError: `path` is not a data directory.
         """
         path = Path(path).absolute()
-        with files.faults(path):
+        with files.wrap_os_errors(path):
             if not (path / IDENTITY_FILE).is_file():
                 raise UsageError(f"{path} is not a HeroCtl data directory", hint="check --data-dir")
         lock = files.lock_dir(path)
@@ -211,7 +211,7 @@ class DataDirectory:
 
     def _create_generation(self, header: Header) -> None:
         directory = self.generations / header.directory_name
-        with files.faults(directory):
+        with files.wrap_os_errors(directory):
             # Remove an attempt that never updated CURRENT.
             shutil.rmtree(directory, ignore_errors=True)
             directory.mkdir(mode=0o700)
@@ -255,7 +255,7 @@ class DataDirectory:
         quarantine = self.path / "quarantine"
         target = self._find_unused_path(quarantine, source.name)
         _start_retention_period(source)
-        with files.faults(target):
+        with files.wrap_os_errors(target):
             source.rename(target)
         files.fsync_dir(quarantine)
         files.fsync_dir(self.generations)
@@ -263,7 +263,7 @@ class DataDirectory:
         return target
 
     def _reset_to_empty(self) -> None:
-        with files.faults(self.path):
+        with files.wrap_os_errors(self.path):
             (self.path / "CURRENT").unlink(missing_ok=True)
         files.fsync_dir(self.path)
         self.identity = replace(self.identity, member_id=self.new_id(), cluster_id=None)
@@ -310,7 +310,7 @@ class DataDirectory:
         return value
 
     def clear_marker(self, name: str) -> None:
-        with files.faults(self.path):
+        with files.wrap_os_errors(self.path):
             (self.path / f"{name}.json").unlink(missing_ok=True)
         files.fsync_dir(self.path)
         self._markers[name] = None
@@ -380,15 +380,15 @@ class DataDirectory:
         self._recover_restore_receipt()
         self.finish_leaving_generation()
         self._sync_identity_with_header()
-        with files.faults(self.spool):
+        with files.wrap_os_errors(self.spool):
             # The process may be killed right after this.
             shutil.rmtree(self.spool, ignore_errors=True)
             self.spool.mkdir(mode=0o700, exist_ok=True)
-        with files.faults(self.backups):
-            for partial in self.backups.glob(f"*.tar.gz{files.PARTIAL}"):
+        with files.wrap_os_errors(self.backups):
+            for partial in self.backups.glob(f"*.tar.gz{files.PARTIAL_SUFFIX}"):
                 partial.unlink()
         for parent in (self.generations, self.path / "quarantine"):
-            with files.faults(parent):
+            with files.wrap_os_errors(parent):
                 self._delete_old_generations(parent)
 
     def _recover_restore_receipt(self) -> None:
@@ -431,13 +431,15 @@ class DataDirectory:
 
     def _delete_old_generations(self, directory: Path) -> None:
         current = self.header.directory_name if self.header else ""
-        for path in files.old_copies(p for p in directory.iterdir() if p.name != current):
+        for path in files.select_expired_copies(
+            p for p in directory.iterdir() if p.name != current
+        ):
             shutil.rmtree(path)
 
 
 def _start_retention_period(directory: Path) -> None:
     """Set a retired generation's modification time, which starts its retention period."""
-    with files.faults(directory):
+    with files.wrap_os_errors(directory):
         os.utime(directory)
 
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ...base import codec
-from ...base.formatting import counted
+from ...base.formatting import format_count
 from ...errors import StateDefect
 from ...state.machine import StateMachine
 from ...state.outcome import Stamp
@@ -35,7 +35,7 @@ class UnappliedEntries:
     def describe(self) -> str:
         """Describe which entries are left out, and why."""
         later = self.last_index - self.first_index
-        rest = f" and {counted(later, 'later entry', 'later entries')}" if later else ""
+        rest = f" and {format_count(later, 'later entry', 'later entries')}" if later else ""
         return f"log entry {self.first_index}{rest} ({self.error})"
 
 

@@ -62,7 +62,7 @@ def encode_dump(header: DumpHeader, state: DumpState, pause: Pause) -> Iterator[
     yield MAGIC
     yield _encode_frame([_pack_header(header)])
     for section, table in (
-        (_REQUESTS, state.request_bytes(pause)),
+        (_REQUESTS, state.serialize_requests(pause)),
         (_AUDIT, state.audit.to_bytes()),
     ):
         for start in range(0, len(table), FRAME_BYTES):
@@ -128,7 +128,7 @@ class DumpReader:
         self._lookahead = self._read_frame()
 
     def read_request_table(self) -> bytes:
-        """Read the request table, in the format of `DumpState.request_bytes`."""
+        """Read the request table, in the format of `DumpState.serialize_requests`."""
         return self._read_section(_REQUESTS)
 
     def read_audit_log(self) -> bytes:

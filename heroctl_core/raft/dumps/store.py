@@ -15,9 +15,9 @@ from pathlib import Path
 from threading import Thread
 from typing import Final, TypeVar
 
-from ...base.files import PARTIAL, faults, fsync_dir, write_all
+from ...base.files import PARTIAL_SUFFIX, fsync_dir, wrap_os_errors, write_all
 from ...errors import FileFault, HeroctlError, NodeFault
-from ...interpreter import let_others_run
+from ...interpreter import yield_gil
 from ...state.machine import StateMachine
 from ..guard import Entry
 from ..interface import Lineage
@@ -47,12 +47,12 @@ class FileSource:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        with faults(path):
+        with wrap_os_errors(path):
             self._fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
             self.size = os.fstat(self._fd).st_size
 
     def read(self, offset: int, length: int) -> bytes:
-        with faults(self._path):
+        with wrap_os_errors(self._path):
             return os.pread(self._fd, length, offset)
 
     def close(self) -> None:
@@ -86,7 +86,7 @@ class FileSink:
         if self._error is not None:
             return
         try:
-            with faults(self._path):
+            with wrap_os_errors(self._path):
                 write()
         except FileFault as error:
             self._error = error
@@ -96,14 +96,14 @@ class FileSink:
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
-        with faults(self._path):
+        with wrap_os_errors(self._path):
             self._path.unlink(missing_ok=True)
 
     def finish(self, target: Path) -> None:
         """Sync the file and rename it to `target`, or raise the deferred write error."""
         if self._error is not None:
             raise self._error
-        with faults(self._path):
+        with wrap_os_errors(self._path):
             os.fsync(self._fd)
             os.close(self._fd)
             self._fd = -1
@@ -169,7 +169,7 @@ class DiskDumpStore:
     def _yield_or_abort(self) -> None:
         if self._closing:
             raise NodeFault("this node is stopping")
-        let_others_run()
+        yield_gil()
 
     # -- Local snapshots
 
@@ -281,7 +281,7 @@ def _is_partial_dump(path: Path) -> bool:
 
     Unrelated files are kept, because the directory may be a symbolic link.
     """
-    return path.suffix in (PARTIAL, INCOMING) and is_dump_name(path.stem)
+    return path.suffix in (PARTIAL_SUFFIX, INCOMING) and is_dump_name(path.stem)
 
 
 def _delete_old_dumps(old: list[Path]) -> None:

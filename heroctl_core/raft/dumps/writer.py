@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Final
 
 from ... import limits
-from ...base.files import AtomicFile, faults, fsync_dir
+from ...base.files import AtomicFile, fsync_dir, wrap_os_errors
 from ...errors import Damaged, StateDefect
-from ...interpreter import let_others_run
+from ...interpreter import yield_gil
 from ...state.machine import DumpState, StateMachine
 from ...state.tables import FINGERPRINT_MASK, digest_sum
 from ..interface import Lineage
@@ -57,7 +57,7 @@ def write_dump(
     term: int,
     configuration: bytes,
     state: DumpState,
-    pause: Pause = let_others_run,
+    pause: Pause = yield_gil,
     is_fresh: bool = False,
 ) -> DumpRef:
     """Write a durable, verified Raft snapshot of `state` and release its rows.
@@ -100,7 +100,7 @@ def load_dump(
     ref: DumpRef,
     lineage: Lineage,
     *,
-    pause: Pause = let_others_run,
+    pause: Pause = yield_gil,
     is_known: bool = True,
 ) -> LoadedDump:
     """Load a Raft snapshot into a new state machine. This may run on any thread.
@@ -137,7 +137,7 @@ def load_dump(
 def remove_files(paths: list[Path]) -> None:
     """Delete the files and sync their directories."""
     for path in paths:
-        with faults(path):
+        with wrap_os_errors(path):
             path.unlink(missing_ok=True)
     for directory in {path.parent for path in paths}:
         fsync_dir(directory)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from ...base import codec
-from ...base.formatting import in_command
+from ...base.formatting import shell_quote
 from ...state.envelope import decode
 from .. import guard
 from ..datadir.header import Header
@@ -31,8 +31,8 @@ _LISTED_COMMANDS_MAX: Final = 20
 def describe_conflict(header: Header, name: str, rival: Hello) -> str:
     """Explain the conflict between node `name` and `rival`, and how to resolve it."""
     rival_restore_id, own_restore_id = (
-        in_command(rival.lineage[-1][1]),
-        in_command(header.restore_id),
+        shell_quote(rival.lineage[-1][1]),
+        shell_quote(header.restore_id),
     )
     own_lineage = tuple((g.number, g.restore_id) for g in header.lineage)
     if extends_lineage(own_lineage, rival.lineage):

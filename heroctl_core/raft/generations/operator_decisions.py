@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ...base.formatting import in_command
+from ...base.formatting import shell_quote
 from ...errors import RecoveryError
 from ..network.handshake import Hello, Relation, extends_lineage
 from . import markers, rules
@@ -53,7 +53,7 @@ def resume_generation(
         raise RecoveryError(
             f"node {rival.name} ({rival.address}) is still running: generation {number}, restore "
             f"{restore_id}",
-            hint=f"stop it first, or join it: heroctl cluster yield {in_command(restore_id)}",
+            hint=f"stop it first, or join it: heroctl cluster yield {shell_quote(restore_id)}",
         )
     contested = generations.contested is not None or generations.was_contested
     if others_destroyed and not generations.confirmed:

@@ -405,6 +405,6 @@ class DiskSpaceMonitor:
         if self.shortage is None or now_s < self._next_check_s:
             return False
         self._next_check_s = now_s + _CHECK_EVERY_S
-        with files.faults(self._path):
+        with files.wrap_os_errors(self._path):
             disk = os.statvfs(self._path)
         return disk.f_bavail * disk.f_frsize >= _NEEDED_BYTES

@@ -34,12 +34,12 @@ def find_compatibility_error(
 
     `schemas` and `extensions` hold the capabilities of each known member, including this node.
     """
-    if envelope.is_known_to_all(command):
+    if envelope.is_known_to_all_releases(command):
         return None
     refusal = _find_schema_error(command, configuration, schemas)
-    if refusal is None and (extension := envelope.extension_of(command)) is not None:
+    if refusal is None and (extension := envelope.read_called_extension(command)) is not None:
         return _find_extension_error(*extension, configuration, extensions)
-    for kind, version in envelope.restored_versions(command).items():
+    for kind, version in envelope.read_restored_versions(command).items():
         name = kind.removeprefix(PREFIX)
         # A node that has not registered the extension keeps its rows unchanged.
         registered = {
@@ -54,7 +54,7 @@ def find_compatibility_error(
 def _find_schema_error(
     command: bytes, configuration: Configuration, schemas: Mapping[str, int]
 ) -> NotApplied | None:
-    needed, oldest = envelope.schema_of(command), envelope.OLDEST_SCHEMA
+    needed, oldest = envelope.required_schema(command), envelope.OLDEST_SCHEMA
     if needed <= oldest:
         return None
     for member_id, spec in sorted(configuration.members.items()):

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
-from ...base.formatting import in_command
+from ...base.formatting import shell_quote
 from ..network.handshake import Hello
 
 if TYPE_CHECKING:
@@ -178,7 +178,7 @@ def iter_duplicate_name_warnings(
         yield (
             f"a new node named {name} will replace the member with that name once the member has "
             f"been silent for {node.timing.missing_s:g} s; to replace it now, run: heroctl cluster "
-            f"remove {in_command(name)}"
+            f"remove {shell_quote(name)}"
         )
     for member_id, remote in sorted(peers.items()):
         other = node.member_id if remote.name == own_name else by_name.get(remote.name, member_id)

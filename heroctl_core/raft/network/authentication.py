@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from ...base import codec
 from ...base.clock import rfc3339
-from ...base.formatting import in_command
+from ...base.formatting import shell_quote
 from ..members.membership import CERTIFICATE_PREFIX
 from .handshake import (
     OLDEST_PROTOCOL,
@@ -255,5 +255,5 @@ def find_revocation_refusal(local: Hello, member_id: str, certificate: Certifica
     return (
         f"its certificate issued at {rfc3339(certificate.issued_s * 1000)} was revoked at "
         f"{rfc3339(until_s * 1000)}, when {certificate.node} was removed; to issue a new one, run: "
-        f"heroctl tls issue --node {in_command(certificate.node)}"
+        f"heroctl tls issue --node {shell_quote(certificate.node)}"
     )

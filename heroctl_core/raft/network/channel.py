@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ... import limits
-from ...base.clock import SystemClock, is_by_date, rfc3339
+from ...base.clock import SystemClock, is_certificate_date_error, rfc3339
 from ...crypto.stream import FrameCipher
 from .authentication import Certificate, PeerHandshake
 from .credentials import parse_certificate_subject
@@ -303,7 +303,7 @@ def _translate_tls_error(error: ssl.SSLError) -> Exception:
     """Convert a TLS error to a readable ValueError, or ConnectionError for a disconnect."""
     if isinstance(error, ssl.SSLCertVerificationError):
         message = f"its certificate is invalid: {error.verify_message}"
-        if is_by_date(error.verify_message):
+        if is_certificate_date_error(error.verify_message):
             # Use only the date, so that repeated refusals have the same text.
             day = rfc3339(SystemClock().time_ms())[:10]
             message += f"; this machine's clock shows {day}"

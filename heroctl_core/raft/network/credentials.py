@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from ...base import secret_files
-from ...base.clock import EXPIRED, NOT_YET_VALID, Clock, clock_first, plain_refusal, rfc3339
-from ...base.formatting import in_command
-from ...base.secret_files import credential_path
+from ...base.clock import EXPIRED, NOT_YET_VALID, Clock, add_clock_hint, rfc3339, strip_clock_advice
+from ...base.formatting import shell_quote
+from ...base.secret_files import resolve_credential_path
 from ...crypto import pem
 from ...crypto.pem import CERTIFICATE_SCHEME, CERTIFICATE_SLACK_S
 from ...errors import ConfigError, FileFault
@@ -161,7 +161,7 @@ def parse_certificate_subject(fields: Mapping[str, Any]) -> Certificate:
 def _stat_tls_files(files: TlsFiles) -> tuple[object, ...]:
     """Return file metadata that changes whenever a TLS file is modified or replaced."""
     metadata: list[object] = []
-    for path in (files.ca_file, files.cert_file, credential_path(files.key_file)):
+    for path in (files.ca_file, files.cert_file, resolve_credential_path(files.key_file)):
         try:
             status = path.stat()
         except OSError as error:
@@ -183,7 +183,7 @@ def _load_ssl_contexts(files: TlsFiles) -> TlsContexts:
             f"tls.cert_file {files.cert_file} is for node {owner.node} of cluster {owner.cluster}, "
             f"but this is {files.owner.node} of {files.owner.cluster}",
             hint="correct cluster.name or node.name in server.yaml, or issue a matching "
-            f"certificate with: heroctl tls issue --node {in_command(files.owner.node)}",
+            f"certificate with: heroctl tls issue --node {shell_quote(files.owner.node)}",
         )
     ca_expiries = [ssl.cert_time_to_seconds(ca["notAfter"]) for ca in server.get_ca_certs()]  # type: ignore[arg-type]
     api = _create_ssl_context(files, ssl.PROTOCOL_TLS_SERVER)
@@ -217,13 +217,13 @@ def _create_ssl_context(files: TlsFiles, protocol: int) -> ssl.SSLContext:
     try:
         context.load_verify_locations(cafile=os.fspath(files.ca_file))
     except ssl.SSLError as error:
-        cause = pem.cause_in([("tls.ca_file", files.ca_file, pem.CERTIFICATE)])
+        cause = pem.diagnose_pem_files([("tls.ca_file", files.ca_file, pem.CERTIFICATE)])
         raise ConfigError(
             cause or f"tls.ca_file {files.ca_file} contains no PEM certificate",
             hint="use the ca.crt that heroctl tls init created",
         ) from error
     try:
-        key_file = credential_path(files.key_file)
+        key_file = resolve_credential_path(files.key_file)
         context.load_cert_chain(files.cert_file, key_file, password=_return_empty_password)
     except ssl.SSLError as error:
         raise ConfigError(
@@ -246,14 +246,14 @@ def _check_file_readable(key: str, path: Path) -> None:
 
 
 def _make_reissue_hint(files: TlsFiles) -> str:
-    return f"issue a new certificate with: heroctl tls issue --node {in_command(files.owner.node)}"
+    return f"issue a new certificate with: heroctl tls issue --node {shell_quote(files.owner.node)}"
 
 
 def _describe_key_pair_error(files: TlsFiles, error: ssl.SSLError) -> str:
     if error.reason == "KEY_VALUES_MISMATCH":
         return f"tls.key_file {files.key_file} is not the key of tls.cert_file {files.cert_file}"
-    key_file = credential_path(files.key_file)
-    cause = pem.cause_in(
+    key_file = resolve_credential_path(files.key_file)
+    cause = pem.diagnose_pem_files(
         [
             ("tls.cert_file", files.cert_file, pem.CERTIFICATE),
             ("tls.key_file", key_file, pem.PRIVATE_KEY),
@@ -290,8 +290,8 @@ def _verify_with_self_handshake(
         reason = getattr(error, "verify_message", "") or str(error)
         raise ConfigError(
             f"tls.cert_file {files.cert_file} cannot be verified with tls.ca_file {files.ca_file}: "
-            f"{_VERIFY_ERROR_TEXTS.get(plain_refusal(reason), reason)}",
-            hint=clock_first(reason, _make_reissue_hint(files)),
+            f"{_VERIFY_ERROR_TEXTS.get(strip_clock_advice(reason), reason)}",
+            hint=add_clock_hint(reason, _make_reissue_hint(files)),
         ) from error
 
 

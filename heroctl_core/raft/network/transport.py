@@ -146,14 +146,14 @@ class Transport:
         self._wakeup.close()
         self._epoll.close()
 
-    def leave_to_parent(self) -> None:
+    def reset_after_fork(self) -> None:
         """Close the inherited descriptors in a forked child; the parent keeps using them."""
         for channel in self._channels.values():
             channel.close()
         if self._listening is not None:
             self._listening.close()
         self._epoll.close()
-        self._wakeup.leave_to_parent()
+        self._wakeup.reset_after_fork()
 
     # -- Dialing and accepting
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from ... import limits
-from ...base.cancellation import awaited
+from ...base.cancellation import cancellation_scope
 from ...catalogue.access_control.authorization import Actor
 from ...catalogue.access_control.conflict_redaction import redact_outcome
 from ...catalogue.writes import unwrap_outcome
@@ -244,7 +244,7 @@ class RequestDispatcher:
             # A write completes even if the client disconnects.
             if exchange.request.method != "GET":
                 return handler(self._node, exchange.actor, call)
-            with awaited(exchange.request.connection.check_open):
+            with cancellation_scope(exchange.request.connection.check_open):
                 return handler(self._node, exchange.actor, call)
 
         if route.is_scrape:

@@ -17,7 +17,7 @@ from ... import limits
 from ...catalogue.access_control.authorization import Actor
 from ...catalogue.watching.watch import Watch
 from ...errors import NotApplied, SlowConsumer
-from ...interpreter import PausesWhileBusy
+from ...interpreter import AdaptivePause
 from ...values.rows import Change
 from ..node_interface import ApiNode
 from . import events
@@ -36,10 +36,10 @@ class InitialSyncSender:
     def __init__(self, node: ApiNode, pool: BoundedThreadPool) -> None:
         self._node = node
         self._pool = pool
-        self._slots = asyncio.Semaphore(limits.ROWS_READERS)
+        self._slots = asyncio.Semaphore(limits.INITIAL_SYNCS)
         # Only one thread encodes at a time, because the Raft thread competes with each for the GIL.
         self._encoding_lock = asyncio.Lock()
-        self._pause = PausesWhileBusy(lambda: node.revision)
+        self._pause = AdaptivePause(lambda: node.revision)
         self._waiter_count = 0
 
     async def __call__(

@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from ... import limits
-from ...base.files import faults, write_all
+from ...base.files import wrap_os_errors, write_all
 from ...catalogue.access_control.authorization import Actor
 from ...client.wire import format_repr_digest
 from ...crypto.keys import KEY_BYTES, parse_key
@@ -166,7 +166,7 @@ class ArchiveTransfers:
     @asynccontextmanager
     async def _create_spool_directory(self) -> AsyncIterator[Path]:
         """Provide a temporary directory in the spool and delete it afterwards."""
-        with faults(self._node.spool_dir):
+        with wrap_os_errors(self._node.spool_dir):
             directory = TemporaryDirectory(prefix="api-", dir=self._node.spool_dir)
         self._spooled_count += 1
         try:
@@ -194,5 +194,5 @@ def _bind_file_key(
 
 def _write_chunk(file: FileIO, chunk: bytes) -> None:
     """Append the whole chunk to the file, or raise FileFault if the disk is full."""
-    with faults(str(file.name)):
+    with wrap_os_errors(str(file.name)):
         write_all(file.fileno(), chunk)

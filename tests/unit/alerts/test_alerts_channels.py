@@ -19,7 +19,7 @@ from heroctl_core.alerts.alert import Alert, Severity
 from heroctl_core.alerts.message import REMIND_MS, AlertMessage, Event, Notice, NotificationChannel
 from heroctl_core.config.model import AlertChannel, Secret
 from heroctl_core.crypto.keys import generate_key_file
-from heroctl_core.crypto.pki import CA_CERTIFICATE, issue, make_authority
+from heroctl_core.crypto.pki import CA_CERTIFICATE, create_ca, issue_certificate
 from heroctl_core.errors import ChannelError
 from heroctl_core.node.alerts import open_channel
 from tests.harness.hook import hook
@@ -219,8 +219,8 @@ def mail(box: Mailbox, *to: str, password_file: Path | None = None) -> Notificat
 @pytest.fixture
 def tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLContext:
     """A mail server's certificate, of an authority that this system trusts."""
-    make_authority(tmp_path, "mail")
-    issue(tmp_path, "server", addresses=["127.0.0.1"])
+    create_ca(tmp_path, "mail")
+    issue_certificate(tmp_path, "server", addresses=["127.0.0.1"])
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / CA_CERTIFICATE))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "server.crt", tmp_path / "server.key")

@@ -12,7 +12,7 @@ from test_alerts_rules import CALM, NOW_MS, names
 from heroctl_core.alerts.task_rules import LATE_MS, UNHELD_S
 from heroctl_core.catalogue.tasks import Task
 from heroctl_core.state.lock_commands import TakeLock
-from heroctl_core.state.tasks import LOCK
+from heroctl_core.state.tasks import TASK_LOCK_PREFIX
 from heroctl_core.tasks.records import TaskRun, TaskRunState
 from heroctl_core.tasks.scheduling import TaskHolder, build_plan
 
@@ -68,11 +68,11 @@ def test_a_task_that_no_process_has_is_noticed(tmp_path: Path) -> None:
     watched = Watched(tmp_path)
     plan = build_plan("0 3 * * *", "UTC", None, "leave")
     watched.plan = replace(watched.plan, enabled=False)
-    lock = TakeLock(LOCK + "mails", b"l" * 16, "n1", 120_000)
+    lock = TakeLock(TASK_LOCK_PREFIX + "mails", b"l" * 16, "n1", 120_000)
     watched.catalogue.submit(lock).result()
     watched.tasks.claim("mails", plan, TaskHolder("n1", 1))
     assert watched.names_after(int(UNHELD_S * 1000) - 1) == set()
-    watched.catalogue.locks.drop(LOCK + "mails", now=True)
+    watched.catalogue.locks.drop(TASK_LOCK_PREFIX + "mails", now=True)
     assert watched.names_after(0) == set()
     assert watched.names_after(int(UNHELD_S * 1000) - 1) == set()
     assert watched.names_after(1) == {"task_without_process"}

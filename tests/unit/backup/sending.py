@@ -18,7 +18,7 @@ from heroctl_core.recovery.content import read_content
 from heroctl_core.recovery.replay import rebuild
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.snapshot.change_segment import ChangeSegment, decode_segment
-from heroctl_core.state.events import UNKEPT
+from heroctl_core.state.events import TABLES_NOT_JOURNALED
 from heroctl_core.state.machine import View
 from tests.harness.memory_node import KEY
 from tests.harness.memory_storage import MemoryStorage
@@ -28,7 +28,7 @@ EVERY_S = 10
 
 def compared(view: View) -> dict[str, int]:
     """The fingerprints of what is sent; the keyring is in clear there, and proves itself."""
-    kinds = set(view.kinds) - UNKEPT - {"keyring"}
+    kinds = set(view.kinds) - TABLES_NOT_JOURNALED - {"keyring"}
     return {kind: view.fingerprint(kind) for kind in kinds if view.count(kind)}
 
 
@@ -37,7 +37,7 @@ class Sending(BackedUp):
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
-        self.node.replicator.machine.keep_journal()
+        self.node.replicator.machine.ensure_journal()
         self.changes = {name: MemoryStorage(name, self.clock) for name in self.stores}
         self.begin()
 

@@ -22,7 +22,7 @@ from heroctl_core.recovery.content import read_content
 from heroctl_core.snapshot.archive import open_archive, outline
 from heroctl_core.state.commands import PutSecret
 from heroctl_core.state.extensions import Extension
-from heroctl_core.state.secrets import data_key_of, sealed_texts
+from heroctl_core.state.secrets import list_ciphertexts, read_data_key_id
 from tests.harness.memory_node import KEY
 
 
@@ -103,7 +103,7 @@ def test_a_run_begins_when_it_is_due(node: BackedUp) -> None:
     planner = RunPlanner(node.node.replicator, node.backups, node.runner, schedule, jitter_s=600)
     planner.run_due()
     now_ms = node.clock.time_ms()
-    due_ms = next(schedule.after(now_ms))
+    due_ms = next(schedule.iter_due_after(now_ms))
     late_ms = jitter_ms(cluster_id, due_ms, 600)
     assert late_ms % 10_000 > 1000, "not where the records are read anyway"
     node.clock.advance((due_ms + late_ms - now_ms) / 1000 - 1)
@@ -214,4 +214,6 @@ def test_a_secret_that_does_not_open_stops_backups_until_it_is_put_again(node: B
         found = read_content(archive, [KEY])
     fields = unpack(found.view.get("secrets", "db") or b"")
     assert [unpack(old)["version"] for old in fields["history"]] == [1]
-    assert [data_key_of(sealed) for sealed in sealed_texts(fields)] == [found.keyring.active] * 2
+    assert [read_data_key_id(sealed) for sealed in list_ciphertexts(fields)] == [
+        found.keyring.active
+    ] * 2

@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo, reset_tzpath
 
 import pytest
 
-from heroctl_core.base.schedule import Schedule, complaint, jitter_ms
+from heroctl_core.base.schedule import Schedule, find_cron_error, jitter_ms
 
 HOUR_MS = 3600 * 1000
 DAY_MS = 24 * HOUR_MS
@@ -24,11 +24,11 @@ def shown(times: list[int]) -> list[str]:
 
 
 def after(line: str, zone: str, start: str, count: int) -> list[str]:
-    return shown(list(islice(Schedule(line, zone).after(ms(start)), count)))
+    return shown(list(islice(Schedule(line, zone).iter_due_after(ms(start)), count)))
 
 
 def until(line: str, zone: str, end: str, count: int) -> list[str]:
-    return shown(list(islice(Schedule(line, zone).until(ms(end)), count)))
+    return shown(list(islice(Schedule(line, zone).iter_due_backward(ms(end)), count)))
 
 
 def test_time_zones_need_nothing_of_the_system() -> None:
@@ -88,7 +88,9 @@ def test_work_goes_on_where_clocks_change() -> None:
     its hour runs once."""
 
     def elapsed(line: str, start: str, count: int) -> list[str]:
-        return shown(list(islice(Schedule(line, "Europe/Berlin").elapsed(ms(start)), count)))
+        return shown(
+            list(islice(Schedule(line, "Europe/Berlin").iter_with_repeated_hour(ms(start)), count))
+        )
 
     quarters = ["25.10. 00:45", "25.10. 01:00", "25.10. 01:15"]
     assert elapsed("*/15 * * * *", "2026-10-25T00:30", 3) == quarters
@@ -118,7 +120,7 @@ def test_work_goes_on_where_clocks_change() -> None:
 )
 def test_a_line_in_words(line: str, words: str) -> None:
     """A mistaken line is seen before it runs every minute."""
-    assert Schedule(line, "Europe/Lisbon").words() == f"{words} (Europe/Lisbon)"
+    assert Schedule(line, "Europe/Lisbon").describe() == f"{words} (Europe/Lisbon)"
 
 
 @pytest.mark.parametrize(
@@ -136,7 +138,7 @@ def test_a_line_in_words(line: str, words: str) -> None:
 )
 def test_a_mistyped_line_is_refused(line: str, cause: str) -> None:
     """With the field that is wrong, in our own words."""
-    assert cause in str(complaint(line))
+    assert cause in str(find_cron_error(line))
 
 
 @pytest.mark.parametrize(
@@ -154,7 +156,7 @@ def test_a_mistyped_line_is_refused(line: str, cause: str) -> None:
 )
 def test_a_range_of_one_is_that_one(line: str, time: str) -> None:
     """In every field; croniter alone reads such a range as every value."""
-    assert complaint(line) is None
+    assert find_cron_error(line) is None
     assert after(line, "UTC", "2026-04-26T12:00", 1) == [time]
 
 

@@ -30,7 +30,7 @@ from heroctl_core.state.cluster_commands import (
     StageRows,
     TransferLeader,
 )
-from heroctl_core.state.command_kinds import KINDS, Command, operation
+from heroctl_core.state.command_kinds import KINDS, Command, to_operation
 from heroctl_core.state.commands import (
     AppendMetrics,
     CallExtension,
@@ -152,8 +152,8 @@ COMMANDS: list[tuple[Command, str, str, str]] = [
     (AbortRestore("r"), "restore", "snapshot", "*"),
     (RemoveMember("n1"), "delete", "operator", "n1"),
     (TransferLeader("n1"), "write", "operator", "n1"),
-    (Transaction([operation(PutJob("web", b"\x80", {}))]), "write", "job", "web"),
-    (Transaction([operation(Expectation("nodes", "n1", 0))]), "read", "node", "n1"),
+    (Transaction([to_operation(PutJob("web", b"\x80", {}))]), "write", "job", "web"),
+    (Transaction([to_operation(Expectation("nodes", "n1", 0))]), "read", "node", "n1"),
 ]
 
 

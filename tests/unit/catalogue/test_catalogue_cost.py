@@ -10,7 +10,7 @@ import pytest
 from watching import actor, settled
 
 from heroctl_core import limits
-from heroctl_core.base.schedule import Schedule, complaint
+from heroctl_core.base.schedule import Schedule, find_cron_error
 from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.writes import unwrap_outcome
@@ -114,15 +114,15 @@ def test_catching_up_does_not_visit_every_missed_time() -> None:
 
 def test_a_cron_line_has_a_maximum_length() -> None:
     fields = ((0, 60), (0, 24), (1, 32), (1, 13), (0, 7))
-    assert complaint(" ".join(",".join(map(str, range(*field))) for field in fields)) is None
+    assert find_cron_error(" ".join(",".join(map(str, range(*field))) for field in fields)) is None
     with pytest.raises(CommandRejected, match="2009 characters, the limit is 1024") as refusal:
         build_plan("0," * 1000 + "0 * * * *", "UTC", None, "leave")
     assert len(refusal.value.message) < 200
 
 
 def test_repeated_ranges_in_a_cron_line_are_expanded_once() -> None:
-    once = count_calls(partial(complaint, "0-59 * * * *"))
-    assert count_calls(partial(complaint, "0-59," * 99 + "0-59 * * * *")) < 5 * once
+    once = count_calls(partial(find_cron_error, "0-59 * * * *"))
+    assert count_calls(partial(find_cron_error, "0-59," * 99 + "0-59 * * * *")) < 5 * once
 
 
 def test_the_task_limit_refuses_only_new_tasks(

@@ -31,7 +31,7 @@ def test_a_list_compares_each_name_with_few_rules(
     def counted(glob: str) -> module.Match:
         return lambda name: compared.append(name) or fnmatchcase(name, glob)  # type: ignore[func-returns-value]
 
-    monkeypatch.setattr(module, "matcher", counted)
+    monkeypatch.setattr(module, "compile_glob", counted)
     for number in range(50):
         catalogue.jobs.put(f"job-{number:02}-web", {})
     rules = [Rule("job", f"job-{number:02}-[vw]*", ("read",)) for number in range(0, 1000, 2)]

@@ -18,7 +18,7 @@ from heroctl_core import Actor, Client, ControlPlane, Extension, HeroctlError, P
 from heroctl_core.catalogue.backup_records import Run
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.commands import PutJob
-from heroctl_core.state.invariants import violations
+from heroctl_core.state.invariants import find_violations
 from tests.harness.hostile_values import HOSTILE, iter_paths, replace_at
 
 ADMINISTRATOR = Actor("admin", (Policy("all", (Rule("*", "*", ("*",)),)),))
@@ -117,7 +117,7 @@ def call_and_clean_up(function: Any, arguments: dict[str, Any]) -> None:
 def test_control_plane_raises_only_documented_errors(plane: ControlPlane, name: str) -> None:
     assert not (faults := find_faults(plane, name, HOSTILE)), "\n".join(faults)
     assert plane.fault is None
-    assert violations(plane.view()) == []
+    assert find_violations(plane.view()) == []
 
 
 @pytest.mark.parametrize("name", [name for name in CALLS if name not in NOT_IN_CLIENT])

@@ -20,7 +20,7 @@ def locks(
     catalogue: Catalogue, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[LockSession]:
     for module in (lock, session):
-        monkeypatch.setattr(module, "awake_s", clock.monotonic_s)
+        monkeypatch.setattr(module, "seconds_since_boot", clock.monotonic_s)
     found = LockSession(catalogue.leases, "web-1")
     yield found
     found.close()

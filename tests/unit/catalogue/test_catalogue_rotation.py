@@ -13,7 +13,7 @@ from heroctl_core.catalogue.rotation import Rotation
 from heroctl_core.errors import CommandRejected, Damaged, ReadOnly, WrongKey
 from heroctl_core.state.commands import Command, PutSecret
 from heroctl_core.state.outcome import Outcome
-from heroctl_core.state.secrets import data_key_of, sealed_texts
+from heroctl_core.state.secrets import list_ciphertexts, read_data_key_id
 from tests.harness.clock import ManualClock
 from tests.harness.memory_node import MemoryNode
 
@@ -28,7 +28,9 @@ class Node(MemoryNode):
     def data_keys(self) -> set[bytes]:
         """The ids of the keys that seal something, former versions included."""
         rows = self.replicator.machine.view().items("secrets")
-        return {data_key_of(sealed) for _, row in rows for sealed in sealed_texts(unpack(row))}
+        return {
+            read_data_key_id(sealed) for _, row in rows for sealed in list_ciphertexts(unpack(row))
+        }
 
     def finish(self) -> None:
         """Looks until the old key is gone."""

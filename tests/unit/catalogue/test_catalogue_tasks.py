@@ -17,7 +17,7 @@ from heroctl_core.state.backups import PAUSED
 from heroctl_core.state.extensions import TASKS
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.outcome import Outcome
-from heroctl_core.state.tasks import LOCK
+from heroctl_core.state.tasks import TASK_LOCK_PREFIX
 from heroctl_core.tasks.records import TaskRun, TaskRunState
 from heroctl_core.tasks.scheduling import TaskHolder, TaskPlan
 from tests.harness.clock import ManualClock
@@ -29,8 +29,8 @@ HOURLY = TaskPlan(Schedule("0 * * * *"))
 def holder(catalogue: Catalogue, name: str = "invoices", runner: str = "n1:7") -> TaskHolder:
     """A process that has the task from now on; nobody else has."""
     with suppress(CommandRejected):  # not_found: it is free
-        catalogue.locks.drop(LOCK + name, now=True)
-    lock = TakeLock(LOCK + name, os.urandom(16), runner, 15_000)
+        catalogue.locks.drop(TASK_LOCK_PREFIX + name, now=True)
+    lock = TakeLock(TASK_LOCK_PREFIX + name, os.urandom(16), runner, 15_000)
     return TaskHolder(runner, unwrap_outcome(catalogue.submit(lock).result()).revision)
 
 
@@ -148,7 +148,7 @@ def test_people_pause_a_task_and_run_it_by_hand(
     assert tasks.claim("invoices", HOURLY, holder(catalogue)) is not None
     with pytest.raises(CommandRejected, match="held by n1:7"):
         tasks.delete("invoices")
-    catalogue.locks.drop(LOCK + "invoices", now=True)
+    catalogue.locks.drop(TASK_LOCK_PREFIX + "invoices", now=True)
     tasks.delete("invoices")
     assert tasks.list() == []
 

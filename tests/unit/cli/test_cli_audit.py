@@ -90,7 +90,7 @@ def test_verify_compares_with_an_archive(served: ServedNode, cli: Any, archive: 
     done = cli("audit", "verify", archive)
     assert (done.code, done.out) == (0, "audit log: ok up to record 4\n")
     audit = served.node.replicator.machine.audit
-    audit.writes.waiting[0] = (*audit.writes.waiting[0][:3], "somebody else", "", 1, "web", None)
+    audit.writes.pending[0] = (*audit.writes.pending[0][:3], "somebody else", "", 1, "web", None)
     assert cli("audit", "verify").code == 0  # it is whole in itself: only the archive knows better
     done = cli("audit", "verify", archive)
     assert done.code == 7
@@ -101,7 +101,7 @@ def test_verify_says_where_it_breaks(served: ServedNode, cli: Any) -> None:
     """Exit code 7, and which record."""
     for name in ("a", "b", "c"):
         served.node.jobs.put(name, {})
-    del served.node.replicator.machine.audit.writes.waiting[1]
+    del served.node.replicator.machine.audit.writes.pending[1]
     done = cli("audit", "verify")
     assert (done.code, done.out) == (7, "")
     assert "the audit log is damaged: record 2 is missing" in done.err

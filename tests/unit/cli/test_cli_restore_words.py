@@ -13,7 +13,7 @@ import pytest
 
 from heroctl_cli.backups import online_restore, restores
 from heroctl_cli.terminal.output import Settings
-from heroctl_core.base.formatting import age
+from heroctl_core.base.formatting import format_age
 from heroctl_core.errors import Interrupted, RecoveryError, UsageError
 from heroctl_core.recovery.facts import RestoreOptions
 
@@ -44,7 +44,7 @@ PLAN: dict[str, Any] = {
 )  # fmt: skip
 def test_an_age_is_told_in_the_largest_unit_that_fits_twice(seconds: int, text: str) -> None:
     """So that 119 minutes are never called 1 hour."""
-    assert age(seconds) == text
+    assert format_age(seconds) == text
 
 
 def test_the_plan_shows_what_comes_and_what_is_lost(capsys: pytest.CaptureFixture[str]) -> None:

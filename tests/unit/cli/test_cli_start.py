@@ -18,7 +18,7 @@ import pytest
 from heroctl_cli import main
 from heroctl_core import errors
 from heroctl_core.base.files import lock_dir
-from heroctl_core.base.formatting import size
+from heroctl_core.base.formatting import format_size
 from heroctl_core.raft.network.handshake import PROTOCOL
 from heroctl_core.state.envelope import SCHEMA
 from heroctl_core.version import __version__
@@ -226,4 +226,4 @@ def test_a_closed_stdout_is_told_before_anything_is_done(tmp_path: Path) -> None
 )  # fmt: skip
 def test_sizes_are_decimal_with_one_decimal(count: int, text: str) -> None:
     """As in 4.2 MB; never 1000.0 of a smaller unit."""
-    assert size(count) == text
+    assert format_size(count) == text

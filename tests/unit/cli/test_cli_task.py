@@ -21,7 +21,7 @@ from heroctl_core.client.response_parser import ResponseHead
 from heroctl_core.client.wire import Answer, ResponseLost
 from heroctl_core.locks.election import Election
 from heroctl_core.locks.session import LockSession
-from heroctl_core.state.tasks import LOCK
+from heroctl_core.state.tasks import TASK_LOCK_PREFIX
 from heroctl_core.tasks.runner import TaskRunner, Work
 from heroctl_core.tasks.scheduling import build_plan
 from tests.harness.memory_node import ServedNode
@@ -41,7 +41,7 @@ def begin(served: ServedNode) -> Iterator[Begin]:
             plan = build_plan("0 3 * * *", "Europe/Berlin", None, "leave")
             runner = TaskRunner("invoices", work, plan, None, served.node.tasks, "batch, pid 7")
             return until_end.enter_context(
-                closing(Election(session, LOCK + "invoices", runner.run_while_held))
+                closing(Election(session, TASK_LOCK_PREFIX + "invoices", runner.run_while_held))
             )
 
         yield call

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.base.periodic import Duties
+from heroctl_core.base.periodic import PeriodicRunner
 from heroctl_core.catalogue import rotation
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.config.documents import values_of
@@ -136,7 +136,7 @@ def test_the_data_key_is_changed(
     monkeypatch.setattr(rotation, "_IN_FLIGHT_WRITE_MS", 0)
     for number in range(3):
         served.node.secrets.put(f"s{number}", "x")
-    duties = Duties(served.node.rotation.advance, every_s=0.01)
+    duties = PeriodicRunner(served.node.rotation.advance, every_s=0.01)
     duties.start()
     try:
         done = cli("key", "rotate")

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heroctl_core.base.text import Unreadable
+from heroctl_core.base.text import TextParseError
 from heroctl_core.config import yaml_text
 from heroctl_core.limits import NESTING
 
@@ -61,5 +61,5 @@ def test_what_has_to_be_told_goes_the_careful_way(text: str) -> None:
     assert yaml_text.plain_values(text) is None
     try:
         assert any(each.problems or each.typed for each in yaml_text.read(text))
-    except Unreadable:
+    except TextParseError:
         pass

@@ -9,7 +9,7 @@ import pytest
 
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.state.lock_commands import TakeLock
-from heroctl_core.state.tasks import LOCK
+from heroctl_core.state.tasks import TASK_LOCK_PREFIX
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.memory_node import ServedNode
 
@@ -110,7 +110,9 @@ def test_two_lists_of_a_page_are_turned_one_by_one(
     served: ServedNode, browser: ConsoleBrowser
 ) -> None:
     """The next page of one leaves the other where it is."""
-    taken = served.node.submit(TakeLock(f"{LOCK}api", b"l" * 16, "batch:7", 120_000)).result()
+    taken = served.node.submit(
+        TakeLock(f"{TASK_LOCK_PREFIX}api", b"l" * 16, "batch:7", 120_000)
+    ).result()
     run = {"cron": "30 2 * * *", "zone": "UTC", "late_s": None, "on_lost": "leave"}
     with served.client() as client:
         client.write(

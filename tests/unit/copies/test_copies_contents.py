@@ -24,7 +24,7 @@ def test_rows_after_a_refusal_are_as_old_as_their_node_says(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """They may come from a node that is behind the one before."""
-    monkeypatch.setattr(module, "awake_s", lambda: 100.0)
+    monkeypatch.setattr(module, "seconds_since_boot", lambda: 100.0)
     contents = CacheContents[int]()
     contents.begin_reload()
     contents.advance_to("1.5", 0.0)

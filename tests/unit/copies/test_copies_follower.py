@@ -41,7 +41,7 @@ def source() -> Iterator[Silent]:
 def test_many_rows_may_take_long(source: Silent, monkeypatch: pytest.MonkeyPatch) -> None:
     """As long as some come; who hears nothing hears why after a while."""
     now_s = 0.0
-    monkeypatch.setattr(follower, "awake_s", lambda: now_s)
+    monkeypatch.setattr(follower, "seconds_since_boot", lambda: now_s)
     following = CacheUpdater("job", source)
     rows = 0
     for seconds in following.load_initial_rows():
@@ -61,7 +61,7 @@ def test_many_rows_may_take_long(source: Silent, monkeypatch: pytest.MonkeyPatch
 def test_who_hears_nothing_is_told_why(source: Silent, monkeypatch: pytest.MonkeyPatch) -> None:
     """Soon after the time that a call has."""
     now_s = 0.0
-    monkeypatch.setattr(follower, "awake_s", lambda: now_s)
+    monkeypatch.setattr(follower, "seconds_since_boot", lambda: now_s)
     following = CacheUpdater("job", source)
     with pytest.raises(NotApplied, match="no job rows were received within 15 s"):
         for seconds in following.load_initial_rows():

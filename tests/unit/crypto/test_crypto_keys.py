@@ -19,11 +19,11 @@ from hypothesis import strategies as st
 from heroctl_core.base.files import write_atomic
 from heroctl_core.crypto.keys import (
     BackupKey,
-    Unwrap,
-    credential_path,
+    KeyUnwrapError,
     generate_key_file,
     load_key_file,
     parse_key,
+    resolve_credential_path,
 )
 from heroctl_core.errors import NoKey, UsageError
 
@@ -129,7 +129,7 @@ def test_a_credential_of_systemd_wins(tmp_path: Path) -> None:
     path = key_file(tmp_path, TEXT)
     assert load_key_file(path, environ) == BackupKey(RAW)
     key_file(credentials, base64.b64encode(bytes(32)), mode=0o440)
-    assert credential_path(path, environ) == credentials / "backup.key"
+    assert resolve_credential_path(path, environ) == credentials / "backup.key"
     assert load_key_file(path, environ) == other
     assert load_key_file(tmp_path / "gone" / "backup.key", environ) == other
 
@@ -193,9 +193,9 @@ def test_unwrapping_fails_for_every_flipped_bit_and_other_key() -> None:
     for bit in range(len(wrapped) * 8):
         changed = bytearray(wrapped)
         changed[bit // 8] ^= 1 << bit % 8
-        with pytest.raises(Unwrap):
+        with pytest.raises(KeyUnwrapError):
             BackupKey(RAW).unwrap(bytes(changed))
     right, other = BackupKey(RAW), BackupKey(bytes(32))
     for data, key in ((wrapped, other), (wrapped[:-8], right), (b"", right)):
-        with pytest.raises(Unwrap):
+        with pytest.raises(KeyUnwrapError):
             key.unwrap(data)

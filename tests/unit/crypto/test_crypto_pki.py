@@ -26,7 +26,7 @@ NOW = datetime.now(UTC)
 
 @pytest.fixture
 def authority(tmp_path: Path) -> Path:
-    pki.make_authority(tmp_path, "prod")
+    pki.create_ca(tmp_path, "prod")
     return tmp_path
 
 
@@ -45,7 +45,7 @@ def credentials(found: TlsFiles, clock: Clock | None = None) -> TlsCredentials:
 
 def test_a_certificate_names_cluster_and_node_and_lasts_a_year(authority: Path) -> None:
     """And passes where the authority is known; the keys are for their owner alone."""
-    made = pki.issue(authority, "node-1", addresses=["10.0.0.1", "n1.example.org"])
+    made = pki.issue_certificate(authority, "node-1", addresses=["10.0.0.1", "n1.example.org"])
     found = credentials(files(authority))
     now = datetime.now(UTC)
     assert abs(found.contexts.node_expires_s - (now + timedelta(days=365)).timestamp()) < 60
@@ -59,11 +59,11 @@ def test_nothing_is_overwritten(authority: Path) -> None:
     """Neither an authority nor a certificate, nor one half of a pair."""
     before = {path: path.read_bytes() for path in authority.iterdir()}
     with pytest.raises(UsageError, match=r"ca\.crt already exists"):
-        pki.make_authority(authority, "prod")
-    pki.issue(authority, "node-1")
+        pki.create_ca(authority, "prod")
+    pki.issue_certificate(authority, "node-1")
     (authority / "node-1.crt").unlink()
     with pytest.raises(UsageError, match=r"node-1\.key already exists"):
-        pki.issue(authority, "node-1")
+        pki.issue_certificate(authority, "node-1")
     assert {path: path.read_bytes() for path in before} == before
 
 
@@ -73,24 +73,24 @@ def test_a_certificate_that_does_not_fit_leaves_no_key(tmp_path: Path) -> None:
     resource.setrlimit(resource.RLIMIT_FSIZE, (300, before[1]))  # a key has 241 bytes
     try:
         with pytest.raises(FileFault, match=r"ca\.crt: file too large"):
-            pki.make_authority(tmp_path, "prod")
+            pki.create_ca(tmp_path, "prod")
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
-    pki.make_authority(tmp_path, "prod")
+    pki.create_ca(tmp_path, "prod")
 
 
 def test_a_certificate_never_outlives_its_authority(tmp_path: Path) -> None:
     """Of a year that begins in the authority's last month only that month is left."""
     old = NOW - timedelta(days=pki.CA_DAYS - 20)
-    made = pki.make_authority(tmp_path, "prod", now=old)
-    assert pki.issue(tmp_path, "node-1").not_after == made.not_after
+    made = pki.create_ca(tmp_path, "prod", now=old)
+    assert pki.issue_certificate(tmp_path, "node-1").not_after == made.not_after
     warnings = credentials(files(tmp_path)).warnings
     assert len(warnings) == 2 and all("expires in 19 days" in text for text in warnings)
 
 
 def test_an_end_that_comes_near_is_told(authority: Path) -> None:
     """From 30 days before it, by the node's own clock."""
-    pki.issue(authority, "node-1")
+    pki.issue_certificate(authority, "node-1")
     clock = ManualClock(time_ms=int(NOW.timestamp() * 1000))
     found = credentials(files(authority), clock)
     clock.advance(334 * 86_400)
@@ -118,46 +118,46 @@ def test_what_is_no_name_is_refused(
 ) -> None:
     """And nothing is written."""
     with pytest.raises(UsageError, match=said):
-        pki.issue(authority, node, addresses=addresses)
+        pki.issue_certificate(authority, node, addresses=addresses)
     assert {path.name for path in authority.iterdir()} == {"ca.crt", "ca.key"}
 
 
 def test_an_authority_in_another_folder_is_asked_for(tmp_path: Path) -> None:
     """Nodes would refuse the certificates of a new one."""
     with pytest.raises(ConfigError) as caught:
-        pki.issue(tmp_path, "n1")
+        pki.issue_certificate(tmp_path, "n1")
     assert str(caught.value.hint).startswith("pass the directory of the cluster's CA with --ca")
 
 
 def test_an_authority_that_cannot_sign_is_told(authority: Path) -> None:
     """Missing, with the key of another one, or with a key that others can read."""
     with pytest.raises(ConfigError, match="no such file"):
-        pki.issue(authority / "nothing", "node-1")
+        pki.issue_certificate(authority / "nothing", "node-1")
     other = authority / "other"
-    pki.make_authority(other, "prod")
+    pki.create_ca(other, "prod")
     os.replace(other / "ca.key", authority / "ca.key")
     with pytest.raises(ConfigError, match=r"is not the key of .*ca\.crt"):
-        pki.issue(authority, "node-1")
+        pki.issue_certificate(authority, "node-1")
     (authority / "ca.key").chmod(0o640)
     with pytest.raises(FileFault, match="can be read"):
-        pki.issue(authority, "node-1")
+        pki.issue_certificate(authority, "node-1")
 
 
 def spoil(authority: Path, what: str) -> TlsFiles:
     """Files of node-1 with one thing wrong."""
-    pki.issue(authority, "node-1")
+    pki.issue_certificate(authority, "node-1")
     found, other = files(authority), authority / "other"
     if what == "expired":
-        pki.issue(authority, "node-1", out=other, now=NOW - timedelta(days=366))
+        pki.issue_certificate(authority, "node-1", out=other, now=NOW - timedelta(days=366))
         return files(other, ca=authority)
     if what == "not yet valid":
-        pki.issue(authority, "node-1", out=other, now=NOW + timedelta(days=1))
+        pki.issue_certificate(authority, "node-1", out=other, now=NOW + timedelta(days=1))
         return files(other, ca=authority)
     if what == "another authority":
-        pki.make_authority(other, "prod")
+        pki.create_ca(other, "prod")
         return TlsFiles(other / "ca.crt", found.cert_file, found.key_file, found.owner)
     if what == "another node":
-        pki.issue(authority, "node-2")
+        pki.issue_certificate(authority, "node-2")
         return TlsFiles(
             found.ca_file, authority / "node-2.crt", authority / "node-2.key", found.owner
         )
@@ -166,7 +166,7 @@ def spoil(authority: Path, what: str) -> TlsFiles:
             found.ca_file, found.cert_file, found.key_file, Certificate("dev", "node-1")
         )
     if what == "another key":
-        pki.issue(authority, "node-2")
+        pki.issue_certificate(authority, "node-2")
         os.replace(authority / "node-2.key", found.key_file)
     elif what == "the authority itself":
         found.key_file.write_bytes((authority / "ca.key").read_bytes())
@@ -229,7 +229,7 @@ def test_files_that_cannot_be_used_are_told(authority: Path, what: str) -> None:
 
 def test_new_files_are_taken_and_broken_ones_are_not(authority: Path) -> None:
     """Connections are made with what passed last; what did not is a warning until it is mended."""
-    pki.issue(authority, "node-1", now=NOW - timedelta(days=100))
+    pki.issue_certificate(authority, "node-1", now=NOW - timedelta(days=100))
     found = credentials(files(authority))
     first = found.contexts
     found.refresh()
@@ -238,7 +238,7 @@ def test_new_files_are_taken_and_broken_ones_are_not(authority: Path) -> None:
     found.refresh()
     assert found.contexts is first
     assert "the new TLS files are not used" in found.warnings[0]
-    pki.issue(authority, "node-1", out=authority / "new")
+    pki.issue_certificate(authority, "node-1", out=authority / "new")
     for name in ("node-1.key", "node-1.crt"):
         os.replace(authority / "new" / name, authority / name)
     found.refresh()
@@ -248,7 +248,7 @@ def test_new_files_are_taken_and_broken_ones_are_not(authority: Path) -> None:
 
 def test_every_connection_shows_its_certificate(authority: Path) -> None:
     """No session can be resumed, under a certificate that was replaced since."""
-    pki.issue(authority, "node-1")
+    pki.issue_certificate(authority, "node-1")
     contexts = credentials(files(authority)).contexts
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = contexts.client.wrap_bio(back, there)
@@ -264,9 +264,9 @@ def test_every_connection_shows_its_certificate(authority: Path) -> None:
 
 def test_the_first_authority_to_end_is_told(authority: Path) -> None:
     """While one is replaced by another, both are in ca_file."""
-    pki.issue(authority, "node-1")
+    pki.issue_certificate(authority, "node-1")
     soon = NOW - timedelta(days=pki.CA_DAYS - 20)
-    pki.make_authority(authority / "old", "prod", now=soon)
+    pki.create_ca(authority / "old", "prod", now=soon)
     both = authority / "both.crt"
     both.write_bytes((authority / "ca.crt").read_bytes() + (authority / "old/ca.crt").read_bytes())
     found = credentials(replace(files(authority), ca_file=both))
@@ -278,7 +278,7 @@ def test_files_that_are_replaced_while_they_are_read_wait(
     authority: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What was read may be half old and half new; the next look takes it."""
-    pki.issue(authority, "node-1", now=NOW - timedelta(days=100))
+    pki.issue_certificate(authority, "node-1", now=NOW - timedelta(days=100))
     found = credentials(files(authority))
     first, load = found.contexts, credentials_module._load_ssl_contexts
 
@@ -287,7 +287,7 @@ def test_files_that_are_replaced_while_they_are_read_wait(
         os.utime(of.cert_file, (1, 1))
         return loaded
 
-    pki.issue(authority, "node-1", out=authority / "new")
+    pki.issue_certificate(authority, "node-1", out=authority / "new")
     for name in ("node-1.key", "node-1.crt"):
         os.replace(authority / "new" / name, authority / name)
     with monkeypatch.context() as patch:
@@ -300,7 +300,7 @@ def test_files_that_are_replaced_while_they_are_read_wait(
 
 def test_files_that_vanish_change_nothing(authority: Path) -> None:
     """Somebody is in the middle of replacing them, or made a mistake."""
-    pki.issue(authority, "node-1")
+    pki.issue_certificate(authority, "node-1")
     found = credentials(files(authority))
     first = found.contexts
     (authority / "node-1.key").unlink()

@@ -7,7 +7,7 @@ import secrets
 
 import pytest
 
-from heroctl_core.crypto.keys import BackupKey, Unwrap
+from heroctl_core.crypto.keys import BackupKey, KeyUnwrapError
 from heroctl_core.crypto.recipients import Recipient
 
 KEY = BackupKey(bytes(range(32)))
@@ -26,14 +26,14 @@ def test_the_key_opens_what_was_wrapped_for_its_recipient() -> None:
 def test_nobody_else_opens_it() -> None:
     """Neither another key, nor the same key as if it had wrapped it itself, nor a flipped bit."""
     wrapped = RECIPIENT.wrap(SECRET)
-    with pytest.raises(Unwrap):
+    with pytest.raises(KeyUnwrapError):
         BackupKey(bytes(32)).unwrap(wrapped, RECIPIENT.algorithm)
-    with pytest.raises(Unwrap):
+    with pytest.raises(KeyUnwrapError):
         KEY.unwrap(wrapped)
     for bit in range(len(wrapped) * 8):
         changed = bytearray(wrapped)
         changed[bit // 8] ^= 1 << bit % 8
-        with pytest.raises(Unwrap):
+        with pytest.raises(KeyUnwrapError):
             KEY.unwrap(bytes(changed), RECIPIENT.algorithm)
 
 

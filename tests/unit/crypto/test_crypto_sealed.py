@@ -8,7 +8,7 @@ import pytest
 
 from heroctl_core.base.codec import pack, unpack
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.crypto.sealed import Keyring, wrapped_key_id
+from heroctl_core.crypto.sealed import Keyring, read_wrapping_key_id
 from heroctl_core.errors import Damaged, NoKey, WrongKey
 
 KEY, OTHER = BackupKey(bytes(range(32)), source="a.key"), BackupKey(bytes(32), source="b.key")
@@ -85,7 +85,7 @@ def test_the_wrapped_keyring_opens_by_its_key() -> None:
     keyring = Keyring.create()
     wrapped = keyring.wrap(KEY)
     assert Keyring.unwrap(wrapped, [OTHER, KEY]) == keyring
-    assert wrapped_key_id(wrapped) == KEY.key_id
+    assert read_wrapping_key_id(wrapped) == KEY.key_id
     assert keyring.wrap(KEY) != wrapped
 
 

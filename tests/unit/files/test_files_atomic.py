@@ -15,10 +15,10 @@ import pytest
 from heroctl_core.base.files import (
     UNSYNCED_BYTES_MAX,
     AtomicFile,
-    faults,
+    chown_like,
     fsync_dir,
-    give_to_owner,
     read_private,
+    wrap_os_errors,
     write_atomic,
 )
 from heroctl_core.errors import Busy, FileFault, UsageError
@@ -239,7 +239,7 @@ def test_a_fault_says_what_to_do(tmp_path: Path) -> None:
     """A full disk has a hint, and the cause stays."""
     with (
         pytest.raises(FileFault, match=r"disk\.tar\.gz: no space left") as caught,
-        faults("disk.tar.gz"),
+        wrap_os_errors("disk.tar.gz"),
     ):
         raise OSError(28, "No space left on device")
     assert "free some space" in str(caught.value.hint)
@@ -266,7 +266,7 @@ def test_only_root_gives_files_away(tmp_path: Path) -> None:
     is_root = os.geteuid() == 0
     if is_root:
         os.chown(like, 1234, 1235)
-    give_to_owner(made, like)
+    chown_like(made, like)
     expected = (1234, 1235) if is_root else (os.geteuid(), os.getegid())
     for path in (made, made / "deep", made / "deep" / "file"):
         assert (path.stat().st_uid, path.stat().st_gid) == expected

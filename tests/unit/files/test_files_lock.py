@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.base.files import lock_dir, require_local_disk
-from heroctl_core.base.mounts import NETWORK_FILE_SYSTEMS, file_system
+from heroctl_core.base.mounts import NETWORK_FILE_SYSTEMS, find_mounted_file_system
 from heroctl_core.errors import Busy, FileFault
 
 HOLDER = """
@@ -54,7 +54,7 @@ broken
 )
 def test_the_deepest_and_latest_mount_counts(path: str, kind: str) -> None:
     """A path is on the mount whose point is its longest parent; the last one of equals."""
-    assert file_system(Path(path), MOUNTS) == kind
+    assert find_mounted_file_system(Path(path), MOUNTS) == kind
 
 
 def test_network_file_systems_are_known() -> None:

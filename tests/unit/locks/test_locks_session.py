@@ -70,7 +70,7 @@ class Desk:
 def clock(monkeypatch: pytest.MonkeyPatch) -> ManualClock:
     found = ManualClock()
     for module in (lock, session):
-        monkeypatch.setattr(module, "awake_s", found.monotonic_s)
+        monkeypatch.setattr(module, "seconds_since_boot", found.monotonic_s)
     return found
 
 

@@ -48,11 +48,11 @@ def test_every_engine_is_told_of_a_fork() -> None:
     told: list[int] = []
 
     class Engine:
-        def leave_to_parent(self) -> None:
+        def reset_after_fork(self) -> None:
             told.append(os.getpid())
 
     engine = Engine()
-    files.tell_of_forks(engine)
+    files.register_fork_cleanup(engine)
     child = os.fork()
     if child == 0:
         os._exit(7 if told == [os.getpid()] else 1)

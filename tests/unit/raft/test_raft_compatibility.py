@@ -14,7 +14,7 @@ from heroctl_core.recovery.online_target import staging_commands
 from heroctl_core.state import command_kinds, envelope
 from heroctl_core.state.acl_commands import PutPolicy, PutToken
 from heroctl_core.state.cluster_commands import CommitRestore
-from heroctl_core.state.command_kinds import operation
+from heroctl_core.state.command_kinds import to_operation
 from heroctl_core.state.commands import (
     CallExtension,
     Command,
@@ -43,9 +43,9 @@ def newer(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_kind_and_version_stand_at_their_place() -> None:
-    """`schema_of` reads them without decoding."""
+    """`required_schema` reads them without decoding."""
     assert (NEW[1], NEW[2]) == (16, 2)
-    assert envelope.schema_of(NEW) == envelope.schema_of(OLD) == envelope.OLDEST_SCHEMA
+    assert envelope.required_schema(NEW) == envelope.required_schema(OLD) == envelope.OLDEST_SCHEMA
 
 
 def test_the_newest_command_is_of_the_newest_schema() -> None:
@@ -90,9 +90,9 @@ RULE = {"resource": "setting", "name": "*", "actions": ["read"], "effect": "allo
     ("command", "is_new"),
     [
         (PutSetting("a", b"\x01"), True),
-        (Transaction([operation(PutSetting("a", b"\x01"))]), True),
-        (Transaction([operation(Expectation("ext-heroctl-settings", "a", 0))]), True),
-        (Transaction([operation(Expectation("jobs", "a", 0))]), False),
+        (Transaction([to_operation(PutSetting("a", b"\x01"))]), True),
+        (Transaction([to_operation(Expectation("ext-heroctl-settings", "a", 0))]), True),
+        (Transaction([to_operation(Expectation("jobs", "a", 0))]), False),
         (PutPolicy("a", [RULE]), True),
         (PutPolicy("a", [{**RULE, "resource": "job"}]), False),
     ],
@@ -245,6 +245,6 @@ def test_what_an_older_node_writes_is_of_its_own_schema(
     command: Command, schemas: dict[int, int]
 ) -> None:
     """Its voters know the body that it has: in the middle of an upgrade it restores, too."""
-    parts = envelope.open_envelope(encode(Envelope(REQUEST_ID, 1, "a", "b", command)))
+    parts = envelope.decode_parts(encode(Envelope(REQUEST_ID, 1, "a", "b", command)))
     for fields, schema in schemas.items():
-        assert envelope.schema_of(codec.pack([*parts[:6], parts[6][:fields]])) == schema
+        assert envelope.required_schema(codec.pack([*parts[:6], parts[6][:fields]])) == schema

@@ -84,7 +84,7 @@ def test_what_was_dumped_comes_back(tmp_path: Path, jobs: int, size: int) -> Non
         machine.epoch,
         machine.time_ms,
     )
-    assert copy.dump().request_bytes() == machine.dump().request_bytes()
+    assert copy.dump().serialize_requests() == machine.dump().serialize_requests()
     assert copy.audit.to_bytes() == machine.audit.to_bytes()
     assert copy.audit.number == jobs + 1
     assert loaded.header.configuration == b"the configuration"

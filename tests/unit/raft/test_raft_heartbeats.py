@@ -67,7 +67,7 @@ def test_a_stopped_process_heard_nobody_meanwhile() -> None:
 
 def test_the_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who is known is still heard; another one has to wait until one was silent for an hour."""
-    monkeypatch.setattr(limits, "NODES_HEARD", 2)
+    monkeypatch.setattr(limits, "HEARTBEAT_NODES", 2)
     bench = RaftBench()
     bench.cluster()
     beat(bench, "a", "m1")

@@ -34,8 +34,8 @@ def ask(end: End, address: str, asker: ProbeIdentity) -> list[tuple[str, Hello]]
 def trust(folder: Path, node: str) -> PeerCredentials:
     """Certificates of an authority in `folder`."""
     if not (folder / pki.CA_CERTIFICATE).exists():
-        pki.make_authority(folder, "prod")
-    made = pki.issue(folder, node)
+        pki.create_ca(folder, "prod")
+    made = pki.issue_certificate(folder, node)
     owner = Certificate("prod", node)
     files = TlsFiles(folder / pki.CA_CERTIFICATE, made.cert_file, made.key_file, owner)
     return PeerCredentials(TRUST.key, TlsCredentials(files, SystemClock()))

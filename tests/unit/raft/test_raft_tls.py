@@ -42,14 +42,14 @@ NOW = datetime.now(UTC)
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder of an authority of cluster prod."""
     folder = tmp_path_factory.mktemp("authority")
-    pki.make_authority(folder, "prod")
+    pki.create_ca(folder, "prod")
     return folder
 
 
 def files(authority: Path, node: str, *, cluster: str = "prod") -> TlsFiles:
     """The files of `node`, which are made the first time."""
     if not (authority / f"{node}.crt").exists():
-        pki.issue(authority, node, cluster=cluster)
+        pki.issue_certificate(authority, node, cluster=cluster)
     return TlsFiles(
         authority / pki.CA_CERTIFICATE,
         authority / f"{node}.crt",
@@ -134,7 +134,7 @@ def test_what_is_on_the_wire_cannot_be_read(make: Make, authority: Path) -> None
 def expired(authority: Path, folder: Path) -> PeerCredentials:
     """Of node-b, whose certificate ended yesterday; its own check of that is left out."""
     past = NOW - timedelta(days=pki.NODE_DAYS + 1)
-    pki.issue(authority, "node-b", out=folder, now=past)
+    pki.issue_certificate(authority, "node-b", out=folder, now=past)
     credentials = TlsCredentials(files(authority, "node-x"), SystemClock())
     for context in (credentials.contexts.server, credentials.contexts.client):
         context.load_cert_chain(folder / "node-b.crt", folder / "node-b.key")
@@ -142,12 +142,12 @@ def expired(authority: Path, folder: Path) -> PeerCredentials:
 
 
 def another_authority(_: Path, folder: Path) -> PeerCredentials:
-    pki.make_authority(folder, "prod")
+    pki.create_ca(folder, "prod")
     return trust(folder, "node-b")
 
 
 def another_cluster(authority: Path, folder: Path) -> PeerCredentials:
-    pki.issue(authority, "node-b", out=folder, cluster="staging")
+    pki.issue_certificate(authority, "node-b", out=folder, cluster="staging")
     owner = Certificate("staging", "node-b")
     ca_file = authority / pki.CA_CERTIFICATE
     shown = TlsFiles(ca_file, folder / "node-b.crt", folder / "node-b.key", owner)

@@ -58,7 +58,7 @@ def test_largest_accepted_command_is_replicated(through: str) -> None:
     future = bench.nodes[through].propose(command, REQUEST_ID)
     bench.run(0.2)
     assert isinstance(future.result(0), Rejected)  # The row is too large, on every node.
-    assert all(node.machine.has_answered(REQUEST_ID) for node in bench.nodes.values())
+    assert all(node.machine.has_outcome(REQUEST_ID) for node in bench.nodes.values())
 
 
 def test_oversized_entry_of_release_0_5_is_replicated() -> None:
@@ -66,7 +66,7 @@ def test_oversized_entry_of_release_0_5_is_replicated() -> None:
     bench = StrictBench()
     bench.nodes["a"].propose(command_of_size(limits.ENTRY_BYTES), REQUEST_ID)
     bench.run(0.2)
-    assert all(node.machine.has_answered(REQUEST_ID) for node in bench.nodes.values())
+    assert all(node.machine.has_outcome(REQUEST_ID) for node in bench.nodes.values())
 
 
 ROUTE = {"host": "a.org", "job": "web", "path": "/", "port": nested(400), "tls": True}

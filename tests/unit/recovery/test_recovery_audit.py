@@ -14,7 +14,7 @@ from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.archive import open_archive
-from heroctl_core.state.audit import Audit, words_of
+from heroctl_core.state.audit import Audit, describe_action
 
 
 def audit_of(path: Path) -> Audit:
@@ -47,13 +47,13 @@ def test_the_log_of_the_folder_goes_on(tmp_path: Path) -> None:
     life_after_the_snapshot(node)
     before = audit_of(node.path)
     after = restored(archive, node.path)
-    newest, *older = after.newest()
-    assert [list(record) for record in before.newest()] == older
+    newest, *older = after.iter_newest_first()
+    assert [list(record) for record in before.iter_newest_first()] == older
     sha256 = hashlib.sha256(archive.read_bytes()).hexdigest()
-    assert words_of(*newest[5:7]) == [f"restore archive {sha256}"]
+    assert describe_action(*newest[5:7]) == [f"restore archive {sha256}"]
     assert newest[3:5] == [get_login_name()] * 2
-    assert after.fault(before.head()) is after.fault(head_in(archive)) is None
-    assert next(after.rights.newest()) == newest
+    assert after.find_chain_error(before.head()) is after.find_chain_error(head_in(archive)) is None
+    assert next(after.security.iter_newest_first()) == newest
 
 
 def test_in_an_empty_folder_it_goes_on_behind_the_archives_head(tmp_path: Path) -> None:
@@ -62,11 +62,11 @@ def test_in_an_empty_folder_it_goes_on_behind_the_archives_head(tmp_path: Path) 
     archive = node.save(tmp_path / "snap.tar.gz")
     before = audit_of(node.path)
     after = restored(archive, tmp_path / "new")
-    [record] = after.newest()
+    [record] = after.iter_newest_first()
     assert record[0] == after.number == before.number + 1
-    assert after.fault(head_in(archive)) is None
+    assert after.find_chain_error(head_in(archive)) is None
     changed = bytes([*head_in(archive)[:-1], head_in(archive)[-1] ^ 1])
-    assert after.fault(changed) is not None
+    assert after.find_chain_error(changed) is not None
 
 
 def test_another_clusters_log_does_not_go_on(tmp_path: Path) -> None:
@@ -78,4 +78,4 @@ def test_another_clusters_log_does_not_go_on(tmp_path: Path) -> None:
         options = RestoreOptions(confirm_cluster=opened.manifest.header.cluster_id)
     with offline.open_restore(archive, local, options, probe=lambda _: []) as restore:
         restore.execute()
-    assert len(list(audit_of(node.path).newest())) == 1
+    assert len(list(audit_of(node.path).iter_newest_first())) == 1

@@ -10,7 +10,7 @@ from stopped_nodes import T0, StoppedNode, job, rows, token
 
 from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.commands import AppendMetrics, PutJobStatus, PutNode, PutNodeState
-from heroctl_core.state.invariants import violations
+from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.permissions import TOKEN_PREFIX
 
 YEAR_MS = 365 * 24 * 3_600_000
@@ -35,7 +35,7 @@ def test_nothing_is_dated_later_than_the_restore(ahead: StoppedNode, tmp_path: P
     after = ahead.view()
     assert "is reset to" in report.plan.warnings[-1]
     assert before.time_ms > T0 + YEAR_MS and after.time_ms == LATER.time_ms()
-    assert violations(after) == []
+    assert find_violations(after) == []
     for (kind, key), row in rows(after).items():
         old, new = unpack(before.get(kind, key) or b""), unpack(row)
         changed = {name for name in old if old[name] != new[name]}

@@ -11,7 +11,7 @@ from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.backup_records import Check
 from heroctl_core.errors import FileFault
 from heroctl_core.recovery.checks import check_state
-from heroctl_core.scratch_process import restore_and_ask
+from heroctl_core.scratch_process import restore_and_verify
 from heroctl_core.state.acl_commands import DeleteToken, PutToken
 from tests.harness import prepared_backups
 from tests.harness.prepared_backups import (
@@ -31,7 +31,7 @@ def test_a_full_disk_says_nothing_about_the_backup(tmp_path: Path) -> None:
     resource.setrlimit(resource.RLIMIT_FSIZE, (500, hard))
     try:
         with pytest.raises(FileFault):
-            restore_and_ask(path, [KEY], tmp_path)
+            restore_and_verify(path, [KEY], tmp_path)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
@@ -44,7 +44,7 @@ def test_a_state_whose_time_is_ahead_is_no_bad_backup(
     ahead_ms = now_ms + 365 * 86_400_000
     monkeypatch.setattr(prepared_backups, "SAVED_MS", ahead_ms)
     path = prepared_backup(tmp_path, small_state(ahead_ms), created_ms=now_ms)
-    found = restore_and_ask(path, [KEY], tmp_path)
+    found = restore_and_verify(path, [KEY], tmp_path)
     assert found.checks and all(check.passed for check in found.checks), found.checks
 
 

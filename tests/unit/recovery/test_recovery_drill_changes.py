@@ -16,7 +16,7 @@ from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.node.scratch_node import ScratchRebuild
 from heroctl_core.recovery.restore_test_runner import Drills
 from heroctl_core.recovery.target import DrillResult
-from heroctl_core.scratch_process import restore_and_ask
+from heroctl_core.scratch_process import restore_and_verify
 from heroctl_core.snapshot.archive import outline
 from tests.harness.bucket import Bucket, restore
 from tests.harness.changing import KEY, ChangingCluster
@@ -38,7 +38,7 @@ class HereAndNow:
 
     def test(self, archive: Path) -> DrillResult:
         self.revision = outline(archive).manifest.header.revision
-        return restore_and_ask(archive, [KEY], self.folder)
+        return restore_and_verify(archive, [KEY], self.folder)
 
     def close(self) -> None:
         """Nothing runs on."""

@@ -219,7 +219,7 @@ def test_a_node_that_did_not_see_the_end_says_so(
     plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It got the restored state from the leader as a whole: no number is exact then."""
-    monkeypatch.setattr(StateMachine, "replaced", lambda *_: None)
+    monkeypatch.setattr(StateMachine, "take_replaced_view", lambda *_: None)
     report = plane.lifecycle.restore_online(archive, confirmed(archive), ROOT).to_json()
     assert report["safety_copy"]
     assert "which are not counted" in report["no_safety_copy"]
@@ -316,8 +316,8 @@ def test_the_leader_forgets_what_was_abandoned(caplog: pytest.LogCaptureFixture)
     catalogue.submit(StageRows("r", "", []), ROOT).result()
     clock.advance(ABANDONED_MS / 1000 - 1)
     catalogue.restores.drop_abandoned()
-    assert replicator.machine.restoring is not None
+    assert replicator.machine.active_restore is not None
     clock.advance(1)
     catalogue.restores.drop_abandoned()
-    assert replicator.machine.restoring is None
+    assert replicator.machine.active_restore is None
     assert "the restore of r was interrupted" in caplog.text

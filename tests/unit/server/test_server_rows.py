@@ -277,14 +277,14 @@ def test_a_few_read_rows_at_a_time(served: ServedNode, monkeypatch: pytest.Monke
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(lambda copy: follow(served, copy), copies))
     assert [len(copy.rows) for copy in copies] == [20] * 8
-    assert 1 < most[0] <= limits.ROWS_READERS
+    assert 1 < most[0] <= limits.INITIAL_SYNCS
 
 
 def test_who_does_not_read_keeps_nobody_waiting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The only turn is taken from it."""
-    monkeypatch.setattr(limits, "ROWS_READERS", 1)
+    monkeypatch.setattr(limits, "INITIAL_SYNCS", 1)
     monkeypatch.setattr(initial_sync, "_READ_TIMEOUT_S", 0.3)
     with serve(tmp_path) as served:
         for number in range(100):

@@ -26,8 +26,8 @@ class Stopping:
     """A server over TLS that would wait for very long."""
 
     def __init__(self, folder: Path) -> None:
-        pki.make_authority(folder, "test")
-        made = pki.issue(folder, "node-1", addresses=["127.0.0.1"])
+        pki.create_ca(folder, "test")
+        made = pki.issue_certificate(folder, "node-1", addresses=["127.0.0.1"])
         self.node = MemoryNode(folder)
         self.node.api_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.node.api_tls.load_cert_chain(made.cert_file, made.key_file)

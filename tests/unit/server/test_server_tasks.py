@@ -10,7 +10,7 @@ from test_server_api import raw
 from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.lock_commands import TakeLock
-from heroctl_core.state.tasks import LOCK
+from heroctl_core.state.tasks import TASK_LOCK_PREFIX
 from tests.harness.memory_node import ServedNode
 
 CLAIM = {
@@ -26,7 +26,7 @@ CLAIM = {
 @pytest.fixture
 def served(served: ServedNode) -> ServedNode:
     """With a lock at fence 1, as `CLAIM` says."""
-    served.node.submit(TakeLock(LOCK + "a/b", b"l" * 16, "batch:7", 120_000)).result()
+    served.node.submit(TakeLock(TASK_LOCK_PREFIX + "a/b", b"l" * 16, "batch:7", 120_000)).result()
     return served
 
 
@@ -60,7 +60,7 @@ def test_a_client_claims_runs_and_ends_them(served: ServedNode) -> None:
     assert client.get("/v1/tasks/a/b").body["paused_by"] == "local:0"
     client.write("PUT", "/v1/task-pause/a/b", {"paused": False})
     assert client.get("/v1/tasks/a/b").body["paused_by"] is None
-    served.node.locks.drop(LOCK + "a/b", now=True)
+    served.node.locks.drop(TASK_LOCK_PREFIX + "a/b", now=True)
     client.write("DELETE", "/v1/tasks/a/b")
     assert client.get("/v1/tasks").body["items"] == []
 
@@ -96,7 +96,9 @@ def test_an_end_that_makes_no_sense_is_refused(served: ServedNode, change: dict[
 
 def test_metrics_tell_when_a_task_was_done(served: ServedNode) -> None:
     """And when it is due; whatever it is called."""
-    served.node.submit(TakeLock(LOCK + 'say "hi"', b"m" * 16, "batch:7", 120_000)).result()
+    served.node.submit(
+        TakeLock(TASK_LOCK_PREFIX + 'say "hi"', b"m" * 16, "batch:7", 120_000)
+    ).result()
     served.client().write("POST", build_path("task-claim", 'say "hi"'), {**CLAIM, "fence": 2})
     text = raw(served, "GET", "/metrics")[2].decode()
     assert 'heroctl_task_last_success_timestamp_seconds{task="say \\"hi\\""} 0' in text

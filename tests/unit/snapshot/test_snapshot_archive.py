@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from heroctl_core.base.codec import shard_of
+from heroctl_core.base.codec import shard_for_key
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import Damaged, NotAnArchive, Truncated, UsageError
 from heroctl_core.snapshot.archive import Section, open_archive, outline
@@ -185,7 +185,7 @@ def test_the_longest_record(workshop: Workshop, key_bytes: int, row_bytes: int) 
 
 def test_other_threads_get_a_turn_while_rows_are_written_and_read_back(workshop: Workshop) -> None:
     """`pause` is called every thousand rows on the way out, and again on the way back."""
-    keys = sorted((f"k{i:05d}" for i in range(4096)), key=lambda key: (shard_of(key), key))
+    keys = sorted((f"k{i:05d}" for i in range(4096)), key=lambda key: (shard_for_key(key), key))
     sections = [s for s in workshop.sections() if s.name != "jobs"]
     taken: list[str] = []
     done = [0]  # rows that the writer has taken, at each pause
@@ -215,7 +215,7 @@ def test_sections_of_many_chunks(workshop: Workshop) -> None:
 
 def test_memory_stays_bounded(workshop: Workshop) -> None:
     """Saving and verifying 64 MiB of rows takes a few MiB."""
-    keys = sorted((f"k{i:03d}" for i in range(512)), key=lambda key: (shard_of(key), key))
+    keys = sorted((f"k{i:03d}" for i in range(512)), key=lambda key: (shard_for_key(key), key))
     large = ((key, os.urandom(64) * 2048) for key in keys)
     sections = [s for s in workshop.sections() if s.name != "jobs"]
     sections.insert(1, Section("jobs", 1, large, len(keys)))

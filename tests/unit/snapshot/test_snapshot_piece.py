@@ -261,7 +261,7 @@ def test_more_than_a_file_holds_is_refused_on_both_sides(
     """A small file cannot ask for all memory; the writer hears it before anything is stored."""
     large = replace(PIECE, steps=(RevisionChanges(42, 1000, (("jobs", "web", bytes(100_000)),)),))
     data = written(large)
-    monkeypatch.setattr(limits, "CHANGES_BYTES", 99_999)
+    monkeypatch.setattr(limits, "CHANGE_SEGMENT_BYTES", 99_999)
     with pytest.raises(UsageError, match="99999"):
         written(large)
     with pytest.raises(Damaged, match="99999"):

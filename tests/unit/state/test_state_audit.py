@@ -15,8 +15,8 @@ from heroctl_core.state.acl_commands import (
     PutPolicy,
     PutToken,
 )
-from heroctl_core.state.audit import CHAPTER, LEFT_OUT, Audit, words_of
-from heroctl_core.state.command_kinds import KINDS, Command, operation
+from heroctl_core.state.audit import RECORDS_PER_BLOCK, UNAUDITED_KINDS, Audit, describe_action
+from heroctl_core.state.command_kinds import KINDS, Command, to_operation
 from heroctl_core.state.commands import (
     AppendMetrics,
     DeleteJob,
@@ -55,7 +55,7 @@ class Driver:
 
     def said(self) -> list[tuple[list[str], str | None]]:
         """What was done, and why not, oldest first."""
-        return [(words_of(r[5], r[6]), r[7]) for r in self.audit.newest()][::-1]
+        return [(describe_action(r[5], r[6]), r[7]) for r in self.audit.iter_newest_first()][::-1]
 
 
 def filled(writes: int, rights: int = 0) -> Driver:
@@ -72,7 +72,7 @@ def test_a_record_says_who_from_where_when_and_with_what_result() -> None:
     driver = Driver()
     driver.send(PutJob("web", SPEC, {}))
     driver.send(PutJob("web", SPEC, {}, expect=7))
-    refused, applied = driver.audit.newest()
+    refused, applied = driver.audit.iter_newest_first()
     assert applied == (1, NOW_MS + 1, 1, "ci", "10.0.0.9", 1, "web", None)
     assert refused == (2, NOW_MS + 2, 1, "ci", "10.0.0.9", 1, "web", "conflict")
 
@@ -87,8 +87,8 @@ def test_what_was_done_is_told_in_words() -> None:
     driver.send(Bootstrap("beef", b"h" * 32, revoke=True))
     driver.send(PutKeyring(b"wrapped"))
     parts = [PutJob("web", SPEC, {}), PutSecret("key", b"sealed", {}), Expectation("jobs", "db", 0)]
-    driver.send(Transaction([operation(part) for part in parts]))
-    driver.send(Transaction([operation(DeleteJob("ghost"))]))
+    driver.send(Transaction([to_operation(part) for part in parts]))
+    driver.send(Transaction([to_operation(DeleteJob("ghost"))]))
     assert driver.said() == [
         (["put policy all"], None),
         (["put token ci (c0ffee)"], None),
@@ -103,7 +103,7 @@ def test_what_was_done_is_told_in_words() -> None:
 
 def test_a_command_of_a_newer_release_is_told_without_its_name() -> None:
     """A node that was set back still shows its log."""
-    assert words_of(9999, "web") == ["command web"]
+    assert describe_action(9999, "web") == ["command web"]
 
 
 def test_no_value_is_kept() -> None:
@@ -114,13 +114,13 @@ def test_no_value_is_kept() -> None:
     driver.send(PutSecret("key", b"value", {"value": "value"}))
     driver.send(PutToken("c0ffee", "ci", b"value" * 6 + b"xy", ["all"]))
     driver.send(PutKeyring(b"value"))
-    driver.send(Transaction([operation(PutJob("db", SPEC, {"value": "value"}))]))
+    driver.send(Transaction([to_operation(PutJob("db", SPEC, {"value": "value"}))]))
     driver.send(PutKeyring(b"value", expect=99))
     assert driver.audit.number == 7
     assert b"value" not in driver.audit.to_bytes()
 
 
-@pytest.mark.parametrize("kind", sorted(set(KINDS) - LEFT_OUT))
+@pytest.mark.parametrize("kind", sorted(set(KINDS) - UNAUDITED_KINDS))
 def test_the_first_field_of_a_command_is_a_name(kind: int) -> None:
     """It is what the log keeps of a command that it does not know better."""
     first = fields(KINDS[kind])[0].name
@@ -148,24 +148,28 @@ def test_commands_of_the_former_release_leave_no_record() -> None:
 
 def test_changes_of_rights_outlive_everything_else() -> None:
     """Jobs, and refusals that anybody may cause, push out each other only."""
-    driver = filled(limits.AUDIT_ROWS + 3 * CHAPTER, rights=3)
-    for _ in range(CHAPTER):
+    driver = filled(limits.AUDIT_ROWS + 3 * RECORDS_PER_BLOCK, rights=3)
+    for _ in range(RECORDS_PER_BLOCK):
         driver.send(DeletePolicy("ghost"))
-    records = list(driver.audit.newest())
-    assert limits.AUDIT_ROWS - CHAPTER < len(records) - 3 <= limits.AUDIT_ROWS + CHAPTER
+    records = list(driver.audit.iter_newest_first())
+    assert (
+        limits.AUDIT_ROWS - RECORDS_PER_BLOCK
+        < len(records) - 3
+        <= limits.AUDIT_ROWS + RECORDS_PER_BLOCK
+    )
     assert [record[6] for record in records[-3:]] == ["policy-2", "policy-1", "policy-0"]
-    assert driver.audit.fault() is None
+    assert driver.audit.find_chain_error() is None
 
 
 def test_long_names_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     """A trail has at most limits.AUDIT_BYTES, however much one transaction names."""
     monkeypatch.setattr(limits, "AUDIT_BYTES", 100_000)
     driver = Driver()
-    for n in range(4 * CHAPTER):
+    for n in range(4 * RECORDS_PER_BLOCK):
         names = [f"{'x' * 200}-{n}-{part}" for part in range(10)]
-        driver.send(Transaction([operation(PutJob(name, SPEC, {})) for name in names]))
+        driver.send(Transaction([to_operation(PutJob(name, SPEC, {})) for name in names]))
     assert len(driver.audit.to_bytes()) < 100_000
-    assert driver.audit.fault() is None
+    assert driver.audit.find_chain_error() is None
 
 
 def test_a_refused_name_of_any_kind_and_length_is_kept_short() -> None:
@@ -178,11 +182,11 @@ def test_a_refused_name_of_any_kind_and_length_is_kept_short() -> None:
 
 def test_it_comes_back_from_its_bytes() -> None:
     """Also with full chapters, and goes on to the same chain."""
-    one, two = filled(3 * CHAPTER + 7, rights=CHAPTER + 1), Audit
+    one, two = filled(3 * RECORDS_PER_BLOCK + 7, rights=RECORDS_PER_BLOCK + 1), Audit
     loaded = two.from_bytes(one.audit.to_bytes())
     assert loaded.to_bytes() == one.audit.to_bytes()
     for audit in (one.audit, loaded):
-        for n in range(2 * CHAPTER):
+        for n in range(2 * RECORDS_PER_BLOCK):
             audit.add(NOW_MS, "ci", "", 1, [f"more-{n}"], Applied(n))
     assert loaded.head() == one.audit.head()
     for data in (b"", pack(3), pack([1, 2]), pack([1, [], []]), pack([1, [0, b"", 3, 4], 5])):
@@ -192,9 +196,9 @@ def test_it_comes_back_from_its_bytes() -> None:
 
 def test_a_copy_stays_as_it_is() -> None:
     """It is read, dumped and hashed by other threads while commands are applied."""
-    driver = filled(CHAPTER - 1)
+    driver = filled(RECORDS_PER_BLOCK - 1)
     copy, head = driver.audit.copy(), driver.audit.head()
-    for n in range(CHAPTER):
+    for n in range(RECORDS_PER_BLOCK):
         driver.send(PutJob(f"more-{n}", SPEC, {}))
     assert copy.head() == head != driver.audit.head()
 
@@ -202,17 +206,18 @@ def test_a_copy_stays_as_it_is() -> None:
 def test_every_head_that_there_was_fits_the_log_later() -> None:
     """An archive has the head of its moment; the log has gone on since then."""
     driver, heads = Driver(), []
-    for n in range(4 * CHAPTER):
+    for n in range(4 * RECORDS_PER_BLOCK):
         heads.append(driver.audit.head())
         driver.send(PutPolicy(f"p{n}", []) if n % 3 == 0 else PutJob(f"job-{n}", SPEC, {}))
-    assert [driver.audit.fault(head) for head in heads] == [None] * len(heads)
+    assert [driver.audit.find_chain_error(head) for head in heads] == [None] * len(heads)
     other = heads[70][:39] + bytes([heads[70][39] ^ 1]) + heads[70][40:]
     assert (
-        driver.audit.fault(other) == "the records up to 70 have changed since the archive was made"
+        driver.audit.find_chain_error(other)
+        == "the records up to 70 have changed since the archive was made"
     )
     ahead = Audit(driver.audit.head())
     ahead.add(NOW_MS, "ci", "", 1, ["more"], Applied(1))
-    assert driver.audit.fault(ahead.head()) == (
+    assert driver.audit.find_chain_error(ahead.head()) == (
         "the log ends at record 200, but the archive has record 201"
     )
 
@@ -221,30 +226,30 @@ def test_a_head_from_before_all_records_cannot_be_compared(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """That is no fault: nothing of it is known any more."""
-    monkeypatch.setattr(limits, "AUDIT_ROWS", CHAPTER)
+    monkeypatch.setattr(limits, "AUDIT_ROWS", RECORDS_PER_BLOCK)
     driver = filled(1, rights=1)
     head = driver.audit.head()
-    assert driver.audit.reaches(head)
-    for n in range(3 * CHAPTER):
+    assert driver.audit.can_verify_head(head)
+    for n in range(3 * RECORDS_PER_BLOCK):
         driver.send(PutPolicy(f"p{n}", []))
         driver.send(PutJob(f"job-{n}", SPEC, {}))
-    assert driver.audit.fault(head) is None
-    assert not driver.audit.reaches(head)
+    assert driver.audit.find_chain_error(head) is None
+    assert not driver.audit.can_verify_head(head)
 
 
 def test_a_changed_record_is_found() -> None:
     """The message names the records between which it is."""
-    audit = filled(4 * CHAPTER).audit
-    changed = audit.writes.chapters[2]
-    audit.writes.chapters[2] = changed.replace(b"job-120", b"job-999")
-    assert audit.fault() == "changed between record 100 and record 150"
+    audit = filled(4 * RECORDS_PER_BLOCK).audit
+    changed = audit.writes.blocks[2]
+    audit.writes.blocks[2] = changed.replace(b"job-120", b"job-999")
+    assert audit.find_chain_error() == "changed between record 100 and record 150"
 
 
 def test_a_record_that_was_taken_out_is_found() -> None:
     """Also one of the newest, which have no digest yet, and a whole chapter."""
-    audit = filled(2 * CHAPTER + 5).audit
-    del audit.writes.waiting[3]
-    assert audit.fault() == "record 104 is missing"
-    audit = filled(4 * CHAPTER).audit
-    del audit.writes.chapters[1]
-    assert audit.fault() == "changed between record 50 and record 150"
+    audit = filled(2 * RECORDS_PER_BLOCK + 5).audit
+    del audit.writes.pending[3]
+    assert audit.find_chain_error() == "record 104 is missing"
+    audit = filled(4 * RECORDS_PER_BLOCK).audit
+    del audit.writes.blocks[1]
+    assert audit.find_chain_error() == "changed between record 50 and record 150"

@@ -10,8 +10,8 @@ import pytest
 from heroctl_core import limits
 from heroctl_core.state.cluster_commands import DeleteBackupRecord, PutBackupRecord
 from heroctl_core.state.commands import Command
-from heroctl_core.state.envelope import Envelope, encode, schema_of
-from heroctl_core.state.invariants import violations
+from heroctl_core.state.envelope import Envelope, encode, required_schema
+from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 from heroctl_core.state.rows import BACKUPS
@@ -43,7 +43,7 @@ def test_the_oldest_record_of_a_sort_makes_room() -> None:
     send(machine, PutBackupRecord("run/999", RECORD))
     assert len(names(machine)) == 1 + limits.BACKUP_RECORDS
     assert oldest not in names(machine) and {"run/999", "test/1"} <= set(names(machine))
-    assert violations(machine.view()) == []
+    assert find_violations(machine.view()) == []
 
 
 @pytest.mark.parametrize(
@@ -82,4 +82,4 @@ def test_records_are_in_a_dump_only_when_there_are_some() -> None:
 def test_the_release_before_does_not_know_them() -> None:
     """So they wait for the last voter."""
     for command in (PutBackupRecord("run/1", RECORD), DeleteBackupRecord("run/1")):
-        assert schema_of(encode(Envelope(bytes(16), NOW_MS, "a", "b", command))) == 5
+        assert required_schema(encode(Envelope(bytes(16), NOW_MS, "a", "b", command))) == 5

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import gc
 
-from heroctl_core.state.events import History
+from heroctl_core.state.events import WatchHistory
 from heroctl_core.state.outcome import Applied
-from heroctl_core.state.requests import Requests
+from heroctl_core.state.requests import RequestTable
 
 WRITES = 20_000
 
@@ -28,14 +28,14 @@ def followed(root: object) -> int:
 
 
 def test_the_history_of_changes() -> None:
-    history = History()
+    history = WatchHistory()
     for revision in range(1, WRITES + 1):
         history.extend([(revision, "jobs", f"job-{revision}", b"row", False)])
     assert followed(history) < WRITES / 10
 
 
 def test_the_outcomes_of_requests() -> None:
-    requests = Requests()
+    requests = RequestTable()
     for number in range(1, WRITES + 1):
         requests.record(number.to_bytes(16), 1000, 1000, Applied(number))
     assert len(requests) == WRITES

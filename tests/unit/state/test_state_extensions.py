@@ -47,7 +47,7 @@ def test_changes_are_rows_and_events_of_one_revision() -> None:
     sender = Sender({"b": b"1", "a": b"1"}, {"a": b"2", "b": None, "c": None})
     assert [sender.call(), sender.call()] == [Applied(1), Applied(2)]
     assert sender.rows() == {"a": b"2"}
-    events = [event[:3] for event in sender.machine.history.after(0, 10)]
+    events = [event[:3] for event in sender.machine.history.read_after(0, 10)]
     assert events == [(1, "ext-flags", "a"), (1, "ext-flags", "b"),
                       (2, "ext-flags", "a"), (2, "ext-flags", "b")]  # fmt: skip
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.base.codec import pack
-from heroctl_core.state.command_kinds import Command, operation
+from heroctl_core.state.command_kinds import Command, to_operation
 from heroctl_core.state.commands import DeleteIngress, PutIngress, PutJob, Transaction
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
@@ -118,7 +118,7 @@ def test_a_transaction_is_judged_as_a_whole() -> None:
     assert isinstance(routes.put("green", **green), Applied)
 
     def together(*commands: Command) -> Outcome:
-        return routes.send(Transaction([operation(command) for command in commands]))
+        return routes.send(Transaction([to_operation(command) for command in commands]))
 
     swap = PutIngress("blue", green), PutIngress("green", blue)
     assert isinstance(together(*swap), Applied)

@@ -19,7 +19,7 @@ from heroctl_core.state.commands import (
     PutSecret,
 )
 from heroctl_core.state.envelope import Envelope, encode
-from heroctl_core.state.invariants import violations
+from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import StateMachine, View
 from heroctl_core.state.outcome import Applied, Stamp
 
@@ -56,14 +56,14 @@ def reloaded(view: View, **changed: bytes | None) -> list[str]:
             rows.append((kind, key, new))
     machine = StateMachine()
     machine.load(rows, revision=view.revision, epoch=1, time_ms=view.time_ms)
-    return violations(machine.view())
+    return find_violations(machine.view())
 
 
 def test_a_sound_state_has_no_violations(machine: StateMachine) -> None:
     """Rows of every kind, and an extension's opaque rows, are sound."""
     rows = [*machine.view().rows(), ("ext-x", "../any key", b"\xc1")]
     machine.load(rows, revision=8, epoch=1, time_ms=NOW_MS)
-    assert violations(machine.view()) == []
+    assert find_violations(machine.view()) == []
 
 
 @pytest.mark.parametrize(
@@ -135,7 +135,7 @@ def test_a_bad_name_is_found(machine: StateMachine) -> None:
     row = machine.get("jobs", "web") or b""
     other = StateMachine()
     other.load([("jobs", "../web", row)], revision=8, epoch=1, time_ms=NOW_MS)
-    assert violations(other.view()) == ['job ../web: its name has ".." in it']
+    assert find_violations(other.view()) == ['job ../web: its name has ".." in it']
 
 
 def test_a_wrong_count_or_fingerprint_is_found(machine: StateMachine) -> None:
@@ -144,9 +144,9 @@ def test_a_wrong_count_or_fingerprint_is_found(machine: StateMachine) -> None:
     table = view.tables["jobs"]
     counted = {**view.tables, "jobs": replace(table, count=2)}
     summed = {**view.tables, "jobs": replace(table, fingerprint=0)}
-    assert violations(replace(view, tables=counted)) == [
+    assert find_violations(replace(view, tables=counted)) == [
         "jobs: 1 rows, but the table's counter is 2"
     ]
-    assert violations(replace(view, tables=summed)) == [
+    assert find_violations(replace(view, tables=summed)) == [
         "jobs: the fingerprint does not match the rows"
     ]

@@ -46,7 +46,7 @@ def apply(machine: StateMachine, *commands: Command) -> None:
 def noted(machine: StateMachine, after: int = 0) -> list[tuple[int, int, str]]:
     """Revision, milliseconds since T0, and what was changed."""
     assert machine.journal is not None
-    events, times = machine.journal.after(after)
+    events, times = machine.journal.read_after(after)
     return [
         (revision, time_ms - T0, f"{kind}/{key}")
         for (revision, kind, key, _, _), time_ms in zip(events, times, strict=True)
@@ -71,7 +71,7 @@ def test_it_has_what_a_backup_needs_and_watchers_do_not_get() -> None:
         (6, 2, "jobs/web"),
     ]
     assert noted(machine, 5) == [(6, 2, "jobs/web")]
-    assert [event[:3] for event in machine.history.after(0, 10)] == [
+    assert [event[:3] for event in machine.history.read_after(0, 10)] == [
         (2, "secrets", "pw"),
         (6, "jobs", "web"),
     ]
@@ -98,12 +98,12 @@ def test_the_oldest_changes_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(journal, "_STEP_BYTES", 5000)
     held = Journal(0)
     for revision in range(1, 1001):
-        held.note(T0, [event(revision, bytes(300))] * 2)
-        kept = [each[0] for each in held.after(held.floor).events]
+        held.append_events(T0, [event(revision, bytes(300))] * 2)
+        kept = [each[0] for each in held.read_after(held.floor).events]
         assert kept[::2] == kept[1::2] == [*range(held.floor + 1, revision + 1)]
         assert len(kept) <= 212 and (held.floor == 0 or len(kept) >= 188)
-    held.note(T0, [event(1001, bytes(200_000))])
-    assert held.after(0).events == [] and held.floor == 1001, "one that is too large alone"
+    held.append_events(T0, [event(1001, bytes(200_000))])
+    assert held.read_after(0).events == [] and held.floor == 1001, "one that is too large alone"
 
 
 def test_who_writes_changes_away_hears_when_there_are_many() -> None:
@@ -111,7 +111,7 @@ def test_who_writes_changes_away_hears_when_there_are_many() -> None:
     calls: list[int] = []
     full = Journal(0, on_full=lambda: calls.append(revision))
     for revision in range(1, 41):
-        full.note(T0, [event(revision, bytes(limits.MIB))])
+        full.append_events(T0, [event(revision, bytes(limits.MIB))])
         if revision == 20:
-            full.after(0)
+            full.read_after(0)
     assert calls == [16, 36]

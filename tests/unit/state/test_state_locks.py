@@ -9,24 +9,24 @@ import pytest
 from heroctl_core import limits
 from heroctl_core.base.codec import unpack
 from heroctl_core.state.cluster_commands import CommitRestore, StageRows
-from heroctl_core.state.command_kinds import operation
+from heroctl_core.state.command_kinds import to_operation
 from heroctl_core.state.commands import (
     Command,
     Expectation,
     PutJob,
     Transaction,
 )
-from heroctl_core.state.envelope import LOCKS_SCHEMA, Envelope, encode, schema_of
-from heroctl_core.state.invariants import violations
+from heroctl_core.state.envelope import LOCKS_SCHEMA, Envelope, encode, required_schema
+from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.lock_commands import BreakLock, DropLocks, TakeLock
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 from heroctl_core.state.rows import LOCKS
-from heroctl_core.state.staging import seen
+from heroctl_core.state.staging import user_data_fingerprints
 
 NOW_MS = 1_700_000_000_000
 ONE, OTHER = b"1" * 16, b"2" * 16
-UNDER = Transaction([operation(Expectation(LOCKS, "invoices", 1))])
+UNDER = Transaction([to_operation(Expectation(LOCKS, "invoices", 1))])
 
 
 class Locked:
@@ -62,7 +62,7 @@ def test_a_lock_is_taken_once() -> None:
     )
     again = state.send(take("reports"))
     assert isinstance(again, Rejected) and "this lease holds invoices already" in again.message
-    assert violations(state.machine.view()) == []
+    assert find_violations(state.machine.view()) == []
 
 
 def test_a_drop_hits_only_its_own_lease() -> None:
@@ -86,7 +86,7 @@ def test_a_broken_lock_is_not_renewed(at_once: bool) -> None:
     found = state.row()
     assert at_once == (found is None)
     assert found is None or (found["revision"], found["broken_ms"]) == (1, state.time_ms)
-    assert violations(state.machine.view()) == []
+    assert find_violations(state.machine.view()) == []
     if not at_once:
         assert state.send(BreakLock("invoices")) == Applied(3)
         assert (state.row() or {})["broken_ms"] == state.time_ms - 1000
@@ -129,8 +129,8 @@ def test_locks_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_transaction_can_depend_on_a_lock() -> None:
     """On its fence: under that of another holder it has no effect."""
     state = Locked()
-    put = operation(PutJob("web", b"\x80", {}))
-    held, lost = (operation(Expectation(LOCKS, "invoices", fence)) for fence in (1, 9))
+    put = to_operation(PutJob("web", b"\x80", {}))
+    held, lost = (to_operation(Expectation(LOCKS, "invoices", fence)) for fence in (1, 9))
     assert state.send(Transaction([held, put])) == Applied(2)
     refused = state.send(Transaction([lost, put]))
     assert isinstance(refused, Rejected) and refused.reason == "conflict"
@@ -140,7 +140,7 @@ def test_a_transaction_can_depend_on_a_lock() -> None:
 @pytest.mark.parametrize("command", [take(), DropLocks([]), BreakLock("a"), UNDER])
 def test_every_voter_must_know_locks(command: Command) -> None:
     """None of this enters a log that a node of an older release has to apply."""
-    assert schema_of(encode(Envelope(b"r" * 16, 1, "a", "b", command))) == LOCKS_SCHEMA
+    assert required_schema(encode(Envelope(b"r" * 16, 1, "a", "b", command))) == LOCKS_SCHEMA
 
 
 def test_only_a_break_is_in_the_audit_log() -> None:
@@ -150,7 +150,7 @@ def test_only_a_break_is_in_the_audit_log() -> None:
     assert state.machine.audit.number == 0
     state.send(take(lease=OTHER))
     state.send(BreakLock("invoices"))
-    assert [record[6] for record in state.machine.audit.newest()] == ["invoices"]
+    assert [record[6] for record in state.machine.audit.iter_newest_first()] == ["invoices"]
 
 
 def test_locks_are_in_dumps_only_while_there_are_any() -> None:
@@ -160,7 +160,7 @@ def test_locks_are_in_dumps_only_while_there_are_any() -> None:
     assert LOCKS in dump.view.kinds
     loaded = StateMachine()
     loaded.load_dump(
-        dump.view.rows(), dump.request_bytes(), b"", revision=1, epoch=1, time_ms=state.time_ms
+        dump.view.rows(), dump.serialize_requests(), b"", revision=1, epoch=1, time_ms=state.time_ms
     )
     assert loaded.leases == {ONE: ("invoices", 15_000, False)}
     state.send(DropLocks([["invoices", ONE]]))
@@ -170,9 +170,9 @@ def test_locks_are_in_dumps_only_while_there_are_any() -> None:
 def test_a_restore_into_the_running_cluster_leaves_locks_alone() -> None:
     """They are in no archive, and who takes one while somebody restores is in nobody's way."""
     state = Locked()
-    before = seen(state.machine.view().tables)
+    before = user_data_fingerprints(state.machine.view().tables)
     state.send(take("reports", OTHER))
-    assert seen(state.machine.view().tables) == before
+    assert user_data_fingerprints(state.machine.view().tables) == before
     state.send(StageRows("r", "", []))
     assert isinstance(state.send(StageRows("r", LOCKS, [["x", b"\x80"]])), Rejected)
     done = state.send(CommitRestore("r", 0, 0, {}, seen=before))

@@ -12,7 +12,7 @@ from heroctl_core.state.commands import DeleteJob, PutIngress, PutJob
 from heroctl_core.state.envelope import VERSION, Envelope, UnknownKind, decode, encode
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
-from heroctl_core.state.requests import _DUMP_BYTES_MAX, Requests
+from heroctl_core.state.requests import _DUMP_BYTES_MAX, RequestTable
 from heroctl_core.state.rules import RULES
 
 NOW_MS = 1_700_000_000_000
@@ -141,21 +141,21 @@ def test_an_id_that_was_dropped_is_refused_and_never_applied_twice() -> None:
 
 def test_an_id_that_was_crowded_out_is_refused() -> None:
     """When more than REQUEST_IDS newer ones came, an id is expired before ten minutes."""
-    table = Requests()
+    table = RequestTable()
     for i in range(limits.REQUEST_IDS):
         table.record(i.to_bytes(16), NOW_MS + i, NOW_MS + i, Applied(i))
     assert not table.is_expired(NOW_MS, NOW_MS + limits.REQUEST_IDS)
-    assert table.outcome((0).to_bytes(16)) == Applied(0)
+    assert table.get_outcome((0).to_bytes(16)) == Applied(0)
     table.record(b"n" * 16, NOW_MS + limits.REQUEST_IDS, NOW_MS + limits.REQUEST_IDS, Applied(9))
     assert len(table) == limits.REQUEST_IDS
-    assert table.outcome((0).to_bytes(16)) is None
+    assert table.get_outcome((0).to_bytes(16)) is None
     assert table.is_expired(NOW_MS, NOW_MS + limits.REQUEST_IDS)
     assert not table.is_expired(NOW_MS + 1, NOW_MS + limits.REQUEST_IDS)
 
 
 def test_the_first_request_after_a_quiet_time_drops_few_old_ones() -> None:
     """All at once would hold the engine for 50 ms. Soon none of them is left, nor counts as new."""
-    table, later_ms = Requests(), NOW_MS + limits.REQUEST_AGE_MS + 1
+    table, later_ms = RequestTable(), NOW_MS + limits.REQUEST_AGE_MS + 1
     for i in range(1000):
         table.record(i.to_bytes(16), NOW_MS, NOW_MS, Applied(i))
     table.record(b"n" * 16, later_ms, later_ms, Applied(1000))
@@ -183,7 +183,7 @@ def test_a_request_stamped_ahead_is_applied_once_however_late_its_retry_comes() 
 
 def test_a_clock_ahead_does_not_expire_the_requests_of_others() -> None:
     """A stamp from the future that others crowd out moves the horizon only to the present."""
-    table = Requests()
+    table = RequestTable()
     table.record(b"a" * 16, NOW_MS + 3_600_000, NOW_MS, Applied(1))
     for i in range(limits.REQUEST_IDS):
         table.record(i.to_bytes(16), NOW_MS + 1, NOW_MS + 1, Applied(2 + i))
@@ -196,7 +196,7 @@ def test_an_expired_request_is_not_kept() -> None:
     """Refusing an old request does not push out the outcomes of new ones."""
     driver = Driver()
     driver.send(put(), ago_ms=limits.REQUEST_AGE_MS + 1)
-    assert len(Requests.from_bytes(driver.machine.dump().request_bytes())) == 0
+    assert len(RequestTable.from_bytes(driver.machine.dump().serialize_requests())) == 0
 
 
 def test_time_never_goes_back() -> None:
@@ -262,7 +262,7 @@ def test_a_refusal_is_short_whatever_it_quotes(value: str) -> None:
     assert outcome.message.startswith("ingress x: port is ")
     assert len(outcome.message.encode()) <= limits.MESSAGE_BYTES
     assert outcome.message.endswith("...")
-    assert len(machine.dump().request_bytes()) * limits.REQUEST_IDS < _DUMP_BYTES_MAX
+    assert len(machine.dump().serialize_requests()) * limits.REQUEST_IDS < _DUMP_BYTES_MAX
 
 
 def test_kind_numbers_are_for_ever() -> None:

@@ -15,9 +15,9 @@ from heroctl_core.state import metrics
 from heroctl_core.state.commands import AppendMetrics, Command, DeleteMetrics, ExpireMetrics
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
-from heroctl_core.state.metrics import BLOCK_MS, samples_of
+from heroctl_core.state.metrics import BLOCK_MS, decode_block_samples
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
-from heroctl_core.state.points import append, decode, empty_tail
+from heroctl_core.state.points import decode_samples, empty_tail, encode_samples
 from heroctl_core.state.rows import decode_row
 
 NOW_MS = 1_700_000_000_000 - 1_700_000_000_000 % BLOCK_MS + 1000  # a second into a block
@@ -39,7 +39,7 @@ class Store:
 
     def samples(self) -> list[tuple[int, float]]:
         rows = self.machine.view().items("metrics")
-        return sorted(pair for key, row in rows for pair in samples_of(key, unpack(row)))
+        return sorted(pair for key, row in rows for pair in decode_block_samples(key, unpack(row)))
 
 
 def gauge(source: random.Random, level: float, most: int) -> Iterator[float]:
@@ -291,20 +291,20 @@ def test_a_block_that_grows_beyond_a_row_is_refused_whole() -> None:
 
 def test_points_are_these_bytes() -> None:
     """The encoding as documented, so that old archives stay readable."""
-    encoded, tail = append(
+    encoded, tail = encode_samples(
         empty_tail(0, 1), [(0, 0.5), (10, 0.4), (20, 0.4), (25, 0.4), (30, 1 / 3)]
     )
     assert encoded.hex(" ") == "28 05 14 00 01 09 02 3f d5 55 55 55 55 55 55"
-    assert decode(encoded, start_ms=0, scale=1)[-1] == (30, 1 / 3)
+    assert decode_samples(encoded, start_ms=0, scale=1)[-1] == (30, 1 / 3)
     assert (tail.count, tail.last_ms, tail.step_ms, tail.last_units) == (5, 30, 5, 4)
 
 
 def test_a_rise_is_expected_to_go_on() -> None:
     """What is written of an even rise gets smaller, until the values fall."""
     samples = [(i, float(value)) for i, value in enumerate([100, 108, 116, 124, 132, 140, 0, 8])]
-    encoded, tail = append(empty_tail(0, rise=0), samples)
+    encoded, tail = encode_samples(empty_tail(0, rise=0), samples)
     assert encoded.hex(" ") == "a0 06 41 02 30 20 18 10 94 09 40"
-    assert decode(encoded, start_ms=0, scale=0, rise=0) == samples
+    assert decode_samples(encoded, start_ms=0, scale=0, rise=0) == samples
     assert (tail.rise, tail.last) == (-1, 8.0)
 
 
@@ -314,4 +314,4 @@ def test_a_rise_is_expected_to_go_on() -> None:
 def test_damaged_points_are_refused(points: bytes) -> None:
     """Bytes that end within a sample, or hold infinity, are a ValueError."""
     with pytest.raises(ValueError, match="the block"):
-        decode(points, start_ms=0, scale=0)
+        decode_samples(points, start_ms=0, scale=0)

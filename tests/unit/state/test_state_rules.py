@@ -22,7 +22,7 @@ from heroctl_core.state.commands import (
 )
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
-from heroctl_core.state.names import name_fault
+from heroctl_core.state.names import find_name_error
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 
 NOW_MS = 1_700_000_000_000
@@ -94,7 +94,7 @@ def web() -> PutJob:
 )
 def test_names(name: object, fault: str | None) -> None:
     """A name is text that stays in its folder, or there is a reason why not."""
-    assert name_fault(name) == fault
+    assert find_name_error(name) == fault
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.base.codec import pack, unpack
-from heroctl_core.state.command_kinds import operation
+from heroctl_core.state.command_kinds import to_operation
 from heroctl_core.state.commands import (
     Command,
     DeleteSetting,
@@ -19,7 +19,7 @@ from heroctl_core.state.commands import (
 )
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.extensions import SETTINGS, Extension
-from heroctl_core.state.invariants import violations
+from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 
@@ -30,7 +30,7 @@ def send(machine: StateMachine, command: Command, *, rules: int | None = None) -
     parts = unpack(encode(Envelope(number.to_bytes(16), 0, "operator", "test", command)))
     parts[1] = rules or parts[1]
     outcome = machine.apply(pack(parts), Stamp(number, number))
-    assert violations(machine.view()) == []
+    assert find_violations(machine.view()) == []
     return outcome
 
 
@@ -61,7 +61,7 @@ def test_a_setting_has_versions_and_goes() -> None:
 )
 def test_a_transaction_has_settings_only_since_nodes_know_them(part: Any) -> None:
     """What an older node refused in the log is refused here, too."""
-    both = Transaction([operation(PutJob("web", b"\x80", {})), operation(part)])
+    both = Transaction([to_operation(PutJob("web", b"\x80", {})), to_operation(part)])
     assert isinstance(send(StateMachine(), both, rules=2), Rejected)
     assert isinstance(send(StateMachine(), both), Applied)
 

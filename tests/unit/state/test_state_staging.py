@@ -17,15 +17,15 @@ from heroctl_core.state.cluster_commands import (
     PutBackupRecord,
     StageRows,
 )
-from heroctl_core.state.command_kinds import Command, operation
+from heroctl_core.state.command_kinds import Command, to_operation
 from heroctl_core.state.commands import AppendMetrics, PutJob, PutKeyring
 from heroctl_core.state.envelope import VERSION, Envelope, encode
 from heroctl_core.state.extensions import Extension
-from heroctl_core.state.invariants import violations
+from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import StateMachine, View
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 from heroctl_core.state.rows import BACKUPS
-from heroctl_core.state.staging import ABANDONED_MS, seen
+from heroctl_core.state.staging import ABANDONED_MS, user_data_fingerprints
 
 T0 = 1_780_000_000_000
 RULE = {"resource": "job", "name": "*", "actions": ["read"], "effect": "allow"}
@@ -79,7 +79,7 @@ def reloaded(machine: StateMachine) -> StateMachine:
     rows = [(kind, key, row) for kind in view.kinds for key, row in view.items(kind)]
     other.load_dump(
         rows,
-        state.request_bytes(),
+        state.serialize_requests(),
         state.audit.to_bytes(),
         revision=view.revision,
         epoch=view.epoch,
@@ -104,7 +104,7 @@ def test_the_old_state_serves_until_all_is_there() -> None:
         assert dict(machine.view().items(kind)) == dict(view.items(kind))
         assert machine.fingerprint(kind) == view.fingerprint(kind)
     assert machine.count("keyring") == machine.count(BACKUPS) == 1
-    assert violations(machine.view()) == []
+    assert find_violations(machine.view()) == []
     used = apply(machine, DeletePolicy("readers"))
     assert isinstance(used, Rejected)
     assert "is used by token ci" in used.message
@@ -126,10 +126,10 @@ def test_an_aborted_one_leaves_nothing() -> None:
     machine, view = running(), archived()
     before = machine.fingerprints()
     stage(machine, view)
-    assert machine.restoring == ("r", T0)
+    assert machine.active_restore == ("r", T0)
     assert isinstance(apply(machine, AbortRestore("r")), Applied)
     assert machine.fingerprints() == before
-    assert machine.restoring is None
+    assert machine.active_restore is None
     late = apply(machine, StageRows("r", "jobs", [["a", b"x"]]))
     assert isinstance(late, Rejected)
     assert late.reason == "conflict"
@@ -158,7 +158,7 @@ def test_two_operators_at_once(later_ms: int, taken: bool) -> None:
     stage(machine, archived())
     outcome = apply(machine, StageRows("other", "", []), T0 + later_ms)
     assert isinstance(outcome, Applied) == taken
-    restoring = machine.restoring
+    restoring = machine.active_restore
     assert restoring is not None
     assert restoring[0] == ("other" if taken else "r")
 
@@ -168,14 +168,14 @@ def test_it_is_put_in_place_only_over_what_was_seen() -> None:
     are none. A body from before there was such a condition has none."""
     machine, view = running(), archived()
     stage(machine, view)
-    careful = replace(commit(view), seen=seen(machine.view().tables))
+    careful = replace(commit(view), seen=user_data_fingerprints(machine.view().tables))
     assert isinstance(apply(machine, job("meanwhile")), Applied)
     refused = apply(machine, careful)
     assert isinstance(refused, Rejected)
     assert (refused.reason, "was written while" in refused.message) == ("conflict", True)
-    again = replace(careful, seen=seen(machine.view().tables))
+    again = replace(careful, seen=user_data_fingerprints(machine.view().tables))
     assert isinstance(apply(machine, AppendMetrics([["cpu", {}, [[T0, 1.0]]]])), Applied)
-    number, body = operation(commit(view))
+    number, body = to_operation(commit(view))
     for missing in (1, 2):
         late = reloaded(machine)
         older = pack([number, VERSION, b"o" * 16, T0, "root", "test", body[:-missing]])
@@ -212,15 +212,15 @@ def test_what_it_replaced_is_known_to_who_asked_before() -> None:
     """With the very last write, and once. A machine that was loaded since did not see it."""
     machine, view = running(), archived()
     stage(machine, view)
-    machine.await_restore("r")
+    machine.capture_view_on_restore("r")
     assert isinstance(apply(machine, job("last")), Applied)
     before = machine.view()
     assert isinstance(apply(machine, commit(view)), Applied)
-    found = machine.replaced("r")
+    found = machine.take_replaced_view("r")
     assert found is not None
     assert list(found.rows()) == list(before.rows())
     assert (found.revision, found.epoch) == (before.revision, before.epoch)
-    assert machine.replaced("r") is None
+    assert machine.take_replaced_view("r") is None
     stage(machine, view)
     assert isinstance(apply(machine, commit(view)), Applied)
-    assert machine.replaced("r") is None, "nobody awaited this one"
+    assert machine.take_replaced_view("r") is None, "nobody awaited this one"

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from heroctl_core import limits
-from heroctl_core.base.codec import shard_of
+from heroctl_core.base.codec import shard_for_key
 from heroctl_core.state import table_view
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.tables import Table, digest_sum, row_digest
@@ -29,8 +29,8 @@ def filled(count: int) -> Table:
 def test_items_are_sorted_by_shard_and_key() -> None:
     """The order of archives: the shard's number, then the key."""
     keys = [key for key, _ in filled(500).view().items()]
-    assert keys == sorted(keys, key=lambda key: (shard_of(key), key))
-    assert len({shard_of(key) for key in keys}) > limits.SHARDS // 2
+    assert keys == sorted(keys, key=lambda key: (shard_for_key(key), key))
+    assert len({shard_for_key(key) for key in keys}) > limits.SHARDS // 2
 
 
 def test_items_come_whole_and_in_order_where_a_shard_is_sorted_in_steps(
@@ -39,7 +39,7 @@ def test_items_come_whole_and_in_order_where_a_shard_is_sorted_in_steps(
     """Each row once, also of the prefixes that begin or end in the middle of a step."""
     monkeypatch.setattr(table_view, "_STEP_KEYS", 2)
     view = filled(4000).view()
-    names = sorted((f"job-{i:04}" for i in range(4000)), key=lambda key: (shard_of(key), key))
+    names = sorted((f"job-{i:04}" for i in range(4000)), key=lambda key: (shard_for_key(key), key))
     for prefix in ("", "job-1", "job-12", "job-3999", "x"):
         expected = [name for name in names if name.startswith(prefix)]
         assert [key for key, _ in view.items(prefix)] == expected
@@ -54,7 +54,7 @@ def test_by_name_is_sorted_by_key_over_all_shards() -> None:
     assert [key for key, _ in view.by_name(after="job-0497")] == ["job-0498", "job-0499"]
     assert [key for key, _ in view.by_name("job-000", "job-0007")] == ["job-0008", "job-0009"]
     assert list(view.by_name("x")) == []
-    assert [view.number_of(prefix) for prefix in ("", "job-000", "job-0499", "x")] == [
+    assert [view.count_with_prefix(prefix) for prefix in ("", "job-000", "job-0499", "x")] == [
         500,
         10,
         1,
@@ -123,8 +123,12 @@ def test_who_looks_in_the_middle_of_a_write_changes_no_view() -> None:
     """Calls of extensions are tried on other threads. A dump or an archive must have every row."""
     machine = StateMachine()
     table = machine._rows.tables["jobs"]
-    keys = [key for key in map("job-{}".format, range(999)) if shard_of(key) == shard_of("job-0")]
-    table.fill((key, b"row") for key in keys)
+    keys = [
+        key
+        for key in map("job-{}".format, range(999))
+        if shard_for_key(key) == shard_for_key("job-0")
+    ]
+    table.bulk_load((key, b"row") for key in keys)
 
     def look() -> None:
         with suppress(KeyError):  # a row went meanwhile
@@ -151,12 +155,12 @@ def test_who_looks_meanwhile_sorts_only_what_has_changed(monkeypatch: pytest.Mon
     """Or each call of an extension that lists some rows would sort all of them."""
     machine = StateMachine()
     table = machine._rows.tables["jobs"]
-    table.fill((f"job-{number}", b"row") for number in range(5000))
-    assert table.view().number_of("job-49") == 111
+    table.bulk_load((f"job-{number}", b"row") for number in range(5000))
+    assert table.view().count_with_prefix("job-49") == 111
     table.put("job-49x", b"row")
     parts: list[object] = []
     monkeypatch.setattr(table_view, "sorted", lambda p: parts.append(p) or sorted(p), raising=False)
-    assert machine.current_rows("jobs").number_of("job-49") == 112
+    assert machine.current_rows("jobs").count_with_prefix("job-49") == 112
     assert len(parts) == 1
 
 
@@ -219,8 +223,8 @@ def test_fill_gives_the_table_that_puts_give() -> None:
     one, two = Table("jobs"), Table("jobs")
     for key, row in rows:
         one.put(key, row)
-    two.fill(rows[:700])
-    two.fill(iter(rows[700:]))
+    two.bulk_load(rows[:700])
+    two.bulk_load(iter(rows[700:]))
     assert two.count == one.count == 1200
     assert two.fingerprint == one.fingerprint
     assert list(two.view().items()) == list(one.view().items())
@@ -231,7 +235,7 @@ def test_fill_leaves_an_older_view_as_it_is() -> None:
     table = filled(3)
     view = table.view()
     before = list(view.items())
-    table.fill([("another", b"row")])
+    table.bulk_load([("another", b"row")])
     assert list(view.items()) == before
     assert table.get("another") == b"row"
 
@@ -240,7 +244,7 @@ def test_fill_refuses_a_key_that_is_there() -> None:
     """A key that comes twice would be counted twice."""
     table = Table("jobs")
     with pytest.raises(ValueError, match="jobs web appears twice"):
-        table.fill([("web", b"1"), ("api", b"2"), ("web", b"3")])
+        table.bulk_load([("web", b"1"), ("api", b"2"), ("web", b"3")])
 
 
 def test_digest_sum_is_the_sum_of_the_row_digests() -> None:

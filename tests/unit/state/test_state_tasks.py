@@ -6,13 +6,13 @@ from itertools import count
 
 from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.commands import Command, DeleteTask, NoteTask, PutTask
-from heroctl_core.state.envelope import Envelope, encode, schema_of
+from heroctl_core.state.envelope import Envelope, encode, required_schema
 from heroctl_core.state.extensions import TASKS
-from heroctl_core.state.invariants import violations
+from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.lock_commands import BreakLock, TakeLock
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
-from heroctl_core.state.tasks import LOCK
+from heroctl_core.state.tasks import TASK_LOCK_PREFIX
 
 NUMBERS = count(1)
 
@@ -20,9 +20,9 @@ NUMBERS = count(1)
 def send(machine: StateMachine, command: Command) -> Outcome:
     number = next(NUMBERS)
     envelope = encode(Envelope(number.to_bytes(16), 0, "operator", "test", command))
-    assert schema_of(envelope) == 8  # an older node would stop at it
+    assert required_schema(envelope) == 8  # an older node would stop at it
     outcome = machine.apply(envelope, Stamp(number, number))
-    assert violations(machine.view()) == []
+    assert find_violations(machine.view()) == []
     return outcome
 
 
@@ -41,10 +41,14 @@ def test_a_claim_needs_the_lock_of_the_task() -> None:
     """Who slept while another one took it claims nothing."""
     machine = StateMachine()
     assert isinstance(send(machine, NoteTask("invoices", pack([1]), 0, 1)), Rejected)
-    assert send(machine, TakeLock(LOCK + "invoices", b"l" * 16, "n1", 15_000)) == Applied(1)
+    assert send(
+        machine, TakeLock(TASK_LOCK_PREFIX + "invoices", b"l" * 16, "n1", 15_000)
+    ) == Applied(1)
     assert send(machine, NoteTask("invoices", pack([1]), 0, 1)) == Applied(2)
-    assert send(machine, BreakLock(LOCK + "invoices", at_once=True)) == Applied(3)
-    assert send(machine, TakeLock(LOCK + "invoices", b"m" * 16, "n2", 15_000)) == Applied(4)
+    assert send(machine, BreakLock(TASK_LOCK_PREFIX + "invoices", at_once=True)) == Applied(3)
+    assert send(
+        machine, TakeLock(TASK_LOCK_PREFIX + "invoices", b"m" * 16, "n2", 15_000)
+    ) == Applied(4)
     assert isinstance(send(machine, NoteTask("invoices", pack([2]), 2, 1)), Rejected)
 
 

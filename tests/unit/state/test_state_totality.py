@@ -16,7 +16,7 @@ from heroctl_core.state.commands import EXPECT, CallExtension, PutIngress
 from heroctl_core.state.extensions import Extension, Refusal
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Rejected
-from heroctl_core.state.requests import Requests
+from heroctl_core.state.requests import RequestTable
 from tests.harness.example_commands import (
     EXAMPLE_BODIES,
     apply_unchecked,
@@ -37,7 +37,7 @@ def test_any_value_in_any_field_has_an_outcome(kind: int) -> None:
             assert kind == CallExtension.kind and "needs extension" in defect.message
             continue
         if isinstance(outcome, Applied):  # Start again, so that the next case gets as far.
-            machine.dump().request_bytes()
+            machine.dump().serialize_requests()
             machine = example_machine()
     load_dump(machine.dump())
 
@@ -83,7 +83,10 @@ def test_any_refusal_of_an_extension_survives_a_dump(
     machine.register([Extension("accounts", lambda *_: refusal)])
     outcome = apply_unchecked(machine, CallExtension.kind, ["accounts", 1, b""])
     assert outcome == Rejected(reason, message, 0)
-    assert Requests.from_bytes(machine.dump().request_bytes()).outcome(bytes(16)) == outcome
+    assert (
+        RequestTable.from_bytes(machine.dump().serialize_requests()).get_outcome(bytes(16))
+        == outcome
+    )
 
 
 @pytest.mark.parametrize("value", [[], (), (1,), {"a": [1.5, None], b"b": ("it's", {})}, nested(9)])

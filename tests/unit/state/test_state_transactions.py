@@ -8,7 +8,7 @@ import pytest
 
 from heroctl_core import limits
 from heroctl_core.state.acl_commands import PutPolicy
-from heroctl_core.state.command_kinds import Command, operation, part_of
+from heroctl_core.state.command_kinds import Command, from_operation, to_operation
 from heroctl_core.state.commands import (
     AppendMetrics,
     DeleteIngress,
@@ -21,7 +21,7 @@ from heroctl_core.state.commands import (
     Transaction,
 )
 from heroctl_core.state.envelope import Envelope, encode
-from heroctl_core.state.invariants import violations
+from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 
@@ -42,7 +42,9 @@ class Machine:
 
     def all(self, *parts: Command | list[Any]) -> Outcome:
         """The outcome of a transaction of commands, and of operations as they are."""
-        return self.apply(Transaction([p if isinstance(p, list) else operation(p) for p in parts]))
+        return self.apply(
+            Transaction([p if isinstance(p, list) else to_operation(p) for p in parts])
+        )
 
     def trace(self) -> object:
         """All that a refused transaction must leave as it was."""
@@ -51,12 +53,12 @@ class Machine:
             list(self.state.view().rows()),
             self.state.fingerprints(),
             self.state.revision,
-            rows.total,
+            rows.row_count,
             rows.events,
             dict(rows.job_references.counts),
-            dict(rows.place_references.counts),
+            dict(rows.location_references.counts),
             {job: set(routes) for job, routes in rows.job_references.keys.items()},
-            {place: set(routes) for place, routes in rows.place_references.keys.items()},
+            {place: set(routes) for place, routes in rows.location_references.keys.items()},
             dict(rows.acl_references.counts),
             len(self.state.history),
         )
@@ -88,7 +90,7 @@ def test_all_of_it_has_one_revision(machine: Machine) -> None:
     )
     assert outcome == Applied(before + 1)
     assert machine.state.revision == before + 1
-    told = machine.state.history.after(before, 100)
+    told = machine.state.history.read_after(before, 100)
     assert [(revision, kind, key, gone) for revision, kind, key, _, gone in told] == [
         (before + 1, "jobs", "cart", False),
         (before + 1, "ingress", "cart", False),
@@ -96,7 +98,7 @@ def test_all_of_it_has_one_revision(machine: Machine) -> None:
         (before + 1, "nodes", "node-1", False),
         (before + 1, "jobs", "old", True),
     ]
-    assert violations(machine.state.view()) == []
+    assert find_violations(machine.state.view()) == []
     assert refused(machine.apply(DeleteJob("cart"))).reason == "conflict", "it is referred to"
 
 
@@ -147,7 +149,7 @@ def test_nothing_is_left_of_a_refused_one(
     assert outcome.reason == reason
     assert outcome.message.startswith(words)
     assert machine.trace() == before
-    assert violations(machine.state.view()) == []
+    assert find_violations(machine.state.view()) == []
     assert isinstance(machine.apply(DeleteIngress("shop")), Applied)
     assert isinstance(machine.apply(DeleteJob("web")), Applied)
 
@@ -193,4 +195,4 @@ def test_the_limit_of_rows_holds(machine: Machine, monkeypatch: pytest.MonkeyPat
 def test_an_operation_is_the_command_again() -> None:
     """For rights, which are checked before anything is proposed."""
     for command in (PutJob("web", b"\x80", {"a": "b"}, 3), DeleteJob("web"), DeleteIngress("i", 2)):
-        assert part_of(operation(command)) == command
+        assert from_operation(to_operation(command)) == command

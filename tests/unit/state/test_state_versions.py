@@ -20,7 +20,7 @@ from heroctl_core.state.commands import (
     RevertSecret,
 )
 from heroctl_core.state.envelope import Envelope, encode
-from heroctl_core.state.invariants import violations
+from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 
@@ -41,7 +41,7 @@ class Sender:
             parts = unpack(envelope)
             envelope = pack([parts[0], rules, *parts[2:]])
         outcome = self.machine.apply(envelope, Stamp(self.sent, self.sent))
-        assert violations(self.machine.view()) == []
+        assert find_violations(self.machine.view()) == []
         return outcome
 
     def row(self, kind: str = "jobs", name: str = "web") -> dict[str, Any]:
@@ -174,7 +174,7 @@ def test_a_secret_is_sealed_anew_with_its_former_versions() -> None:
     assert after["sealed"] == sealed(NEW, b"2'")
     assert unpack(after["history"][0])["sealed"] == sealed(NEW, b"1'")
     assert {**after, "sealed": 0, "history": 0} == {**before, "sealed": 0, "history": 0}
-    assert [event[0] for event in sender.machine.history.after(0, 100)] == [1, 2]
+    assert [event[0] for event in sender.machine.history.read_after(0, 100)] == [1, 2]
     sender.send(PutSecret("db", sealed(NEW, b"3"), {}))
     late = sender.send(anew)
     assert isinstance(late, Rejected) and late.reason == "conflict"
