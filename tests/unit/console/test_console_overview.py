@@ -97,7 +97,7 @@ def test_a_bad_day_says_what_to_type(served: ServedNode, browser: ConsoleBrowser
         "critical: No snapshot was verified for 2 days",
         "near: access denied; far: access denied.",
         "heroctl backup doctor",
-        "<b>node-3 has not answered for 3 hours",
+        "<b>node-3 has not responded for 3 hours",
         "heroctl cluster remove '<b>node-3'",
         "Newest backup offsite 2 days old",
         "1 of 3 The newest backup is on memory only.",
