@@ -355,7 +355,7 @@ def parse_pruned(record: Mapping[str, Any]) -> Pruned:
 
 
 def parse_hold(record: Mapping[str, Any]) -> RetentionHold:
-    """Read a hold from the form that `to_json` gives it."""
+    """Parse a stored retention hold, as written by `to_json`."""
     policy = None if record["policy"] is None else Policy.parse(record["policy"])
     ended_at = tuple(record["ended_at"])
     return build_dataclass(RetentionHold, {**record, "policy": policy, "ended_at": ended_at})

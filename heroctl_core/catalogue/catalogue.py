@@ -68,7 +68,7 @@ class Catalogue:
 
         def read_expiry_time_ms() -> int:
             """Return the time by which tokens expire: the later of state and wall-clock time."""
-            # State time follows a clock that was set forward only slowly, and never goes back.
+            # State time catches up only slowly with a clock that jumps ahead, and never goes back.
             return max(replicator.time_ms(), replicator.clock_ms())
 
         self.acl = Acl(self.writer, self.reader, read_expiry_time_ms, entropy)

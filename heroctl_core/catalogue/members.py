@@ -94,7 +94,7 @@ class Members:
         return leader
 
     def sync_time(self, *, actor: Actor = OPERATOR) -> float:
-        """Move the state's time forward to the clocks, after they were set forward.
+        """Advance the state's time to the wall-clock time, after the clocks were set forward.
 
         This cannot be undone, so check the clocks first. Writes that are in flight during the jump
         may be refused as request_expired. Blocks for at most 18 s.

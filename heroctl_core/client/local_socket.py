@@ -23,7 +23,7 @@ LOGIN_HEADER: Final = "X-Heroctl-Login"  # A hardened service cannot inspect oth
 
 
 def connect(path: Path | str, timeout_s: float) -> socket.socket:
-    """Connect to the socket at `path`. Errors of connect(2) propagate as OSError."""
+    """Open a connection to the socket at `path`, or raise OSError."""
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     connection.settimeout(timeout_s)
     try:

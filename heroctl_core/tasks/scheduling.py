@@ -158,7 +158,7 @@ def find_problem(record: TaskRecord) -> str | None:
     return None
 
 
-@lru_cache(maxsize=2 * limits.TASKS)  # with fewer entries than tasks, every lookup would miss
+@lru_cache(maxsize=2 * limits.TASKS)  # With fewer entries than tasks, every lookup would miss.
 def _compute_next_due_ms(line: str, zone: str, time_ms: int) -> int:
     """Return the first due time after `time_ms`. Cached, as each holder asks every second."""
     return next(Schedule(line, zone).iter_with_repeated_hour(time_ms))

@@ -227,7 +227,7 @@ class ClientTransport:
                     pool.idle.pop().close()
 
     def create_retry_state(self, call: ApiCall, timeout_s: float) -> RetryState:
-        """Return the retry policy for one call that starts now."""
+        """Return the retry state for a request that starts now."""
         return RetryState(
             call,
             self.nodes,

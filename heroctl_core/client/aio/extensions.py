@@ -102,7 +102,7 @@ class ExtensionTable:
             Unreachable: No node responded.
         """
         source = self._cache_sources.create_source(
-            self._section, lambda each: parse_value(ExtensionRow, each).row
+            self._section, lambda document: parse_value(ExtensionRow, document).row
         )
         return await open_cache(self._section, source)
 

@@ -195,7 +195,7 @@ def test_a_restore_ends_watches_by_the_epoch(
         machine = replicator.machine
         replicator.call(lambda: machine.load([], revision=90, epoch=2, time_ms=1)).result()
         assert watch.wait(LONG_S)
-        with pytest.raises(EpochChanged, match="epoch 1, this is 2"):
+        with pytest.raises(EpochChanged, match="epoch 1, but the current epoch is 2"):
             watch.take()
     with pytest.raises(EpochChanged):
         catalogue.watches.open("jobs/", since=cursor)

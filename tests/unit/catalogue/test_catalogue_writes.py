@@ -228,7 +228,7 @@ def test_a_command_that_cannot_be_encoded_is_refused(catalogue: Catalogue) -> No
         (lambda c: c.metrics.get("cpu", labels=5), "labels is a number"),
         (lambda c: c.metrics.get("cpu", end_ms="now"), "end_ms is 'now'"),
         (lambda c: c.audit.list(after="5"), "after is '5'"),
-        (lambda c: c.watches.open(5), "watch is 5"),
+        (lambda c: c.watches.open(5), "watch prefix is 5"),
         (lambda c: c.watches.open(notify=5), "notify is 5"),
         (lambda c: c.audit.list(limit=1 << 63), "limit is 9223372036854775808"),
         (lambda c: c.jobs.revert("web", to=1 << 64), "version cannot be encoded"),

@@ -62,7 +62,7 @@ def test_a_request_id_carries_no_time() -> None:
 @pytest.mark.parametrize("path", ["/v1/jobs/a b", "/v1/jobs/a\r\nX-Y: z", "v1/jobs", ""])
 def test_a_path_is_quoted_before_it_is_sent(path: str) -> None:
     """What a user wrote is part of a request, never a line of its own."""
-    with pytest.raises(UsageError, match="path_of"):
+    with pytest.raises(UsageError, match="not a valid request path"):
         build_call("GET", path)
 
 

@@ -117,7 +117,7 @@ def test_the_run_of_a_lost_process_is_left() -> None:
     task = look(look(None, "22 12:00"), "23 03:00")
     task = look(task, "23 03:01", holder=OTHER)
     assert told(task) == [("23 03:00", "lost")]
-    assert "n1:7 ended" in str(task.runs[0].error)
+    assert "n1:7 exited" in str(task.runs[0].error)
     assert look(task, "23 03:02", holder=OTHER) == task
 
 
