@@ -35,7 +35,7 @@ from heroctl_core.backup.save import write_view
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.base.codec import pack_canonical
 from heroctl_core.client.http_client import Client
-from heroctl_core.config.values import tree
+from heroctl_core.config.values import to_json_tree
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import HeroctlError
@@ -103,7 +103,7 @@ def _measure_loss(directory: Path, bucket: S3Server) -> float:
     """Return the time from the first acknowledged write that was lost until the nodes died."""
     directory.mkdir()
     acknowledged_s: list[float] = []
-    storage = tree(bucket.storage()) | {"secret_access_key": bucket.secret_access_key}
+    storage = to_json_tree(bucket.storage()) | {"secret_access_key": bucket.secret_access_key}
     backup = {"enabled": True, "continuous": {"every_s": 1}, "storage": storage}
     with LocalCluster(directory / "old", name=CLUSTER, blocks={"backup": backup}) as cluster:
         shutil.copy(cluster.key_file, directory / "key")

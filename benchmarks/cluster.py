@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 from benchmarks.filled import CLUSTER, fill_folders
 from heroctl_core.client.http_client import Client
 from heroctl_core.config.model import Api, Backup, Cluster, Config, Log, Node, Raft, Tls
-from heroctl_core.config.values import tree
+from heroctl_core.config.values import to_json_tree
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto import pki
@@ -109,7 +109,7 @@ class Serving:
         self.names = list(self._configs)
         for name, config in self._configs.items():
             quiet = replace(config, log=Log(level="error"))
-            (folder / f"{name}.yaml").write_text(dump(tree(quiet)))
+            (folder / f"{name}.yaml").write_text(dump(to_json_tree(quiet)))
 
     def start(self, *names: str) -> None:
         """Starts the named nodes, or all."""

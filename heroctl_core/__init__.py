@@ -102,8 +102,7 @@ if TYPE_CHECKING:
     from .node.snapshots import Snapshots, restore
     from .raft.interface import CommitTimes, Member, Mode, RaftStatus
     from .recovery.audit_report import Evidence
-    from .recovery.facts import ArchiveFacts, Loss, RestoreOptions
-    from .recovery.facts import Refusal as RestoreRefusal
+    from .recovery.facts import ArchiveFacts, Loss, RestoreOptions, RestoreRefusal
     from .recovery.plan import RestorePlan
     from .recovery.plan_json import RestoreReport, RestoreReportJson
     from .recovery.repository import BackupRepository, RecoveredState, RecoveryRequest
@@ -239,7 +238,6 @@ _ORIGINAL_NAMES: Final = {
     "BackupRunState": "RunState",
     "FindingLevel": "Level",
     "PrunedArchive": "Pruned",
-    "RestoreRefusal": "Refusal",
     "RestoreTestVerdict": "Verdict",
     "RetentionPeriods": "Keep",
     "RetentionPolicy": "Policy",

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Self
 
 from .base.clock import Clock, SystemClock
 from .catalogue.access_control.authorization import OPERATOR, Actor
-from .node.coordination import Coordination
+from .node.coordination import NodeCoordination
 
 if TYPE_CHECKING:
     import ssl
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from .state.extensions import Extension
 
 
-class ControlPlane(Coordination):
+class ControlPlane(NodeCoordination):
     """A running node, either embedded in a service or inside `heroctl server`.
 
     Create it with `open` and use it as a context manager. All methods are thread-safe. A node does
@@ -72,19 +72,19 @@ class ControlPlane(Coordination):
         from .catalogue.rotation import KeyringSource, Rotation
         from .node.backups import NodeBackups
         from .node.first_start import check_first_start
-        from .node.hooks import Hooks
-        from .node.keys import proof_key, read_credentials, read_node_keys
+        from .node.hooks import ExtensionHooks
+        from .node.keys import derive_proof_key, read_credentials, read_node_keys
         from .node.lifecycle import Lifecycle
-        from .node.opening import checked, raft_settings
-        from .node.serving import Serving
+        from .node.opening import build_raft_settings, validate_extensions
+        from .node.serving import ApiListeners
         from .raft.datadir.directory import DataDirectory
         from .raft.network.credentials import PeerCredentials
         from .raft.runtime import Runtime
 
-        extensions = checked(extensions)
+        extensions = validate_extensions(extensions)
         self.config = config
         self._pid = os.getpid()
-        self._serving = Serving(self)
+        self._serving = ApiListeners(self)
         self._close_lock = threading.RLock()
         self._closing_thread: threading.Thread | None = None
         clock = SystemClock()
@@ -96,15 +96,17 @@ class ControlPlane(Coordination):
             backups = check_first_start(config, self._data_dir, alone=alone, bootstrap=bootstrap)
             self._credentials = None if alone else read_credentials(config, clock)
             key_id = self._keys.wrapping.key_id
-            settings = raft_settings(config, key_id, extensions, alone=alone, old_backups=backups)
-            trust = PeerCredentials(proof_key(self._keys.wrapping), self._credentials)
+            settings = build_raft_settings(
+                config, key_id, extensions, alone=alone, old_backups=backups
+            )
+            trust = PeerCredentials(derive_proof_key(self._keys.wrapping), self._credentials)
             self._runtime = Runtime(self._data_dir, settings, clock, trust)
         except BaseException:
             self._data_dir.close()
             raise
         catalogue = Catalogue(self._runtime, self._current_keyring, extensions=extensions)
         super().__init__(catalogue, config.node.name)
-        self._keyring = KeyringSource(self._runtime, catalogue.writer, self._keys.all)
+        self._keyring = KeyringSource(self._runtime, catalogue.writer, self._keys.all_keys)
         self.rotation = Rotation(self._runtime, catalogue.writer, catalogue.reader, self._keyring)
         self.lifecycle = Lifecycle(
             self._runtime, catalogue, self._data_dir, self._keys, config, clock, lambda: self.config
@@ -125,7 +127,7 @@ class ControlPlane(Coordination):
         # tasks.
         self._reseal_task = PeriodicRunner(self.rotation.advance, every_s=INTERVAL_S / 5)
         self.alerts = self._build_alerts(clock)
-        self._hooks = Hooks(self._runtime, extensions)
+        self._hooks = ExtensionHooks(self._runtime, extensions)
 
     def _start(self) -> None:
         self._runtime.start(self._keyring.get_stored)
@@ -178,16 +180,16 @@ class ControlPlane(Coordination):
             Damaged: A file in the data directory is corrupt.
         """
         alone = config is None
-        from .node.opening import config_of, wait_for_quorum, wait_until_it_serves
+        from .node.opening import resolve_config, wait_for_quorum, wait_until_serving
 
-        node_config, has_api_address = config_of(config, data_dir, key_file)
+        node_config, has_api_address = resolve_config(config, data_dir, key_file)
         node = cls(node_config, alone=alone, bootstrap=bootstrap, extensions=extensions)
         try:
             node._start()
             if alone:
-                wait_until_it_serves(node._runtime, node._keyring)
+                wait_until_serving(node._runtime, node._keyring)
             if socket or node_config.raft.peers:
-                node._serving.on_socket(node_config)
+                node._serving.listen_on_socket(node_config)
             if has_api_address:
                 node.serve()
             if not alone:
@@ -207,7 +209,7 @@ class ControlPlane(Coordination):
             ConfigError: The address cannot be bound.
             Busy: Another process is using the address.
         """
-        self._serving.on_network(self.config)
+        self._serving.listen_on_network(self.config)
 
     @cached_property
     def snapshot(self) -> Snapshots:
@@ -229,17 +231,17 @@ class ControlPlane(Coordination):
             cluster=self.config.cluster.name,
             node=self.config.node.name,
             extensions=self._runtime.machine.extensions,
-            retention=self._node_backups.retention_policy,
+            retention=self._node_backups.get_retention_policy,
         )
 
     @cached_property
     def stored(self) -> StoredBackups:
         """The backups stored at the destinations and in this node's data directory."""
         # This import loads the archive and storage code.
-        from .node.destinations import open_stored
+        from .node.destinations import open_stored_backups
 
-        backups, keys = self._catalogue.backups, self._keys.all
-        return open_stored(self.config, self._runtime, backups, self._data_dir, keys)
+        backups, keys = self._catalogue.backups, self._keys.all_keys
+        return open_stored_backups(self.config, self._runtime, backups, self._data_dir, keys)
 
     @cached_property
     def continuous_backup(self) -> ContinuousBackup:
@@ -262,15 +264,15 @@ class ControlPlane(Coordination):
     def planned(self) -> Planned:
         """The service for scheduled and manual backups, as configured on this node."""
         from .backup.planned import Planned  # This import loads croniter.
-        from .node.destinations import own_folder
+        from .node.destinations import open_local_storage
 
         return Planned(
             self._runtime,
             self.backups,
             self.config.backup,
             node=self.config.node.name,
-            local=lambda: own_folder(self.config, self._data_dir),
-            sent=self._node_backups.sent,
+            local=lambda: open_local_storage(self.config, self._data_dir),
+            sent=self._node_backups.uploaded_bytes,
         )
 
     @cached_property
@@ -322,7 +324,7 @@ class ControlPlane(Coordination):
             self._runtime,
             self.lifecycle,
             self._catalogue,
-            self._keys.all,
+            self._keys.all_keys,
         )
 
     def _finish_restore_test(self) -> None:
@@ -354,7 +356,7 @@ class ControlPlane(Coordination):
         from .base.file_limit import accept_failures
         from .base.files import runs_in_systemd_unit
         from .base.log_handler import count_dropped_lines, list_drop_warnings
-        from .node.keys import tls_status
+        from .node.keys import get_tls_status
         from .server.status import Status
         from .state.rows import KINDS
 
@@ -369,15 +371,15 @@ class ControlPlane(Coordination):
             revision=machine.revision,
             epoch=machine.epoch,
             rows={kind: machine.count(table) for kind, table in tables.items()},
-            tls=tls_status(self._credentials),
+            tls=get_tls_status(self._credentials),
             exposed=self.acl.warnings(),
             is_paused=machine.is_paused,
             is_rehearsal=machine.is_rehearsal,
-            backup=self._node_backups.warnings(),
+            backup=self._node_backups.find_config_warnings(),
             backup_failures=self._node_backups.failures,
-            backup_seconds=self._node_backups.seconds,
+            backup_seconds=self._node_backups.phase_durations_s,
             destinations=tuple(storage.name for storage in self.config.backup.storage),
-            outlook=self._node_backups.outlook,
+            outlook=self._node_backups.lag_summary,
             recovery_point=self._node_backups.recovery_point,
             tested_ms=self._node_backups.tested_ms,
             has_unit=runs_in_systemd_unit(),
@@ -421,12 +423,12 @@ class ControlPlane(Coordination):
         Raises:
             ConfigError: A file that the configuration names is unusable. Nothing was changed.
         """
-        from .node.keys import tls_files
+        from .node.keys import get_tls_files
 
-        files = tls_files(config)
+        files = get_tls_files(config)
         if self._credentials is not None and files is not None:
             self._credentials.switch_files(files)
-        self._serving.use(config.limits)
+        self._serving.apply_limits(config.limits)
         have_channels_changed = config.alerts != self.config.alerts
         self.config = config
         self.__dict__.pop("stored", None)  # The next access rebuilds it with the new destinations.
@@ -436,7 +438,7 @@ class ControlPlane(Coordination):
             self.alerts.start()
         self._periodic_tasks.close()
         try:
-            self._node_backups.use(config)
+            self._node_backups.apply_config(config)
         finally:
             self._periodic_tasks = self._build_periodic_tasks()
             self._periodic_tasks.start()
@@ -496,20 +498,22 @@ class ControlPlane(Coordination):
         """Build the periodic tasks, with an interval short enough to detect a lost node in time."""
         from .base.periodic import INTERVAL_S, PeriodicRunner, skip_while_paused
         from .catalogue.maintenance import CatalogueMaintenance
-        from .node.self_metrics import Measures
+        from .node.self_metrics import NodeMetricsRecorder
 
         silence_s = self.config.limits.node_silence_s
         maintenance = CatalogueMaintenance(self._runtime, self._catalogue, silence_s)
         expiry = (maintenance.expire_metrics, maintenance.expire_tokens)
         leader_tasks = (maintenance.update_nodes, *expiry, self._node_backups.begin_restore_test)
         pausable_tasks = skip_while_paused(lambda: self._runtime.machine.is_paused, *leader_tasks)
-        name, backup_lag = self.config.node.name, self._node_backups.exposed
-        self_metrics = Measures(name, self._data_dir.path, self._runtime, self.metrics, backup_lag)
+        name, backup_lag = self.config.node.name, self._node_backups.get_lag_s
+        self_metrics = NodeMetricsRecorder(
+            name, self._data_dir.path, self._runtime, self.metrics, backup_lag
+        )
         tasks: list[PeriodicTask] = [maintenance.record_metrics, self_metrics.record]
         tasks += [self._catalogue.restores.drop_abandoned, *pausable_tasks]
         tasks += [
-            self._node_backups.look,
-            self._node_backups.publish,
+            self._node_backups.refresh_cache,
+            self._node_backups.publish_config_digest,
             self._finish_restore_test,
             self._close_watches_on_fault,
         ]

@@ -25,30 +25,30 @@ from .errors import FileFault, HeroctlError, LogFault, LogFull, NotApplied
 from .node import offline
 from .node.restore_test_host import TEST_JOB
 from .recovery.chain import Target
-from .recovery.checks import check_state, examine
+from .recovery.checks import check_state, examine_archive
 from .recovery.facts import RestoreOptions
 from .recovery.replay import rebuild
-from .recovery.target import DrillResult
+from .recovery.target import RestoreTestResult
 from .server.wire import build_problem_document
 
 _NICE: Final = 10  # The live node has priority.
 
 
-def restore_and_verify(path: Path, keys: Sequence[BackupKey], directory: Path) -> DrillResult:
+def restore_and_verify(path: Path, keys: Sequence[BackupKey], directory: Path) -> RestoreTestResult:
     """Test an archive: restore it into `directory`, start a node, write once and verify.
 
     Errors that say nothing about the archive itself, such as WrongKey, are raised instead of being
     reported in the result.
     """
-    examined = examine(path, keys)
+    examined = examine_archive(path, keys)
     if isinstance(examined, Check):
-        return DrillResult((examined,), {})
+        return RestoreTestResult((examined,), {})
     wrapping_key = generate_key_file(directory / "key")
     times = [time.monotonic()]
     try:
         _restore_offline(
             path,
-            offline.Local(
+            offline.LocalSettings(
                 directory / "node", keys, wrapping=wrapping_key, cluster_name=Cluster().name
             ),
         )
@@ -61,15 +61,15 @@ def restore_and_verify(path: Path, keys: Sequence[BackupKey], directory: Path) -
     except (FileFault, LogFault, LogFull, NotApplied):
         raise  # A full disk here says nothing about the backup.
     except HeroctlError as error:
-        return DrillResult((Check("restore", False, str(error)),), {})
+        return RestoreTestResult((Check("restore", False, str(error)),), {})
     restored_s, started_s, written_s = (b - a for a, b in pairwise(times))
-    return DrillResult(
+    return RestoreTestResult(
         check_state(view, examined.rows, unwrap_keyring(view, [wrapping_key]), examined.metrics_ms),
         {"restore": restored_s, "start": started_s, "write": written_s},
     )
 
 
-def _restore_offline(path: Path, local: offline.Local) -> None:
+def _restore_offline(path: Path, local: offline.LocalSettings) -> None:
     options = RestoreOptions(paused=True)
     with offline.open_restore(path, local, options, probe=lambda _: ()) as restore:
         plan = restore.plan

@@ -22,7 +22,7 @@ from public_surface import lost, surface
 from python_page import python_page
 
 from heroctl_cli.main import heroctl
-from heroctl_core.config.keys import KEYS, block_of, json_schema, keys_in
+from heroctl_core.config.keys import KEYS, build_json_schema, resolve_block, walk_keys
 from heroctl_core.server.openapi import build_openapi_document
 from heroctl_core.server.routes import ROUTES
 
@@ -89,11 +89,11 @@ def value_of(key: str, node: Any) -> str:
 
 def sample() -> str:
     """examples/deploy/server.yaml."""
-    schema = json_schema()
+    schema = build_json_schema()
     lines = [SAMPLE_HEAD]
-    for key, node in keys_in(schema, schema["$defs"]):
+    for key, node in walk_keys(schema, schema["$defs"]):
         *outer, name = key.split(".")
-        is_block = block_of(node, schema["$defs"]) is not None
+        is_block = resolve_block(node, schema["$defs"]) is not None
         depth = len(outer) + sum(block in NAMED for block in outer)
         item = outer and outer[-1] in LISTS
         first = item and name == "type"
@@ -125,12 +125,12 @@ def allowed(node: Any) -> str:
 
 def configuration() -> str:
     """docs/reference/configuration.md."""
-    schema = json_schema()
+    schema = build_json_schema()
     lines = [CONFIGURATION_HEAD]
     for name, node in schema["properties"].items():
         lines += [f"## {name}", KEYS[name].description, ""]
         lines += ["| Key | Default | Example | Allowed | Meaning |", "|---|---|---|---|---|"]
-        _, *inner = keys_in({"properties": {name: node}}, schema["$defs"])
+        _, *inner = walk_keys({"properties": {name: node}}, schema["$defs"])
         lines += [row(key, node, schema["$defs"]) for key, node in inner]
         lines.append("")
     return "\n".join(lines)
@@ -148,7 +148,7 @@ def describe_default(node: Any) -> str:
 
 def row(key: str, node: Any, definitions: dict[str, Any]) -> str:
     """Return the row of the configuration reference for one key."""
-    entry, is_block = KEYS[key], block_of(node, definitions) is not None
+    entry, is_block = KEYS[key], resolve_block(node, definitions) is not None
     default = entry.default or ("" if is_block else describe_default(node))
     example = f"`{entry.example}`" if entry.example else ""
     cells = (f"`{key}`", default, example, allowed(node), entry.meaning)

@@ -22,7 +22,7 @@ ROOT = Path(__file__).parents[1]
 # Of these a program needs no more than the name: they are there for the server.
 SERVERS = {"BackupRepository", "DrillHost", "Leases", "Lifecycle", "Planned", "StoredBackups"}
 # Inside a plan of a restore, for who looks at what it was made of.
-NOT_NAMED = {"Configuration", "MemberSpec", "Options", "Present", "StoredEnds"}
+NOT_NAMED = {"Configuration", "MemberSpec", "Options", "StoredEnds", "TargetFacts"}
 PYTHON = re.compile(r"^```python(?: run| title=\S+)?\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 

@@ -70,10 +70,10 @@ def report_option(function: F) -> F:
     def validate_report_path(
         _: click.Context, __: click.Parameter, path: Path | None
     ) -> Path | None:
-        from heroctl_core.recovery.audit_report import FORMS
+        from heroctl_core.recovery.audit_report import RENDERERS
 
-        if path is not None and path.suffix not in FORMS:
-            extensions = ", ".join(FORMS)
+        if path is not None and path.suffix not in RENDERERS:
+            extensions = ", ".join(RENDERERS)
             raise UsageError(f"--report {path}: unsupported file extension; allowed: {extensions}")
         if path is not None and path.exists():
             raise UsageError(
@@ -94,9 +94,9 @@ def report_option(function: F) -> F:
 def write_report(path: Path | None, evidence: dict[str, Any]) -> None:
     """Write the audit report to `path`, if --report was given."""
     if path is not None:
-        from heroctl_core.recovery.audit_report import rendered
+        from heroctl_core.recovery.audit_report import render_report
 
-        text = rendered(evidence, path.suffix)
+        text = render_report(evidence, path.suffix)
         write_atomic(path, text.encode(errors="backslashreplace"), overwrite=False)
 
 
@@ -118,7 +118,7 @@ def confirm(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -> None:
     """Require the operator to confirm the target cluster. Raise UsageError otherwise."""
     from heroctl_core.recovery.preflight import (  # This import is slow.
         ID_CHARACTERS_MIN,
-        confirms,
+        is_valid_confirmation,
     )
 
     name, foreign = plan["cluster"], plan.get("foreign", False)
@@ -140,7 +140,7 @@ def confirm(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -> None:
         confirm_cluster=confirm_cluster,
         show_details=show_plan,
     )
-    if not confirms(entered, name, cluster_id, foreign=foreign):
+    if not is_valid_confirmation(entered, name, cluster_id, foreign=foreign):
         raise UsageError(f"{entered!r} does not match {expected}: nothing was changed")
 
 
@@ -200,12 +200,12 @@ def emit(result: PlanJson, report: Path | None, *, dry_run: bool, yes: bool) -> 
 
 def tell_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> None:
     """Print what the restore would do; if `brief`, only what is needed to confirm it."""
-    from heroctl_core.recovery.plan_json import made_of_lines
+    from heroctl_core.recovery.plan_json import format_archive_origin
 
     saved = {"saved": f"{plan['archive_created_at']} on {plan['archive_node']}"}
     facts = {
         "archive": plan["archive"],
-        **(made_of_lines(plan.get("made_of")) or saved),  # Older nodes omit made_of.
+        **(format_archive_origin(plan.get("made_of")) or saved),  # Older nodes omit made_of.
         "age": format_age(plan["age_s"]),
         "sha256": plan["archive_sha256"],
         "cluster": f"{plan['cluster']} ({plan['cluster_id']})",

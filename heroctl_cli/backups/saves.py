@@ -26,7 +26,7 @@ from ..terminal import output, progress
 from . import archives
 
 if TYPE_CHECKING:
-    from heroctl_core.node.offline import Local
+    from heroctl_core.node.offline import LocalSettings
 
 _POLL_S: Final = 0.25
 _START_TIMEOUT_S: Final = 30.0  # A new leader may have to be elected first.
@@ -126,7 +126,12 @@ def _verify_and_summarize(received: Download, descriptor: int) -> dict[str, Any]
 
 
 def _save_offline(
-    stopped: Local, file: str, *, overwrite: bool, encrypted: bool, include_uncommitted: bool
+    stopped: LocalSettings,
+    file: str,
+    *,
+    overwrite: bool,
+    encrypted: bool,
+    include_uncommitted: bool,
 ) -> dict[str, Any]:
     """Save a snapshot from a stopped node's data directory and return its summary."""
     from heroctl_core.node import offline

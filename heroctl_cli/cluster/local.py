@@ -20,7 +20,7 @@ from heroctl_core.errors import ConfigError, NoKey
 from ..terminal import output
 
 if TYPE_CHECKING:
-    from heroctl_core.node.offline import Local
+    from heroctl_core.node.offline import LocalSettings
     from heroctl_core.recovery.restore import Probe
     from heroctl_core.snapshot.archive import KeyWrapper
 
@@ -76,14 +76,14 @@ class Here:
         backup = None if self.config is None else self.config.backup
         return [] if backup is None else [*map(Recipient.parse, backup.encryption_recipients)]
 
-    def stopped(self) -> Local:
+    def stopped(self) -> LocalSettings:
         """Describe the stopped local node for offline operations, including its peers."""
-        from heroctl_core.node.offline import Local  # This import is slow.
+        from heroctl_core.node.offline import LocalSettings  # This import is slow.
         from heroctl_core.recovery.stored_ends import find_stored_ends
 
         config = self.config
         if config is None:
-            return Local(self.data_dir, self.keys())
+            return LocalSettings(self.data_dir, self.keys())
         configured_keys = config.backup.encryption_key_file
         # Choose the wrapping key as node/keys.py does. A cluster.key in the data directory is used
         # only if neither of these is set, and a key given for an archive only if the node's own key
@@ -95,7 +95,7 @@ class Here:
             else None
         )
         wrapping = config.secrets.key_file or node_key_file
-        return Local(
+        return LocalSettings(
             self.data_dir,
             self.keys(),
             self.recipients(),
@@ -107,12 +107,12 @@ class Here:
             find_ends=lambda: find_stored_ends(config, self.keys()),
         )
 
-    def probe(self, stopped: Local) -> Probe:
+    def probe(self, stopped: LocalSettings) -> Probe:
         """Return a function that probes peer addresses with the local node's credentials."""
         from heroctl_core.base.clock import SystemClock
         from heroctl_core.node.probing import probe_peers
 
-        name, keys = stopped.cluster_name or "", stopped.all_keys()
+        name, keys = stopped.cluster_name or "", stopped.load_all_keys()
         return lambda peers: probe_peers(peers, name, keys, self.config, SystemClock())
 
 

@@ -22,7 +22,7 @@ from typing import Any, Final, Self, TypeVar
 
 from heroctl_core.base.files import write_atomic
 from heroctl_core.client.http_client import Client
-from heroctl_core.config.documents import read_documents, text_of
+from heroctl_core.config.documents import read_documents, read_text_file
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.crypto.pki import CA_CERTIFICATE, create_ca, issue_certificate
@@ -60,7 +60,7 @@ class LocalNode:
 
     def read_config(self) -> dict[str, Any]:
         """Parse and return the node's server.yaml."""
-        (document,) = read_documents(text_of(self.config_file), name=str(self.config_file))
+        (document,) = read_documents(read_text_file(self.config_file), name=str(self.config_file))
         assert isinstance(document.value, dict)
         return document.value
 

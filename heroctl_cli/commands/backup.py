@@ -45,10 +45,10 @@ def _collect_findings(addr: str | None, path: Path | None) -> list[dict[str, Any
         if connection.is_elsewhere(addr) or config is None:
             raise
         output.say("no node is reachable: checking server.yaml locally")
-    from heroctl_core.node.doctor import examine  # This imports every storage backend.
+    from heroctl_core.node.doctor import examine_backup_setup  # This imports every storage backend.
 
     assert config is not None
-    return [finding.to_json() for finding in examine(config)]
+    return [finding.to_json() for finding in examine_backup_setup(config)]
 
 
 def _print_findings(findings: list[dict[str, Any]]) -> None:

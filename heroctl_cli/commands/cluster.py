@@ -134,7 +134,9 @@ def bootstrap(config_file: Path | None) -> None:
 
     machine = local.resolve(None, config_file=config_file)
     offline.bootstrap(stopped := machine.stopped())
-    if machine.config and (warning := first_start.old_backups(machine.config, is_running=False)):
+    if machine.config and (
+        warning := first_start.describe_old_backups(machine.config, is_running=False)
+    ):
         output.warn(warning)
     text = (
         f"created cluster {stopped.cluster_name} with node {stopped.node_name}: now start its "

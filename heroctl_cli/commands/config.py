@@ -17,10 +17,10 @@ from heroctl_core.base.formatting import format_age
 from heroctl_core.base.json_text import HIDDEN
 from heroctl_core.base.redaction import redact
 from heroctl_core.base.schedule import Schedule
-from heroctl_core.config.keys import json_schema
-from heroctl_core.config.load import Loaded, load_with_origins
+from heroctl_core.config.keys import build_json_schema
+from heroctl_core.config.load import LoadedConfig, load_with_origins
 from heroctl_core.config.model import DEFAULT_CONFIG_FILE
-from heroctl_core.config.values import leaves, shown, tree
+from heroctl_core.config.values import flatten_config, to_json_tree, to_json_value
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.node.keys import read_credentials
 
@@ -93,7 +93,7 @@ def _show_config(context: click.Context, path: Path, *, origin: bool) -> None:
             text=lambda: output.table(["KEY", "VALUE", "ORIGIN"], rows),
         )
     else:
-        output.emit(tree(loaded.config))
+        output.emit(to_json_tree(loaded.config))
 
 
 def _describe_config_path(context: click.Context, path: Path) -> tuple[str, Any, str]:
@@ -112,16 +112,16 @@ def _list_environment_variables() -> Iterator[tuple[str, Any, str]]:
             yield name, HIDDEN if name == "HEROCTL_TOKEN" else redact(value), "environment"
 
 
-def _list_value_origins(loaded: Loaded) -> Iterator[tuple[str, Any, str]]:
+def _list_value_origins(loaded: LoadedConfig) -> Iterator[tuple[str, Any, str]]:
     """Yield the key, value and origin of every configuration value."""
-    for key, value in leaves(loaded.config):
+    for key, value in flatten_config(loaded.config):
         origin = loaded.origins.get(key) or loaded.origins.get(key.replace("[0]", ""))
-        yield key, shown(value), origin or "default"
+        yield key, to_json_value(value), origin or "default"
 
 
 @click.command("schema", help="Print the JSON Schema of server.yaml.")
 def _print_schema() -> None:
-    click.echo(json.dumps(json_schema(), indent=2))
+    click.echo(json.dumps(build_json_schema(), indent=2))
 
 
 command = click.Group(

@@ -47,7 +47,7 @@ def diff(
     *,
     unencrypted: bool,
 ) -> None:
-    from heroctl_core.recovery.content import side_of  # This import is slow.
+    from heroctl_core.recovery.content import open_diff_side  # This import is slow.
     from heroctl_core.snapshot.diff import diff as compare_states
 
     machine = local.resolve(data_dir, key_files)
@@ -67,7 +67,7 @@ def diff(
             opened = open_archive(
                 chosen.path, keys, allow_unencrypted=unencrypted, file_keys=chosen.file_keys
             )
-            return side_of(stack.enter_context(opened), keys)
+            return open_diff_side(stack.enter_context(opened), keys)
 
         changes = list(compare_states(open_side(before), open_side(after)))
     listed_changes = sorted(

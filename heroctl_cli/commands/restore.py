@@ -201,8 +201,8 @@ def _restore_offline(
     For a dry run, return the plan instead.
     """
     from heroctl_core.node.offline import open_restore
-    from heroctl_core.recovery.plan_json import shown_plan
-    from heroctl_core.recovery.preflight import STOP
+    from heroctl_core.recovery.plan_json import serialize_plan
+    from heroctl_core.recovery.preflight import STOP_INSTRUCTIONS
 
     stopped = machine.stopped()
     try:
@@ -213,11 +213,11 @@ def _restore_offline(
             probe=machine.probe(stopped),
             thorough=dry_run,
         ) as opened:
-            plan = shown_plan(opened.plan)
+            plan = serialize_plan(opened.plan)
             restores.decide(plan, options, dry_run=dry_run, yes=yes)
             return plan if dry_run else opened.execute(progress.step).to_json()
     except Busy as error:
-        hint = f"stop it first: {STOP[options.has_unit]}; "
+        hint = f"stop it first: {STOP_INSTRUCTIONS[options.has_unit]}; "
         if options.force_bootstrap:
             hint += "or set HEROCTL_CONFIG to its server.yaml to restore through the running node"
         else:
@@ -292,8 +292,8 @@ def undo_restore(
 ) -> None:
     from heroctl_core.node.offline import open_undo  # This import is slow.
     from heroctl_core.recovery.facts import RestoreOptions
-    from heroctl_core.recovery.plan_json import shown_plan
-    from heroctl_core.recovery.preflight import STOP
+    from heroctl_core.recovery.plan_json import serialize_plan
+    from heroctl_core.recovery.preflight import STOP_INSTRUCTIONS
 
     machine = local.resolve(data_dir, key_files)
     stopped = machine.stopped()
@@ -305,14 +305,14 @@ def undo_restore(
     )
     try:
         with open_undo(stopped, options, probe=machine.probe(stopped)) as opened:
-            plan = shown_plan(opened.plan)
+            plan = serialize_plan(opened.plan)
             restores.decide(plan, options, dry_run=dry_run, yes=yes)
             result = plan if dry_run else opened.execute(progress.step).to_json()
     except Busy as error:
         hint = (
-            f"stop it first: {STOP[options.has_unit]}; or restore the safety copy while it is "
-            "running: "
-            "heroctl snapshot restore FILE --online"
+            f"stop it first: {STOP_INSTRUCTIONS[options.has_unit]}; or "
+            "restore the safety copy while it is "
+            "running: heroctl snapshot restore FILE --online"
         )
         raise Busy(error.message, hint=hint) from error
     restores.emit(result, report, dry_run=dry_run, yes=yes)

@@ -131,7 +131,7 @@ def _load_selected_documents(
 
     Raises CommandRejected not_found for a selector that matches nothing.
     """
-    from heroctl_core.recovery.content import side_of  # This import is slow.
+    from heroctl_core.recovery.content import open_diff_side  # This import is slow.
     from heroctl_core.recovery.objects import EVERY_OBJECT, select_documents
 
     machine = local.resolve(None, key_files)
@@ -142,7 +142,7 @@ def _load_selected_documents(
             chosen.path, keys, allow_unencrypted=unencrypted, file_keys=chosen.file_keys
         ) as archive,
     ):
-        selected = select_documents(side_of(archive, keys), selectors or EVERY_OBJECT)
+        selected = select_documents(open_diff_side(archive, keys), selectors or EVERY_OBJECT)
     source = file or chosen.name
     for selector in selectors:
         if not selected[selector]:

@@ -92,7 +92,9 @@ def _rewrap_destinations(machine: local.Here, dest: str) -> dict[str, dict[str, 
     if any(renamed.values()):
         _request_archive_rescan()
     for location in locations:
-        _warn_if_former_key_needed(location, machine, Policy.of(machine.config.backup).changes_days)
+        _warn_if_former_key_needed(
+            location, machine, Policy.from_config(machine.config.backup).changes_days
+        )
     for error in errors:
         output.warn(error.message)
     if errors:

@@ -17,7 +17,7 @@ import click
 
 from heroctl_core.base.clock import Clock, SystemClock
 from heroctl_core.config.load import load_with_origins
-from heroctl_core.config.values import changes, reloaded
+from heroctl_core.config.values import diff_configs, merge_reloadable
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import HeroctlError, UsageError
 from heroctl_core.interpreter import (
@@ -153,13 +153,13 @@ def reload(path: Path, plane: ControlPlane) -> None:
 
 def _apply_config_file(path: Path, plane: ControlPlane) -> None:
     running, loaded = plane.config, load_with_origins(path)
-    config = reloaded(running, loaded.config)
+    config = merge_reloadable(running, loaded.config)
     plane.reload(config)
     logs.use(config.log, node=config.node.name)
-    config_changes = changes(running, loaded.config)
+    config_changes = diff_configs(running, loaded.config)
     for change in config_changes:
         message = f"{change.key}: {change.after}, was {change.before}"
-        if change.is_taken:
+        if change.is_reloadable:
             _log.info("%s", message)
         else:
             _log.warning("%s; restart this server to apply the change", message)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from heroctl_core.node.release_info import about
+from heroctl_core.node.release_info import get_release_info
 
 from ..terminal import output
 
@@ -14,7 +14,7 @@ _COMPONENTS = ("python", "pysyncobj", "protocol", "command_schema", "state_machi
 @click.command("version", help="Show version information.")
 @output.output_option
 def command() -> None:
-    versions = about()
+    versions = get_release_info()
     output.emit(versions, text=lambda: _print_versions(versions))
 
 

@@ -186,12 +186,12 @@ def _find_duplicates(documents: Sequence[Document]) -> Iterator[str]:
 
 def read_map(sources: Sequence[str]) -> dict[str, Any]:
     """Read a single mapping from a file or stdin (`-`). Raise ConfigError otherwise."""
-    from heroctl_core.config.documents import values_of
+    from heroctl_core.config.documents import parse_values
 
     values = [
         value
         for source in sources
-        for value in values_of(
+        for value in parse_values(
             _read_source_text(source), name=_format_source_name(source), warn=output.warn
         )
     ]
@@ -221,21 +221,21 @@ def _expand_source(source: str, skipped: list[Skipped]) -> Iterator[str]:
 
 def _read_source_text(source: str) -> str:
     """Return the text of a file, or of stdin if `source` is `-`."""
-    from heroctl_core.config.documents import text_from, text_of
+    from heroctl_core.config.documents import read_text_file, read_text_stream
 
     if source != "-":
-        return text_of(source)
+        return read_text_file(source)
     if sys.stdin.isatty():
         output.say("enter the documents, then press Ctrl-D on an empty line")
-    return text_from(sys.stdin.buffer, name=_format_source_name(source))
+    return read_text_stream(sys.stdin.buffer, name=_format_source_name(source))
 
 
 def _parse_documents(name: str, text: str, expected_kind: str | None) -> list[Document]:
-    from heroctl_core.config.documents import values_of
+    from heroctl_core.config.documents import parse_values
 
     documents: list[Document] = []
     errors: dict[str, list[int]] = {}
-    values = values_of(text, name=name, has_secrets=expected_kind == "secret", warn=output.warn)
+    values = parse_values(text, name=name, has_secrets=expected_kind == "secret", warn=output.warn)
     for number, value in enumerate(values):
         try:
             documents.append(_build_document(value, expected_kind, name, text, number))
@@ -266,9 +266,9 @@ def _find_document_lines(text: str) -> list[int]:
 
     This costs as much as parsing the documents, so it is called only for messages.
     """
-    from heroctl_core.config.documents import places_of
+    from heroctl_core.config.documents import locate_values
 
-    return [line for line, _ in places_of(text, name="")]
+    return [line for line, _ in locate_values(text, name="")]
 
 
 def _build_document(

@@ -103,11 +103,11 @@ def _build_setting_document(name: str, text: str) -> Document:
 
 def _read_stdin() -> str:
     """Read a setting's value from stdin, without the line ending that `echo` or an editor adds."""
-    from heroctl_core.config.documents import text_from
+    from heroctl_core.config.documents import read_text_stream
 
     if sys.stdin.isatty():
         output.say("enter the value, then press Ctrl-D on an empty line")
-    text = text_from(sys.stdin.buffer, name="stdin")
+    text = read_text_stream(sys.stdin.buffer, name="stdin")
     if not text:
         raise UsageError(
             "VALUE is -, and stdin is empty",

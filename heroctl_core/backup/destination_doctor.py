@@ -317,7 +317,7 @@ def check_schedule(
         off = "automatic backups are off: no scheduled backups are made"
         findings = [Finding(Level.WARN, "schedule", off, "set backup.enabled: true")]
     gap_ms = schedule.longest_gap_ms()
-    kept_days = Policy.of(backup).days
+    kept_days = Policy.from_config(backup).days
     text = f"{kept_days} days, with up to {format_age(gap_ms // 1000)} between two backups"
     if kept_days * _DAY_MS < 2 * gap_ms:
         action = "keep backups for at least two runs: raise backup.retention_days"
@@ -345,7 +345,7 @@ def check_space(directory: Path, backup: Backup) -> Finding:
     sizes = [path.stat().st_size for path in (directory / "backups").glob("heroctl-*.tar.gz")]
     newest = max(sizes, default=0)
     first_ms, *_, last_ms = islice(Schedule(backup.schedule).iter_due_after(0), _SAMPLED_RUNS + 1)
-    kept_ms = Policy.of(backup).days * _DAY_MS
+    kept_ms = Policy.from_config(backup).days * _DAY_MS
     kept = max(kept_ms * _SAMPLED_RUNS // (last_ms - first_ms), backup.keep_at_least)
     needed = newest * (max(kept - len(sizes), 0) + _SPOOL_COPIES)
     text = f"{format_size(free)} free in {directory}, backups will take {format_size(needed)} more"
@@ -453,7 +453,7 @@ def check_former_key(
         return []
     if use is None:
         return []
-    text = use.describe(Policy.of(backup).changes_days)
+    text = use.describe(Policy.from_config(backup).changes_days)
     if set(use.key_ids) & set(key_ids):
         return [ok_finding(snapshots.name, text)]
     action = "that key is not configured: add it to backup.encryption_key_file, after the new one"

@@ -65,12 +65,12 @@ def load_context(name: str) -> ClusterContext:
 
 def load_contexts(path: Path) -> dict[str, ClusterContext]:
     """Load all contexts by name; a missing file has none. Raise ConfigError if it is invalid."""
-    from ..config.documents import text_of, values_of
+    from ..config.documents import parse_values, read_text_file
 
     if not path.exists():
         return {}
-    text = text_of(path)
-    documents = list(values_of(text, name=str(path)))
+    text = read_text_file(path)
+    documents = list(parse_values(text, name=str(path)))
     document = documents[0] if len(documents) == 1 and isinstance(documents[0], dict) else {}
     contexts = document.get("contexts")
     if set(document) != {"contexts"} or not isinstance(contexts, dict):
@@ -92,7 +92,7 @@ class _InvalidContext(ValueError):
 def _find_line_number(text: str, keys: tuple[str, ...]) -> int:
     from ..config.documents import read_documents
 
-    return read_documents(text, name="")[0].place(keys)[0]
+    return read_documents(text, name="")[0].locate(keys)[0]
 
 
 def _parse_context(name: str, settings: object) -> ClusterContext:

@@ -21,7 +21,7 @@ from ..errors import ConfigError
 from . import yaml_text
 from .secret_paths import is_secret_path
 from .yaml_hints import LINE_BREAK
-from .yaml_text import Document, Value, complaint, leaves
+from .yaml_text import ParsedDocument, Value, format_problem, walk_scalars
 
 # Matches the whitespace, comments and markers between documents.
 _DOCUMENT_GAP: Final = re.compile(r"(?:\s|---(?=\s)|[#%][^\n]*)*")
@@ -32,16 +32,16 @@ _SECRET_DOCUMENT: Final = re.compile(r"kind\W*secret", re.IGNORECASE)
 _COMMENT_AS_VALUE: Final = re.compile(r":[ \t]+#[^\s#]")  # Matches `color: #fff`.
 
 
-def text_of(path: str | os.PathLike[str]) -> str:
+def read_text_file(path: str | os.PathLike[str]) -> str:
     """Read a text file, raising ConfigError with the system's reason if that fails."""
     try:
         with open(path, "rb") as file:
-            return text_from(file, name=str(path))
+            return read_text_stream(file, name=str(path))
     except OSError as error:
         raise ConfigError(f"{path}: {(error.strerror or str(error)).lower()}") from error
 
 
-def text_from(file: BinaryIO, *, name: str) -> str:
+def read_text_stream(file: BinaryIO, *, name: str) -> str:
     """Read the rest of an open binary file and decode it as text.
 
     Raises:
@@ -56,7 +56,7 @@ def text_from(file: BinaryIO, *, name: str) -> str:
         raise _to_config_error(name, error) from error
 
 
-def read_documents(text: str, *, name: str) -> list[Document]:
+def read_documents(text: str, *, name: str) -> list[ParsedDocument]:
     """Parse a YAML or JSON text into documents, skipping empty ones.
 
     Errors that do not prevent parsing are collected in each document's `problems`.
@@ -67,7 +67,7 @@ def read_documents(text: str, *, name: str) -> list[Document]:
     return _parse_documents(text, name, with_places=True)
 
 
-def values_of(
+def parse_values(
     text: str, *, name: str, has_secrets: bool = False, warn: Callable[[str], None] | None = None
 ) -> Iterator[Value]:
     """Yield the value of each document in a text, expanding a list into its items.
@@ -91,7 +91,7 @@ def values_of(
         )
     ]
     problems = [
-        complaint(name, place, _hide_secret_keys(path) if has_secrets else path, message)
+        format_problem(name, place, _hide_secret_keys(path) if has_secrets else path, message)
         for place, path, message in sorted(raw_problems, key=lambda problem: problem[0])
     ]
     if problems:
@@ -103,7 +103,7 @@ def values_of(
                 *_find_commented_values(document, lines),
             ):
                 warn(
-                    complaint(
+                    format_problem(
                         name, position, _hide_secret_keys(path) if has_secrets else path, message
                     )
                 )
@@ -113,13 +113,13 @@ def values_of(
             yield document.value
 
 
-def places_of(text: str, *, name: str) -> Iterator[TextPosition]:
+def locate_values(text: str, *, name: str) -> Iterator[TextPosition]:
     """Yield the line and column of each value that `parse_values` yields."""
     for document in read_documents(text, name=name):
         if isinstance(document.value, list):
-            yield from (document.place((index,)) for index in range(len(document.value)))
+            yield from (document.locate((index,)) for index in range(len(document.value)))
         else:
-            yield document.place(())
+            yield document.locate(())
 
 
 def _hide_secret_keys(path: Path) -> Path:
@@ -133,10 +133,10 @@ def _hide_secret_keys(path: Path) -> Path:
 
 
 def _find_commented_values(
-    document: Document, lines: list[str]
+    document: ParsedDocument, lines: list[str]
 ) -> Iterator[tuple[TextPosition, Path, str]]:
     """Report each value that begins with #, which YAML would silently replace with null."""
-    for path, value in leaves(document.value) if lines else ():
+    for path, value in walk_scalars(document.value) if lines else ():
         if value is None and path in document.keys:
             line, column = document.keys[path]
             rest_of_line = lines[line - 1][column - 1 :].removeprefix(str(path[-1]))
@@ -146,11 +146,11 @@ def _find_commented_values(
 
 
 def _find_altered_numbers(
-    document: Document, *, has_secrets: bool
+    document: ParsedDocument, *, has_secrets: bool
 ) -> Iterator[tuple[TextPosition, Path, str]]:
     """Report each number that may be meant as text, such as version 3.10 becoming 3.1."""
-    for path, value in leaves(document.value) if document.typed else ():
-        spelling = document.typed.get(path)
+    for path, value in walk_scalars(document.value) if document.number_spellings else ():
+        spelling = document.number_spellings.get(path)
         if (
             spelling
             and next((part for part in path if isinstance(part, str)), "") not in _NUMBER_KEYS
@@ -160,19 +160,19 @@ def _find_altered_numbers(
             )
             if has_secrets or is_secret_path(path):
                 message = "the value would become another number: quote this"
-            yield document.place(path), path, message
+            yield document.locate(path), path, message
 
 
 def _parse_documents(
     text: str, name: str, *, with_places: bool, has_secrets: bool = False
-) -> list[Document]:
+) -> list[ParsedDocument]:
     try:
         return list(_iter_documents(text, with_places=with_places, has_secrets=has_secrets))
     except TextParseError as error:
         raise _to_config_error(name, error) from error
 
 
-def _iter_documents(text: str, *, with_places: bool, has_secrets: bool) -> Iterator[Document]:
+def _iter_documents(text: str, *, with_places: bool, has_secrets: bool) -> Iterator[ParsedDocument]:
     end = 0
     line_starts = json_text.find_line_starts(text) if with_places else None
     while end < len(text):
@@ -181,9 +181,9 @@ def _iter_documents(text: str, *, with_places: bool, has_secrets: bool) -> Itera
             value, end = json_text.load_next(text, start)
             if with_places or _is_deeper_than(value, limits.NESTING):
                 located = json_text.find_positions(text, start, line_starts)
-                yield Document(value, located.values, located.keys)
+                yield ParsedDocument(value, located.values, located.keys)
             else:
-                yield Document(value)
+                yield ParsedDocument(value)
             _check_text_after_json(text, end)
         else:
             following = (match.start() for match in _DOCUMENT_MARKER.finditer(text, start))
@@ -191,12 +191,12 @@ def _iter_documents(text: str, *, with_places: bool, has_secrets: bool) -> Itera
                 (offset for offset in following if json_text.looks_like_json(text, offset + 3)),
                 len(text),
             )
-            plain = None if with_places else yaml_text.plain_values(text[end:stop])
+            plain = None if with_places else yaml_text.try_fast_parse(text[end:stop])
             if plain is None:
                 padded = "\n" * text.count("\n", 0, end) + text[end:stop]
-                yield from yaml_text.read(padded, has_secrets=has_secrets)
+                yield from yaml_text.parse_documents(padded, has_secrets=has_secrets)
             else:
-                yield from map(Document, plain)
+                yield from map(ParsedDocument, plain)
             end = stop
 
 
@@ -221,4 +221,4 @@ def _is_deeper_than(value: Value, levels: int) -> bool:
 
 
 def _to_config_error(name: str, error: TextParseError) -> ConfigError:
-    return ConfigError(complaint(name, (error.line, error.column), (), error.problem))
+    return ConfigError(format_problem(name, (error.line, error.column), (), error.problem))

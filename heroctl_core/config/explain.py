@@ -13,7 +13,7 @@ from ..base.formatting import did_you_mean
 from ..base.json_text import Path, TextPosition
 from ..base.redaction import HIDDEN, is_plain_word, looks_like_path
 from .secret_paths import SECRET_KEYS, is_secret_path
-from .yaml_text import Document
+from .yaml_text import ParsedDocument
 
 _SECRET_VALUE: Final = object()
 
@@ -40,34 +40,36 @@ _SENSITIVE_KEYS: Final = frozenset({"alerts", "clusters", "drill", "secrets", "s
 _HARMLESS_TEXT: Final = re.compile(r"[a-z0-9._:/\[\]-]{0,48}|[A-Za-z -]{1,16}")
 
 
-def problems(
-    error: ValidationError, document: Document, root: type[BaseModel]
+def explain_errors(
+    error: ValidationError, document: ParsedDocument, root: type[BaseModel]
 ) -> Iterator[tuple[TextPosition, Path, str]]:
     """Yield the position, key path and message of each validation error in `error`."""
     for details in error.errors(include_url=False):
         path = _to_document_path(details["loc"], document)
         if details["type"] == "extra_forbidden":
-            place = document.keys.get(path, document.place(path))
+            place = document.keys.get(path, document.locate(path))
             is_key = is_plain_word(str(path[-1]))  # Otherwise it may be part of a secret.
             yield place, path if is_key else path[:-1], _describe_unknown_key(details, root)
         else:
-            message = _describe_error(details, path, document.typed.get(path))
-            yield document.place(path), path, message
+            message = _describe_error(details, path, document.number_spellings.get(path))
+            yield document.locate(path), path, message
 
 
-def plain_values_needed(error: ValidationError, document: Document) -> Iterator[tuple[Path, str]]:
+def find_mistyped_strings(
+    error: ValidationError, document: ParsedDocument
+) -> Iterator[tuple[Path, str]]:
     """Yield the path and text of each string found where an integer or boolean is required."""
     for details in error.errors(include_url=False):
         if details["type"] in ("int_type", "bool_type") and isinstance(details["input"], str):
             yield _to_document_path(details["loc"], document), details["input"]
 
 
-def keys_of(block: type[BaseModel]) -> list[str]:
+def list_allowed_keys(block: type[BaseModel]) -> list[str]:
     """Return the keys that a configuration block accepts."""
     return [field.alias or name for name, field in block.model_fields.items()]
 
 
-def _to_document_path(loc: Path, document: Document) -> Path:
+def _to_document_path(loc: Path, document: ParsedDocument) -> Path:
     """Convert a pydantic error location to the key path as written in the document.
 
     The two differ when a single destination is written without a list around it.
@@ -84,7 +86,7 @@ def _to_document_path(loc: Path, document: Document) -> Path:
 def _describe_unknown_key(details: ErrorDetails, root: type[BaseModel]) -> str:
     *path, key = details["loc"]
     block = _find_block_class(root, tuple(path))
-    allowed = keys_of(block) if block else []
+    allowed = list_allowed_keys(block) if block else []
     nested_keys = [] if path else _find_nested_keys(key, root)
     suggestion = (
         f"; did you mean {' or '.join(nested_keys)}?" if nested_keys else did_you_mean(key, allowed)
@@ -98,7 +100,7 @@ def _find_nested_keys(key: str | int, root: type[BaseModel]) -> list[str]:
     return [
         f"{name}.{key}"
         for name, block in blocks.items()
-        if isinstance(block, type) and key in keys_of(block)
+        if isinstance(block, type) and key in list_allowed_keys(block)
     ]
 
 

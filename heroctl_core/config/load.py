@@ -25,10 +25,17 @@ from ..base.secret_files import is_secret_file_exposed
 from ..base.text import check_name
 from ..errors import ConfigError
 from . import explain, model, schema, values
-from .documents import read_documents, text_of
+from .documents import read_documents, read_text_file
 from .secret_paths import SECRET_KEYS, is_secret_path
 from .yaml_hints import describe_non_mapping
-from .yaml_text import Document, Value, complaint, key_of, leaves, plain_value
+from .yaml_text import (
+    ParsedDocument,
+    Value,
+    format_key_path,
+    format_problem,
+    parse_bool_or_int,
+    walk_scalars,
+)
 
 _VARIABLE: Final = re.compile(r"\$\{([^}]*)\}")
 _DAY_MS: Final = 24 * 3600 * 1000
@@ -36,7 +43,7 @@ _PUBLIC_FILES: Final = frozenset({"ca_file", "cert_file"})
 
 
 @dataclass(frozen=True, slots=True)
-class Loaded:
+class LoadedConfig:
     """A loaded configuration, its warnings, and the origin of each key that was set."""
 
     config: model.Config
@@ -51,11 +58,11 @@ def load(path: str | os.PathLike[str]) -> model.Config:
     return load_with_origins(path).config
 
 
-def load_with_origins(path: str | os.PathLike[str]) -> Loaded:
+def load_with_origins(path: str | os.PathLike[str]) -> LoadedConfig:
     """Load a configuration file and return it with its warnings and key origins."""
     name = os.fspath(path)
     try:
-        text = text_of(path)
+        text = read_text_file(path)
     except ConfigError as error:
         if isinstance(error.__cause__, FileNotFoundError):
             error.hint = "set its path with --config FILE or HEROCTL_CONFIG"
@@ -72,10 +79,10 @@ def load_with_origins(path: str | os.PathLike[str]) -> Loaded:
     block = _validate_document(document, substituted, name)
     config = _build_config(block, document, name)
     origins = {
-        key_of(
+        format_key_path(
             path
-        ): f"{_describe_environment_origin(substituted.get(path))}{name}:{document.place(path)[0]}"
-        for path, _ in leaves(document.value)
+        ): f"{_describe_environment_origin(substituted.get(path))}{name}:{document.locate(path)[0]}"
+        for path, _ in walk_scalars(document.value)
         if path
     }
     warnings = [
@@ -83,17 +90,17 @@ def load_with_origins(path: str | os.PathLike[str]) -> Loaded:
         *_check_api_listen(block, config),
         *_collect_warnings(config),
     ]
-    return Loaded(config, tuple(warnings), origins)
+    return LoadedConfig(config, tuple(warnings), origins)
 
 
-def _parse_single_document(text: str, name: str) -> Document:
+def _parse_single_document(text: str, name: str) -> ParsedDocument:
     documents = read_documents(text, name=name)
     if len(documents) > 1:
-        line = documents[1].place(())[0]
+        line = documents[1].locate(())[0]
         raise ConfigError(f"{name}:{line}:1: found a second document; allowed: one")
-    document = documents[0] if documents else Document(value={})
+    document = documents[0] if documents else ParsedDocument(value={})
     if not isinstance(document.value, dict):
-        allowed = ", ".join(explain.keys_of(schema.Config))
+        allowed = ", ".join(explain.list_allowed_keys(schema.Config))
         description = describe_non_mapping(document.value)
         raise ConfigError(f"{name}:1:1: must be a mapping of {allowed}; {description}")
     return document
@@ -103,17 +110,17 @@ def _describe_environment_origin(variables: str | None) -> str:
     return f"environment {variables} by " if variables else ""
 
 
-def _substitute_variables(document: Document) -> dict[KeyPath, str]:
+def _substitute_variables(document: ParsedDocument) -> dict[KeyPath, str]:
     """Replace each ${NAME} with its environment value; return the variables used, by path."""
     variables: dict[KeyPath, str] = {}
-    for path, value in list(leaves(document.value)):
+    for path, value in list(walk_scalars(document.value)):
         if not isinstance(value, str) or "${" not in value:
             continue
         names = _VARIABLE.findall(value)
         missing = [n for n in names if n not in os.environ]
         for name in missing:
             message = _describe_missing_variable(name, path)
-            document.problems.append((document.place(path), path, message))
+            document.problems.append((document.locate(path), path, message))
         if not missing:
             text = _VARIABLE.sub(lambda match: os.environ[match[1]], value)
             _set_at_path(document.value, path, text)
@@ -139,23 +146,23 @@ def _set_at_path(tree: Any, path: KeyPath, value: Value) -> None:
 
 
 def _check_inline_secrets(
-    document: Document, substituted: Container[KeyPath], name: str, mode: int
+    document: ParsedDocument, substituted: Container[KeyPath], name: str, mode: int
 ) -> None:
     """Report each secret written directly in a file that other users can read."""
     if not mode & 0o007:
         return
-    for path, value in leaves(document.value):
+    for path, value in walk_scalars(document.value):
         is_secret = path and path[-1] in SECRET_KEYS and path not in substituted
         if is_secret and value not in (None, HIDDEN):
             message = (
                 "this is a secret, and others can read this file; allowed: ${VARIABLE}, or the "
                 f"key {path[-1]}_file, or chmod o= {shell_quote(Path(name))}"
             )
-            document.problems.append((document.place(path), path, message))
+            document.problems.append((document.locate(path), path, message))
 
 
 def _validate_document(
-    document: Document, substituted: Mapping[KeyPath, str], name: str
+    document: ParsedDocument, substituted: Mapping[KeyPath, str], name: str
 ) -> schema.Config:
     """Validate a document against the schema, raising ConfigError that lists every error."""
     # A key without a value counts as omitted, so a block's contents can be commented out.
@@ -168,7 +175,7 @@ def _validate_document(
         if _coerce_substituted_values(error, document, substituted):
             return _validate_document(document, substituted, name)
         reported_paths = {path for _, path, _ in problems}
-        for place, path, message in explain.problems(error, document, schema.Config):
+        for place, path, message in explain.explain_errors(error, document, schema.Config):
             source = (
                 f" (from environment variable {substituted[path]})" if path in substituted else ""
             )
@@ -178,31 +185,33 @@ def _validate_document(
     reported_paths = {path for _, path, _ in problems}
     problems += [p for p in _find_non_loopback_addresses(document) if p[1] not in reported_paths]
     if problems or block is None:
-        lines = [complaint(name, *problem) for problem in sorted(problems, key=lambda p: p[0])]
+        lines = [format_problem(name, *problem) for problem in sorted(problems, key=lambda p: p[0])]
         raise ConfigError("\n".join(lines))
     return block
 
 
 def _coerce_substituted_values(
-    error: ValidationError, document: Document, substituted: Container[KeyPath]
+    error: ValidationError, document: ParsedDocument, substituted: Container[KeyPath]
 ) -> bool:
     """Convert substituted strings to integers or booleans where the schema requires them.
 
     Return whether any value was converted.
     """
     is_changed = False
-    for path, text in explain.plain_values_needed(error, document):
+    for path, text in explain.find_mistyped_strings(error, document):
         if path in substituted:
-            value = plain_value(text.strip())
+            value = parse_bool_or_int(text.strip())
             if value is not None:
                 _set_at_path(document.value, path, value)
                 is_changed = True
     return is_changed
 
 
-def _find_non_loopback_addresses(document: Document) -> list[tuple[tuple[int, int], KeyPath, str]]:
+def _find_non_loopback_addresses(
+    document: ParsedDocument,
+) -> list[tuple[tuple[int, int], KeyPath, str]]:
     """Report each address that other machines can reach although TLS is not configured."""
-    values = dict(leaves(document.value))
+    values = dict(walk_scalars(document.value))
     problems: list[tuple[tuple[int, int], KeyPath, str]] = []
     paths: tuple[KeyPath, ...] = (("raft", "listen"), ("raft", "advertise"), ("api", "listen"))
     for path in paths:
@@ -212,14 +221,14 @@ def _find_non_loopback_addresses(document: Document) -> list[tuple[tuple[int, in
         try:
             model.check_loopback(address)
         except ValueError as error:
-            problems.append((document.place(path), path, f"{error}, or {model.TLS_RULE}"))
+            problems.append((document.locate(path), path, f"{error}, or {model.TLS_RULE}"))
     return problems
 
 
-def _find_exposed_files(document: Document) -> list[tuple[tuple[int, int], KeyPath, str]]:
+def _find_exposed_files(document: ParsedDocument) -> list[tuple[tuple[int, int], KeyPath, str]]:
     """Report each key or secret file that users other than its owner can read."""
     problems = []
-    for path, value in leaves(document.value):
+    for path, value in walk_scalars(document.value):
         key = next((p for p in reversed(path) if isinstance(p, str)), "")
         if not key.endswith("_file") or key in _PUBLIC_FILES or not isinstance(value, str):
             continue
@@ -227,11 +236,11 @@ def _find_exposed_files(document: Document) -> list[tuple[tuple[int, int], KeyPa
             message = (
                 f"{value} can be read by others; allowed: chmod 600 {shell_quote(Path(value))}"
             )
-            problems.append((document.place(path), path, message))
+            problems.append((document.locate(path), path, message))
     return problems
 
 
-def _build_config(block: schema.Config, document: Document, name: str) -> model.Config:
+def _build_config(block: schema.Config, document: ParsedDocument, name: str) -> model.Config:
     """Build the frozen configuration, raising ConfigError if its values conflict."""
     node_name = (
         block.node.name if "name" in block.node.model_fields_set else _get_default_node_name()
@@ -257,7 +266,7 @@ def _build_config(block: schema.Config, document: Document, name: str) -> model.
         return config
     except (ConfigError, ValueError) as error:
         key = tuple(str(error).split(":", 1)[0].split("."))
-        line, column = document.place(key)
+        line, column = document.locate(key)
         raise ConfigError(f"{name}:{line}:{column}: {error}") from error
 
 
@@ -317,7 +326,7 @@ def _collect_warnings(config: model.Config) -> list[str]:
     """Return warnings for settings that are valid but unlikely to work as intended."""
     warnings = [
         f"{key} is {HIDDEN}, the placeholder from heroctl config show: set the real secret"
-        for key, value in values.leaves(config)
+        for key, value in values.flatten_config(config)
         if value == model.Secret(HIDDEN)
     ]
     backup = config.backup

@@ -280,7 +280,7 @@ class Config:
                 split_address(address)
         except ValueError as error:
             raise ConfigError(str(error)) from error
-        conflict = contradiction(self)
+        conflict = find_config_conflict(self)
         if conflict:
             raise ConfigError(": ".join(conflict))
 
@@ -309,7 +309,7 @@ class Config:
         return self.node.data_dir / SOCKET_NAME
 
 
-def contradiction(config: Config) -> tuple[str, str] | None:
+def find_config_conflict(config: Config) -> tuple[str, str] | None:
     """Return the key and reason of the first conflict between settings, or None."""
     nodes = len(config.raft.peers) + 1
     if config.node.name in config.raft.peers:

@@ -37,7 +37,7 @@ class Policy:
             )
 
     @classmethod
-    def of(cls, block: Backup) -> Policy:
+    def from_config(cls, block: Backup) -> Policy:
         """Return the policy that a `backup:` block configures.
 
         Args:

@@ -14,7 +14,7 @@ from typing import Final
 
 
 @dataclass(frozen=True, slots=True)
-class Provider:
+class S3Provider:
     """The defaults for one S3 provider.
 
     Attributes:
@@ -30,11 +30,11 @@ class Provider:
 
 
 PROVIDERS: Final = {
-    "aws": Provider(),
-    "r2": Provider(region="auto", connections=2),  # R2 sometimes rejects more connections.
-    "b2": Provider("https://s3.{region}.backblazeb2.com"),
-    "wasabi": Provider("https://s3.{region}.wasabisys.com"),
-    "minio": Provider(region="us-east-1"),
+    "aws": S3Provider(),
+    "r2": S3Provider(region="auto", connections=2),  # R2 sometimes rejects more connections.
+    "b2": S3Provider("https://s3.{region}.backblazeb2.com"),
+    "wasabi": S3Provider("https://s3.{region}.wasabisys.com"),
+    "minio": S3Provider(region="us-east-1"),
 }
 
 _BUCKET: Final = re.compile(r"[A-Za-z0-9._-]{1,255}|arn:[A-Za-z0-9:/._-]+")
@@ -49,7 +49,7 @@ def check_bucket(name: str) -> str:
     return name
 
 
-def lifecycle_rule(prefix: str, days: int) -> str:
+def build_lifecycle_rule(prefix: str, days: int) -> str:
     """Return a JSON lifecycle rule that expires noncurrent versions after `days` days."""
     rule = {
         "ID": "heroctl-former-versions",
@@ -61,18 +61,18 @@ def lifecycle_rule(prefix: str, days: int) -> str:
     return json.dumps({"Rules": [rule]})
 
 
-def provider_of(name: str | None, endpoint_url: str | None) -> Provider:
+def get_provider(name: str | None, endpoint_url: str | None) -> S3Provider:
     """Return a provider's defaults; without a name, MinIO's if there is a URL, else AWS's."""
     return PROVIDERS[name or ("minio" if endpoint_url else "aws")]
 
 
-def endpoint_of(name: str | None, endpoint_url: str | None, region: str | None) -> str | None:
+def resolve_endpoint(name: str | None, endpoint_url: str | None, region: str | None) -> str | None:
     """Return the S3 endpoint URL, or None if the AWS SDK should derive it from the region.
 
     Raises:
         ValueError: The provider needs an endpoint or region that is not configured.
     """
-    provider = provider_of(name, endpoint_url)
+    provider = get_provider(name, endpoint_url)
     if endpoint_url or name in (None, "aws"):
         return endpoint_url
     if provider.endpoint_url is None:

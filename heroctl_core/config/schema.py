@@ -21,7 +21,7 @@ from ..base.json_text import HIDDEN
 from ..base.text import check_name
 from ..crypto import recipients
 from . import model
-from .s3_providers import check_bucket, endpoint_of
+from .s3_providers import check_bucket, resolve_endpoint
 
 
 class Block(BaseModel):
@@ -182,7 +182,7 @@ class Storage(Block):
         # deeper, where no listing finds them.
         if urlsplit(self.endpoint_url or "").path.rstrip("/").endswith(f"/{self.bucket}"):
             raise ValueError(f"endpoint_url ends with the bucket name; remove /{self.bucket}")
-        endpoint_of(self.provider, self.endpoint_url, self.region)
+        resolve_endpoint(self.provider, self.endpoint_url, self.region)
         return self
 
     def _is_set(self, key: str) -> bool:

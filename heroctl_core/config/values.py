@@ -20,7 +20,7 @@ _UNSET_CONTINUOUS: Final = ("continuous", None)
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class ConfigChange:
     """A key whose value differs between two configurations.
 
     `is_reloadable` is true if a running server can apply the new value without a restart.
@@ -29,10 +29,10 @@ class Change:
     key: str
     before: str
     after: str
-    is_taken: bool
+    is_reloadable: bool
 
 
-def leaves(value: object, key: str = "") -> Iterator[tuple[str, object]]:
+def flatten_config(value: object, key: str = "") -> Iterator[tuple[str, object]]:
     """Yield each value with its dotted key, such as backup.storage[0].bucket.
 
     An empty list or mapping counts as a value.
@@ -40,30 +40,32 @@ def leaves(value: object, key: str = "") -> Iterator[tuple[str, object]]:
     if is_dataclass(value) and not isinstance(value, Secret):
         for field in fields(value):
             name = f"{key}.{_KEYS_WITHOUT_UNIT.get(field.name, field.name)}"
-            yield from leaves(getattr(value, field.name), name.removeprefix("."))
+            yield from flatten_config(getattr(value, field.name), name.removeprefix("."))
     elif isinstance(value, Mapping) and value:
         for name, item in value.items():
-            yield from leaves(item, f"{key}.{name}")
+            yield from flatten_config(item, f"{key}.{name}")
     elif isinstance(value, tuple) and value:
         for index, item in enumerate(value):
-            yield from leaves(item, f"{key}[{index}]")
+            yield from flatten_config(item, f"{key}[{index}]")
     else:
         yield key, value
 
 
-def tree(value: object) -> Any:
+def to_json_tree(value: object) -> Any:
     """Convert a block to nested JSON values, with defaults included and secrets hidden."""
     if is_dataclass(value) and not isinstance(value, Secret):
         names = (field.name for field in fields(value))
-        return {_KEYS_WITHOUT_UNIT.get(name, name): tree(getattr(value, name)) for name in names}
+        return {
+            _KEYS_WITHOUT_UNIT.get(name, name): to_json_tree(getattr(value, name)) for name in names
+        }
     if isinstance(value, tuple):
-        return [tree(item) for item in value]
+        return [to_json_tree(item) for item in value]
     if isinstance(value, Mapping):
-        return {key: tree(item) for key, item in value.items()}
-    return shown(value)
+        return {key: to_json_tree(item) for key, item in value.items()}
+    return to_json_value(value)
 
 
-def shown(value: object) -> bool | int | str | list[object] | dict[str, object] | None:
+def to_json_value(value: object) -> bool | int | str | list[object] | dict[str, object] | None:
     """Convert a single configuration value to JSON, hiding any secret."""
     if isinstance(value, str) and "://" in value:  # An endpoint may contain a password.
         return redact(value)
@@ -74,7 +76,7 @@ def shown(value: object) -> bool | int | str | list[object] | dict[str, object] 
     return {} if value == {} else [] if value == () else str(value)
 
 
-def reloaded(running: Config, file: Config) -> Config:
+def merge_reloadable(running: Config, file: Config) -> Config:
     """Return `running` updated with the settings from `file` that need no restart.
 
     These are logging, limits, alert channels, backups except for their keys, restore test clusters,
@@ -98,29 +100,33 @@ def reloaded(running: Config, file: Config) -> Config:
     )
 
 
-def digest(block: object) -> str:
+def compute_config_digest(block: object) -> str:
     """Return a hash of a block that does not depend on its secrets.
 
     An unset `continuous` is omitted, so that the hash matches release 0.2.0, which lacks that key.
     """
     flattened = {
-        key: value if isinstance(value, str) else shown(value)  # Other releases redact no text.
-        for key, value in leaves(block)
+        key: value
+        if isinstance(value, str)
+        else to_json_value(value)  # Other releases redact no text.
+        for key, value in flatten_config(block)
         if (key, value) != _UNSET_CONTINUOUS
     }
     text = json.dumps(flattened, sort_keys=True)
     return sha256(text.encode()).hexdigest()[:16]
 
 
-def changes(running: Config, file: Config) -> list[Change]:
+def diff_configs(running: Config, file: Config) -> list[ConfigChange]:
     """Return the keys whose values differ between `running` and `file`, in key order."""
-    before, after, applied = map(_collect_set_values, (running, file, reloaded(running, file)))
+    before, after, applied = map(
+        _collect_set_values, (running, file, merge_reloadable(running, file))
+    )
     return [
-        Change(
+        ConfigChange(
             key,
             _format_value(before.get(key)),
             _format_value(after.get(key)),
-            is_taken=applied.get(key) == after.get(key),
+            is_reloadable=applied.get(key) == after.get(key),
         )
         for key in {**before, **after}
         if before.get(key) != after.get(key)
@@ -129,9 +135,9 @@ def changes(running: Config, file: Config) -> list[Change]:
 
 def _collect_set_values(config: Config) -> dict[str, object]:
     """Return the values that are set, by key. An empty list or mapping counts as unset."""
-    return {key: value for key, value in leaves(config) if value not in (None, (), {})}
+    return {key: value for key, value in flatten_config(config) if value not in (None, (), {})}
 
 
 def _format_value(value: object) -> str:
-    plain = shown(value)
+    plain = to_json_value(value)
     return "not set" if plain in (None, [], {}) else str(plain)

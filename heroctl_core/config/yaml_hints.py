@@ -27,7 +27,7 @@ _NON_YAML_PATTERNS: Final = (  # Patterns that show that a line is not YAML at a
 _LOOKALIKE_CHARACTER: Final = re.compile(r"(?:^ *|(?<=:) *|(?<=\w)(?=\uff1a))([^\S \t\r]|\uff1a)")
 
 
-def mistake(
+def explain_syntax_error(
     text: str, parser_message: str, at: TextPosition, begin: TextPosition | None
 ) -> TextParseError:
     """Build a helpful error from a YAML parser's message.

@@ -21,7 +21,7 @@ from ..base.json_text import Path, TextPosition
 from ..base.text import TextParseError, describe_character, find_stray_character, position_after
 from ..state.names import has_hidden_characters
 from .secret_paths import is_secret_path
-from .yaml_hints import LINE_BREAK, mistake
+from .yaml_hints import LINE_BREAK, explain_syntax_error
 
 _INT: Final = re.compile(r"[-+]?(0|[1-9](_?[0-9]){0,99})")  # int() rejects very long numbers.
 _FLOAT: Final = re.compile(r"[-+]?([0-9]+\.[0-9]*|\.[0-9]+|[0-9]+)([eE][-+]?[0-9]+)?")
@@ -66,7 +66,7 @@ _KEY_WITHOUT_COLON: Final = (
 
 
 @dataclass(slots=True)
-class Document:
+class ParsedDocument:
     """A parsed YAML or JSON document, with source positions and problems.
 
     Attributes:
@@ -83,23 +83,23 @@ class Document:
     places: dict[Path, TextPosition] = field(default_factory=dict)
     keys: dict[Path, TextPosition] = field(default_factory=dict)
     problems: list[tuple[TextPosition, Path, str]] = field(default_factory=list)
-    typed: dict[Path, str] = field(default_factory=dict)
+    number_spellings: dict[Path, str] = field(default_factory=dict)
     warnings: list[tuple[TextPosition, Path, str]] = field(default_factory=list)
 
-    def place(self, path: Path) -> TextPosition:
+    def locate(self, path: Path) -> TextPosition:
         """Return the line and column of the value at `path`, or of its nearest ancestor."""
         while path and path not in self.places:
             path = path[:-1]
         return self.places.get(path, (1, 1))
 
 
-def complaint(name: str, place: TextPosition, path: Path, message: str) -> str:
+def format_problem(name: str, place: TextPosition, path: Path, message: str) -> str:
     """Format a problem as `file:line:column: key: message`."""
-    key = key_of(path)
+    key = format_key_path(path)
     return f"{name}:{place[0]}:{place[1]}: {key + ': ' if key else ''}{message}"
 
 
-def key_of(path: Path) -> str:
+def format_key_path(path: Path) -> str:
     """Format a path as a dotted key, such as backup.storage[0].bucket."""
     text = ""
     for part in path:
@@ -107,14 +107,14 @@ def key_of(path: Path) -> str:
     return text.removeprefix(".")
 
 
-def leaves(value: Value, path: Path = ()) -> Iterator[tuple[Path, Value]]:
+def walk_scalars(value: Value, path: Path = ()) -> Iterator[tuple[Path, Value]]:
     """Yield each scalar in `value` with its path."""
     if isinstance(value, Mapping):
         for key, item in value.items():
-            yield from leaves(item, (*path, key))
+            yield from walk_scalars(item, (*path, key))
     elif isinstance(value, list):
         for index, item in enumerate(value):
-            yield from leaves(item, (*path, index))
+            yield from walk_scalars(item, (*path, index))
     else:
         yield path, value
 
@@ -183,7 +183,7 @@ _build_string_event_cached: Final = lru_cache(maxsize=4096)(
 )  # Keys repeat often.
 
 
-def read(text: str, *, has_secrets: bool = False) -> Iterator[Document]:
+def parse_documents(text: str, *, has_secrets: bool = False) -> Iterator[ParsedDocument]:
     """Yield the non-empty documents of a YAML text.
 
     Errors that do not prevent parsing are collected in each document's `problems`. If `has_secrets`
@@ -200,7 +200,7 @@ def read(text: str, *, has_secrets: bool = False) -> Iterator[Document]:
         events = yaml.parse(text, Loader=_PARSER)
         for event in events:
             if isinstance(event, yaml.DocumentStartEvent):
-                document = Document()
+                document = ParsedDocument()
                 composer = _Composer(events, document, lines, has_secrets=has_secrets)
                 document.value = composer.build_value(next(events), ())
                 if document.value is not None or document.problems:
@@ -208,12 +208,12 @@ def read(text: str, *, has_secrets: bool = False) -> Iterator[Document]:
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         parser_message = f"{error.context or ''}: {error.problem or ''}"
-        raise mistake(
+        raise explain_syntax_error(
             text, parser_message, _mark_to_position(mark), _mark_to_position(error.context_mark)
         ) from None
 
 
-def plain_value(text: str) -> bool | int | None:
+def parse_bool_or_int(text: str) -> bool | int | None:
     """Parse unquoted text as an integer or boolean, or return None if it is neither."""
     if text.lower() in ("true", "false"):
         return text.lower() == "true"
@@ -228,7 +228,7 @@ class _NeedsFullParse(Exception):
     """The text may have a problem to report, so the fast parser cannot handle it."""
 
 
-def plain_values(text: str) -> list[Value] | None:
+def try_fast_parse(text: str) -> list[Value] | None:
     """Parse a YAML text without positions, or return None if it may have a problem.
 
     This takes a third of the time of `parse_documents`, to which the caller falls back.
@@ -302,7 +302,12 @@ class _Composer:
     """
 
     def __init__(
-        self, events: Iterator[Any], document: Document, lines: list[str], *, has_secrets: bool
+        self,
+        events: Iterator[Any],
+        document: ParsedDocument,
+        lines: list[str],
+        *,
+        has_secrets: bool,
     ) -> None:
         self._lines = lines
         self._has_secrets = has_secrets
@@ -392,7 +397,9 @@ class _Composer:
 
     def _skip_value(self, event: Any, path: Path) -> None:
         """Consume the events of a value that is left out of the result."""
-        _Composer(self._events, Document(), self._lines, has_secrets=True).build_value(event, path)
+        _Composer(self._events, ParsedDocument(), self._lines, has_secrets=True).build_value(
+            event, path
+        )
 
     def _build_scalar(self, event: Any, place: TextPosition, path: Path) -> Value:
         value, problem = _parse_scalar(event, path, has_secrets=self._has_secrets)
@@ -401,7 +408,7 @@ class _Composer:
         elif path and self._is_folded_by_mistake(event):
             self._add_problem(place, path, _FOLDED_LINES)
         elif isinstance(value, int | float) and event.value not in _list_canonical_spellings(value):
-            self._document.typed[path] = event.value
+            self._document.number_spellings[path] = event.value
         elif (
             isinstance(value, str) and _EXPONENT.fullmatch(value) and not (event.style or event.tag)
         ):
@@ -424,7 +431,7 @@ def _parse_scalar(event: Any, path: Path, *, has_secrets: bool = False) -> tuple
         return text, _describe_stray_character(event)
     if kind == "null":
         return None, None
-    if kind in ("bool", "int") and (plain := plain_value(text)) is not None:
+    if kind in ("bool", "int") and (plain := parse_bool_or_int(text)) is not None:
         return plain, None
     if kind == "float" and _FLOAT.fullmatch(text):
         return float(text), None

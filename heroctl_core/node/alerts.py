@@ -66,7 +66,7 @@ def open_alerts(
         records,
         lambda: node_backups.uncopied_key,
         lambda: clock.monotonic_s() - started_s,
-        node_backups.exposed,
+        node_backups.get_lag_s,
         tasks,
     )
     return Alerts(

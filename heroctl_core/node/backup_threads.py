@@ -32,14 +32,14 @@ from ..config.model import Config
 from ..crypto.keys import BackupKey, load_key_file
 from ..raft.datadir.directory import DataDirectory
 from ..raft.interface import Replicator
-from ..recovery.audit_report import of_test, store_report
+from ..recovery.audit_report import build_test_report, store_report
 from ..recovery.online_target import StagingCluster
 from ..recovery.restore_test_runner import Drills
 from ..recovery.restore_tests import RestoreTests
-from ..recovery.target import DrillTarget
-from .destinations import open_retention, own_folder
+from ..recovery.target import RestoreTestTarget
+from .destinations import open_local_storage, open_retention
 from .keys import NodeKeys
-from .scratch_node import ScratchNode, ScratchRebuild
+from .scratch_node import ScratchNode, ScratchReplayer
 
 
 def open_scheduler(
@@ -61,7 +61,7 @@ def open_scheduler(
     )
     with wrap_os_errors(folder.backups):
         folder.backups.mkdir(mode=0o700, exist_ok=True)
-    local = own_folder(config, folder)
+    local = open_local_storage(config, folder)
     storages = [open_storage(entry) for entry in block.storage]
     locations = [Location(local)]
     locations += map(Location, storages, map(open_segment_storage, block.storage))
@@ -169,17 +169,17 @@ def open_restore_tests(
             node,
             store_test_report,
             [open_segment_storage(entry) for entry in block.storage],
-            ScratchRebuild(keys) if keys else None,
+            ScratchReplayer(keys) if keys else None,
         )
 
     def store_test_report(test: RestoreTest) -> Path:
-        evidence = of_test(test, config.cluster.name)
+        evidence = build_test_report(test, config.cluster.name)
         return store_report(folder.reports / "restore-tests", rfc3339(test.started_ms), evidence)
 
     return RestoreTests(replicator, backups, block, open_test_runner)
 
 
-def _build_test_target(config: Config, folder: DataDirectory) -> DrillTarget:
+def _build_test_target(config: Config, folder: DataDirectory) -> RestoreTestTarget:
     """Return the restore test target: the configured cluster, or a local scratch node."""
     block = config.backup
     name = block.test_restore.target

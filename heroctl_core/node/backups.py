@@ -15,7 +15,7 @@ from ..catalogue.backups import HOLD, KEY_PREFIX, ORIGIN, Backups
 from ..catalogue.rotation import KeyringSource
 from ..config.model import Backup, Config
 from ..config.retention_policy import Policy
-from ..config.values import digest
+from ..config.values import compute_config_digest
 from ..errors import NotApplied
 from ..raft.datadir.directory import DataDirectory
 from ..raft.interface import Replicator
@@ -32,7 +32,9 @@ if TYPE_CHECKING:
     from ..recovery.restore_tests import RestoreTests
 
 
-BLOCKS: Final = "block/"  # The name of a node's digest record is this prefix plus the node name.
+CONFIG_DIGEST_PREFIX: Final = (
+    "block/"  # The name of a node's digest record is this prefix plus the node name.
+)
 
 
 class NodeBackups:
@@ -111,7 +113,7 @@ class NodeBackups:
             )
             self._continuous.start()
 
-    def use(self, config: Config) -> None:
+    def apply_config(self, config: Config) -> None:
         """Apply a new configuration, restarting the backup services if it affects them."""
         failed_to_start = self._config.backup.enabled and self._scheduler is None
         if failed_to_start or _get_backup_settings(config) != _get_backup_settings(self._config):
@@ -153,7 +155,7 @@ class NodeBackups:
         if block.test_restore.enabled or (block.enabled and self._backups.restore_tests()):
             self.restore_tests.begin_due()
 
-    def retention_policy(self) -> Policy | None:
+    def get_retention_policy(self) -> Policy | None:
         """Return the policy to store in a new snapshot, or None if no policy deletes backups."""
         block = self._config.backup
         if not block.enabled:
@@ -163,15 +165,17 @@ class NodeBackups:
         destinations = [storage.name for storage in block.storage] or [
             LOCAL_PREFIX + self._config.node.name
         ]
-        return policy_in_force(Policy.of(block), self._backups.retention_hold(), destinations)
+        return policy_in_force(
+            Policy.from_config(block), self._backups.retention_hold(), destinations
+        )
 
-    def publish(self) -> None:
+    def publish_config_digest(self) -> None:
         """Record a digest of this node's backup settings for other nodes to compare."""
-        self._config_check.publish()
+        self._config_check.publish_digest()
 
-    def warnings(self) -> tuple[str, ...]:
+    def find_config_warnings(self) -> tuple[str, ...]:
         """Return a warning if other nodes have different backup settings."""
-        return self._config_check.warnings()
+        return self._config_check.find_warnings()
 
     @property
     def uncopied_key(self) -> str | None:
@@ -188,23 +192,23 @@ class NodeBackups:
         return {} if self._scheduler is None else {**self._scheduler.counters.failures}
 
     @property
-    def seconds(self) -> Mapping[str, float]:
+    def phase_durations_s(self) -> Mapping[str, float]:
         """The duration in seconds of each phase of this node's latest backup."""
         return {} if self._scheduler is None else {**self._scheduler.counters.seconds}
 
     @property
-    def sent(self) -> Mapping[str, int]:
+    def uploaded_bytes(self) -> Mapping[str, int]:
         """The bytes uploaded so far for each upload in progress, by destination."""
         return {} if self._scheduler is None else {**self._scheduler.counters.sent}
 
-    def exposed(self) -> Mapping[str, float]:
+    def get_lag_s(self) -> Mapping[str, float]:
         """Return the age in seconds of the oldest change that each destination is missing.
 
         The result is empty without continuous backup.
         """
-        return {} if (outlook := self.outlook) is None else outlook.seconds
+        return {} if (outlook := self.lag_summary) is None else outlook.seconds
 
-    def look(self) -> None:
+    def refresh_cache(self) -> None:
         """Cache the backup records that `recovery_point` and `tested_ms` need.
 
         Reading the records requires the engine, but a status request must return immediately even
@@ -222,7 +226,7 @@ class NodeBackups:
             return None
         storages = self._config.backup.storage
         return compute_recovery_point(
-            self.outlook,
+            self.lag_summary,
             self._archives,
             [storage.name for storage in storages],
             [storage.name for storage in storages if storage.offsite],
@@ -231,7 +235,7 @@ class NodeBackups:
         )
 
     @property
-    def outlook(self) -> LagSummary | None:
+    def lag_summary(self) -> LagSummary | None:
         """The continuous backup lag of all destinations, or None if no changes are uploaded."""
         if self._continuous is None:
             return None
@@ -257,11 +261,15 @@ class NodeBackups:
             self._restore_tests.close()
             self._restore_tests = None
 
-    def _create_config_check(self) -> Agreement:
+    def _create_config_check(self) -> BackupConfigCheck:
         block = self._config.backup
         name, is_default = self._config.node.name, block == Backup()
-        return Agreement(
-            self._replicator, self._backups, name, digest(block), is_default=is_default
+        return BackupConfigCheck(
+            self._replicator,
+            self._backups,
+            name,
+            compute_config_digest(block),
+            is_default=is_default,
         )
 
 
@@ -270,7 +278,7 @@ def _get_backup_settings(config: Config) -> tuple[object, ...]:
     return config.backup, config.clusters, config.tls
 
 
-class Agreement:
+class BackupConfigCheck:
     """A check that all nodes have the same `backup:` block.
 
     Call `publish` from one thread only. `warnings` is thread-safe.
@@ -289,7 +297,7 @@ class Agreement:
         self._block = {"digest": digest}
         self._is_default = is_default
 
-    def publish(self) -> None:
+    def publish_digest(self) -> None:
         """Write this node's digest if the cluster has a different one on record, or none."""
         machine = self._replicator.machine
         left_by_restore = sum(
@@ -297,16 +305,16 @@ class Agreement:
         )
         if self._is_default and machine.count(BACKUPS) <= left_by_restore:
             return
-        name = BLOCKS + self._node
+        name = CONFIG_DIGEST_PREFIX + self._node
         if self._replicator.status().leader_id and self._backups.record(name) != self._block:
             with suppress(NotApplied):  # The write fails while an older release is in the cluster.
                 self._backups.change(name, lambda _: self._block)
 
-    def warnings(self) -> tuple[str, ...]:
+    def find_warnings(self) -> tuple[str, ...]:
         """Return a warning if another node would run backups differently as leader."""
         members = self._replicator.status().members
         names = sorted(member.name for member in members if member.name != self._node)
-        digests = {name: self._backups.record(BLOCKS + name) for name in names}
+        digests = {name: self._backups.record(CONFIG_DIGEST_PREFIX + name) for name in names}
         differing = [name for name, block in digests.items() if block and block != self._block]
         if not differing:
             return ()

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from ..catalogue.tasks import Tasks
 
 
-class Coordination(CoordinationMixin, CatalogueParts):
+class NodeCoordination(CoordinationMixin, CatalogueParts):
     """The part of `ControlPlane` that provides locks, elections and scheduled tasks."""
 
     def __init__(self, catalogue: Catalogue, node: str) -> None:

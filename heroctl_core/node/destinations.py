@@ -37,7 +37,7 @@ def open_retention(
     keys: Sequence[BackupKey] = (),
 ) -> Retention:
     """Build the retention service for one destination. `keys` decrypt its archives."""
-    policy, node = Policy.of(config.backup), config.node.name
+    policy, node = Policy.from_config(config.backup), config.node.name
     changes = {entry.name: open_segment_storage(entry) for entry in config.backup.storage}.get(
         storage.name
     )
@@ -53,12 +53,12 @@ def open_retention(
     )
 
 
-def own_folder(config: Config, folder: DataDirectory) -> Storage:
+def open_local_storage(config: Config, folder: DataDirectory) -> Storage:
     """Return the storage for the archives that this node keeps in its data directory."""
     return DirectoryStorage(LOCAL_PREFIX + config.node.name, folder.backups)
 
 
-def open_stored(
+def open_stored_backups(
     config: Config,
     replicator: Replicator,
     backups: Backups,
@@ -66,7 +66,7 @@ def open_stored(
     keys: Sequence[BackupKey] = (),
 ) -> StoredBackups:
     """Build the service for the backups at this node's destinations and on its own disk."""
-    storages = [own_folder(config, folder), *map(open_storage, config.backup.storage)]
+    storages = [open_local_storage(config, folder), *map(open_storage, config.backup.storage)]
     return StoredBackups(
         replicator,
         backups,

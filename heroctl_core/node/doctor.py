@@ -32,7 +32,7 @@ from ..catalogue.access_control.authorization import Actor, check_permission
 from ..catalogue.backup_records import LOCAL_PREFIX
 from ..catalogue.backups import KEY_PREFIX, Backups
 from ..config.model import Backup, Config, Storage
-from ..config.s3_providers import lifecycle_rule
+from ..config.s3_providers import build_lifecycle_rule
 from ..crypto.keys import load_key_file
 from ..crypto.recipients import Recipient
 from ..errors import HeroctlError, WrongKey
@@ -42,7 +42,7 @@ _RETRY_POLICY = S3RetryPolicy(
 )  # No retries: an operator is waiting.
 
 
-def examine(
+def examine_backup_setup(
     config: Config,
     clock: Clock | None = None,
     copied: Mapping[str, str] | None = None,
@@ -122,7 +122,7 @@ def _check_destinations(
         return archive.cluster_id == cluster_id[:12]
 
     def check_one_destination(destination: Storage) -> list[Finding]:
-        rule = lifecycle_rule(destination.prefix, config.backup.retention_days)
+        rule = build_lifecycle_rule(destination.prefix, config.backup.retention_days)
         advice = f"they use space until a lifecycle rule expires them, for example: {rule}"
         try:
             storage = open_storage(destination, _RETRY_POLICY)
@@ -219,7 +219,9 @@ class Doctor:
         next_ms, failing = self._next_ms(), self._failing()
         used, cluster_id = self._key_ids, self._cluster_id()
         config = self._config()
-        findings = examine(config, self._clock, copied, used, next_ms, failing, cluster_id)
+        findings = examine_backup_setup(
+            config, self._clock, copied, used, next_ms, failing, cluster_id
+        )
         for destination in config.backup.storage:
             if destination.type == "local":
                 storage = open_storage(destination)

@@ -44,10 +44,10 @@ def check_first_start(
             "Python open(..., bootstrap=True); to join one: heroctl cluster join ADDR; after a "
             "loss: heroctl snapshot restore FILE, or --latest",
         )
-    return old_backups(config, is_running=True)
+    return describe_old_backups(config, is_running=True)
 
 
-def old_backups(config: Config, *, is_running: bool) -> str:
+def describe_old_backups(config: Config, *, is_running: bool) -> str:
     """Return a warning if backups of an earlier cluster exist, or an empty string."""
     if (newest := _find_newest_backup(config)) is None:
         return ""

@@ -18,7 +18,7 @@ _DECISION_TIMEOUT_S: Final = 20.0
 _PROBE_TIMEOUT_S: Final = 3.0  # A machine that is switched off never refuses a connection.
 
 
-class OnEngine(Protocol):
+class EngineCaller(Protocol):
     """A callable that runs a function on the engine thread and returns its result.
 
     It raises Busy or OutcomeUnknown if the engine does not finish in time.
@@ -27,16 +27,18 @@ class OnEngine(Protocol):
     def __call__(self, function: Callable[[], T], /) -> T: ...
 
 
-class Contests:
+class GenerationConflicts:
     """A resolver of generation conflicts on one running node. It is thread-safe."""
 
-    def __init__(self, runtime: Runtime, on_engine: OnEngine, cluster: str, clock: Clock) -> None:
+    def __init__(
+        self, runtime: Runtime, on_engine: EngineCaller, cluster: str, clock: Clock
+    ) -> None:
         self._runtime = runtime
         self._on_engine = on_engine
         self._cluster = cluster
         self._clock = clock
 
-    def end(self, *, others_destroyed: bool) -> None:
+    def resume(self, *, others_destroyed: bool) -> None:
         """Resume service after a generation conflict, or raise RecoveryError if it persists.
 
         With `others_destroyed`, this node's generation counts as confirmed.

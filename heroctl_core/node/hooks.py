@@ -22,7 +22,7 @@ _DUMP_TIMEOUT_S: Final = 5.0
 log = logging.getLogger("heroctl.extensions")
 
 
-class Hooks:
+class ExtensionHooks:
     """A thread that polls the node ten times a second and calls extension hooks.
 
     The thread is not started if there are no extensions.
@@ -79,7 +79,7 @@ class Hooks:
         except (HeroctlError, TimeoutError):
             return  # The engine has stopped or cannot write a dump. The log still has every entry.
 
-    def call_due(self) -> None:
+    def call_due_hooks(self) -> None:
         """Call the hooks for any restore or mode change since the previous call."""
         epoch, mode = self._runtime.machine.epoch, self._runtime.status().mode
         if epoch != self._epoch:
@@ -93,7 +93,7 @@ class Hooks:
 
     def _poll_until_stopped(self) -> None:
         while not self._stopped.wait(_POLL_INTERVAL_S):
-            self.call_due()
+            self.call_due_hooks()
 
 
 def _is_first_start_after_restore(runtime: Runtime) -> bool:

@@ -23,12 +23,12 @@ from ..state.secrets import KEYRING_KEY
 CLUSTER_KEY: Final = "cluster.key"
 
 
-def proof_key(key: BackupKey) -> bytes:
+def derive_proof_key(key: BackupKey) -> bytes:
     """Derive the key with which nodes prove to each other that they hold `key`."""
     return key.derive(PROOF_LABEL)
 
 
-def tls_files(config: Config) -> TlsFiles | None:
+def get_tls_files(config: Config) -> TlsFiles | None:
     """Return the configured TLS files and their expected owner, or None without TLS."""
     tls = config.tls
     if tls.ca_file is None or tls.cert_file is None or tls.key_file is None:
@@ -43,11 +43,11 @@ def read_credentials(config: Config, clock: Clock) -> TlsCredentials | None:
     Raises:
         ConfigError: A TLS file cannot be used.
     """
-    files = tls_files(config)
+    files = get_tls_files(config)
     return None if files is None else TlsCredentials(files, clock)
 
 
-def tls_status(credentials: TlsCredentials | None) -> TlsStatus | None:
+def get_tls_status(credentials: TlsCredentials | None) -> TlsStatus | None:
     """Return the certificates' expiry times and warnings, or None without TLS."""
     if credentials is None:
         return None
@@ -79,7 +79,7 @@ class NodeKeys:
         return [*self.backup[:1], *self.recipients]
 
     @property
-    def all(self) -> list[BackupKey]:
+    def all_keys(self) -> list[BackupKey]:
         """Every key that may decrypt a keyring or an archive, with the wrapping key first."""
         return [self.wrapping, *(k for k in self.backup if k.key_id != self.wrapping.key_id)]
 

@@ -26,15 +26,15 @@ from ..errors import Busy, CommandRejected, NodeFault, OutcomeUnknown, RecoveryE
 from ..raft.generations.messages import HAS_QUORUM_HINT
 from ..raft.interface import Mode
 from ..state.backups import PAUSED
-from .generation_conflicts import Contests
+from .generation_conflicts import GenerationConflicts
 from .keys import NodeKeys
 
 if TYPE_CHECKING:
     from ..raft.datadir.directory import DataDirectory
     from ..raft.runtime import Runtime
     from ..recovery.execution import PreparedRestore
-    from ..recovery.facts import Peer, RestoreOptions, StoredEnds
-    from ..recovery.online_target import RunningCluster
+    from ..recovery.facts import ProbedPeer, RestoreOptions, StoredEnds
+    from ..recovery.online_target import RunningClusterTarget
     from ..recovery.plan import RestorePlan
     from ..recovery.plan_json import RestoreReport
     from ..snapshot.archive import ArchiveReader
@@ -48,16 +48,16 @@ _PENDING_PLANS_MAX: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
-class PlannedOnly:
+class DryRunResult:
     """The result of a dry run: a restore plan that was not executed."""
 
     plan: RestorePlan
 
     def to_json(self) -> dict[str, Any]:
         """Return the plan as the API's JSON response."""
-        from ..recovery.plan_json import shown_plan
+        from ..recovery.plan_json import serialize_plan
 
-        return {**shown_plan(self.plan), "dry_run": True}
+        return {**serialize_plan(self.plan), "dry_run": True}
 
 
 class Lifecycle:
@@ -94,7 +94,9 @@ class Lifecycle:
         self._keys = keys
         self._config = config
         self._clock = clock
-        self._conflicts = Contests(runtime, self._call_on_engine, config.cluster.name, clock)
+        self._conflicts = GenerationConflicts(
+            runtime, self._call_on_engine, config.cluster.name, clock
+        )
         self._restore_lock = Lock()
         self._pending_plans: dict[str, RestorePlan] = {}  # Plans by restore id, newest last.
 
@@ -112,7 +114,7 @@ class Lifecycle:
 
     def force_bootstrap(
         self, archive: Path, options: RestoreOptions
-    ) -> RestoreReport | PlannedOnly:
+    ) -> RestoreReport | DryRunResult:
         """Restore an archive and make this node the only voter of a new generation.
 
         Args:
@@ -130,7 +132,7 @@ class Lifecycle:
                 node while the other still writes to its data directory.
         """
         self._check_no_quorum()
-        with _open_restore_archive(archive, self._keys.all, options) as opened:
+        with _open_restore_archive(archive, self._keys.all_keys, options) as opened:
             opened.verify()
             if options.dry_run:
                 return self._remember_plan(
@@ -158,7 +160,7 @@ class Lifecycle:
         actor: Actor,
         *,
         keys: Sequence[BackupKey] = (),
-    ) -> RestoreReport | PlannedOnly:
+    ) -> RestoreReport | DryRunResult:
         """Replace the state of the running cluster with an archive, on all nodes at once.
 
         If the restore fails, all nodes discard the rows that were already staged.
@@ -181,19 +183,19 @@ class Lifecycle:
             NotApplied: The restore failed and nothing was changed.
             OutcomeUnknown: It is not known whether the restore was committed.
         """
-        from ..recovery.restore import from_archive, prepare
+        from ..recovery.restore import make_archive_source, prepare_restore
 
         check_permission(actor, "restore", "snapshot", "*")
-        reports, keys = None if keys else self._folder.reports, [*keys, *self._keys.all]
+        reports, keys = None if keys else self._folder.reports, [*keys, *self._keys.all_keys]
         with _open_restore_archive(archive, keys, options) as opened:
             target = self._create_online_target(actor, reports)
-            source = from_archive(opened, options.archive_name or archive.name, keys)
+            source = make_archive_source(opened, options.archive_name or archive.name, keys)
             confirmed_plan = None if options.dry_run else self._pop_confirmed_plan(options)
             options = replace(self._complete_options(options), online=True)
-            prepared = prepare(
+            prepared = prepare_restore(
                 source,
                 target,
-                self._keys.all,
+                self._keys.all_keys,
                 options,
                 self._clock,
                 lambda _: (),
@@ -257,11 +259,13 @@ class Lifecycle:
             target.abort()
         self._catalogue.backups.change(PAUSED, lambda _: None, actor)
 
-    def _create_online_target(self, actor: Actor, reports: Path | None = None) -> RunningCluster:
-        from ..recovery.online_target import RunningCluster
+    def _create_online_target(
+        self, actor: Actor, reports: Path | None = None
+    ) -> RunningClusterTarget:
+        from ..recovery.online_target import RunningClusterTarget
 
         config = self._config
-        return RunningCluster(
+        return RunningClusterTarget(
             self._runtime,
             self._catalogue,
             actor,
@@ -272,12 +276,12 @@ class Lifecycle:
             reports=reports,
         )
 
-    def _remember_plan(self, plan: RestorePlan) -> PlannedOnly:
+    def _remember_plan(self, plan: RestorePlan) -> DryRunResult:
         """Keep a dry run's plan so that the operator can confirm it later, and return it."""
         self._pending_plans[plan.effective_receipt["restore_id"]] = plan
         for old in list(self._pending_plans)[:-_PENDING_PLANS_MAX]:
             self._pending_plans.pop(old, None)
-        return PlannedOnly(plan)
+        return DryRunResult(plan)
 
     def _pop_confirmed_plan(self, options: RestoreOptions) -> RestorePlan | None:
         """Remove and return the plan that the operator confirmed, or None if none is named."""
@@ -306,7 +310,7 @@ class Lifecycle:
         if self._runtime.machine.is_paused and not (is_contested or others_destroyed):
             self._catalogue.backups.change(PAUSED, lambda _: None, actor)
         else:
-            self._conflicts.end(others_destroyed=others_destroyed)
+            self._conflicts.resume(others_destroyed=others_destroyed)
 
     def yield_to(self, name: str, *, confirm_cluster: str) -> str:
         """Give up this node's generation in favor of another node's.
@@ -385,11 +389,11 @@ class Lifecycle:
         options: RestoreOptions,
         confirmed_plan: RestorePlan | None = None,
     ) -> PreparedRestore:
-        from ..recovery.offline_target import FolderTarget
-        from ..recovery.restore import from_archive, prepare
+        from ..recovery.offline_target import DataDirTarget
+        from ..recovery.restore import make_archive_source, prepare_restore
 
         config = self._config
-        target = FolderTarget(
+        target = DataDirTarget(
             self._folder,
             lambda: self._folder,
             node_name=config.node.name,
@@ -398,10 +402,10 @@ class Lifecycle:
             wrapping=lambda: self._keys.wrapping,
             is_running=True,
         )
-        return prepare(
-            from_archive(opened, options.archive_name or name, self._keys.all),
+        return prepare_restore(
+            make_archive_source(opened, options.archive_name or name, self._keys.all_keys),
             target,
-            self._keys.all,
+            self._keys.all_keys,
             replace(self._complete_options(options), force_bootstrap=True),
             self._clock,
             self._probe_peers,
@@ -428,11 +432,11 @@ class Lifecycle:
             extensions=versions,
         )
 
-    def _probe_peers(self, addresses: Sequence[str]) -> list[Peer]:
+    def _probe_peers(self, addresses: Sequence[str]) -> list[ProbedPeer]:
         name = self._config.cluster.name
         from .probing import probe_peers
 
-        return probe_peers(addresses, name, self._keys.all, self._config, self._clock)
+        return probe_peers(addresses, name, self._keys.all_keys, self._config, self._clock)
 
     def _wait_until_serving(self) -> None:
         deadline_s = time.monotonic() + _SERVING_TIMEOUT_S

@@ -27,15 +27,15 @@ from ..raft.datadir.identity import IDENTITY_FILE
 from ..raft.datadir.stored_state import StoredState, UnappliedEntries, read_state_until_failure
 from ..recovery.execution import PreparedRestore
 from ..recovery.facts import RestoreOptions, StoredEnds
-from ..recovery.offline_target import FolderTarget
-from ..recovery.restore import FindEnds, Probe, from_archive, prepare
+from ..recovery.offline_target import DataDirTarget
+from ..recovery.restore import FindEnds, Probe, make_archive_source, prepare_restore
 from ..snapshot.archive import KeyWrapper, open_archive
 from ..snapshot.manifest import ManifestHeader
 from .keys import CLUSTER_KEY
 
 
 @dataclass(frozen=True, slots=True)
-class Local:
+class LocalSettings:
     """The local settings of a stopped node.
 
     The names and the address come from the configuration. Without one they are None, and the values
@@ -68,7 +68,7 @@ class Local:
         """The keys and recipients that can decrypt an archive written for this node."""
         return [*self.keys[:1], *self.recipients]
 
-    def all_keys(self) -> list[BackupKey]:
+    def load_all_keys(self) -> list[BackupKey]:
         """Return every key that may decrypt the keyring in the data directory."""
         keys = [*self.keys, *([self.wrapping] if self.wrapping else [])]
         path = self.data_dir / CLUSTER_KEY
@@ -76,7 +76,7 @@ class Local:
             keys.append(load_key_file(path))
         return list(dict.fromkeys(keys))
 
-    def wrapping_key(self) -> BackupKey | None:
+    def load_wrapping_key(self) -> BackupKey | None:
         """Return the key that the node will open its keyring with, as at node startup."""
         path = self.data_dir / CLUSTER_KEY
         if self.wrapping is None and path.exists():
@@ -102,7 +102,7 @@ class OfflineSnapshot:
 
 
 def save(
-    local: Local,
+    local: LocalSettings,
     target: Path | str | BinaryIO,
     *,
     spool_dir: Path | None = None,
@@ -130,7 +130,7 @@ def save(
             view,
             _build_manifest_header(folder, stored, (clock or SystemClock()).time_ms()),
             local.wrappers if encrypted else (),
-            unwrap_keyring(view, local.all_keys()),
+            unwrap_keyring(view, local.load_all_keys()),
             spool_dir or _choose_spool_dir(target),
             stored.machine.audit.head(),
             overwrite=overwrite,
@@ -207,7 +207,7 @@ def _choose_spool_dir(target: Path | str | BinaryIO) -> Path:
 @contextmanager
 def open_restore(
     archive_path: Path,
-    local: Local,
+    local: LocalSettings,
     options: RestoreOptions,
     *,
     probe: Probe,
@@ -219,7 +219,7 @@ def open_restore(
     The directory stays locked for the duration of the block. Nothing changes unless the caller
     calls `execute`. See `recovery.restore.prepare_restore` for `thorough`.
     """
-    keys = local.all_keys()
+    keys = local.load_all_keys()
     with ExitStack() as stack:
         folder = None
         if (local.data_dir / IDENTITY_FILE).exists():
@@ -230,8 +230,8 @@ def open_restore(
             open_archive(archive_path, local.keys, allow_unencrypted=not options.encrypted)
         )
         names = _resolve_names(local, folder, archive.manifest.header)
-        yield prepare(
-            from_archive(archive, options.archive_name or str(archive_path), keys),
+        yield prepare_restore(
+            make_archive_source(archive, options.archive_name or str(archive_path), keys),
             _build_restore_target(local, folder, names, keys, stack),
             keys,
             replace(options, by=get_login_name()),
@@ -245,7 +245,7 @@ def open_restore(
 
 @contextmanager
 def open_undo(
-    local: Local, options: RestoreOptions, *, probe: Probe, clock: Clock | None = None
+    local: LocalSettings, options: RestoreOptions, *, probe: Probe, clock: Clock | None = None
 ) -> Iterator[PreparedRestore]:
     """Prepare to undo the latest restore in a stopped node's data directory.
 
@@ -255,15 +255,15 @@ def open_undo(
     Raises:
         RecoveryError: There is nothing to undo.
     """
-    from ..recovery.restore import from_former
+    from ..recovery.restore import make_undo_source
 
     with ExitStack() as stack:
         folder = stack.enter_context(closing(DataDirectory.open_existing(local.data_dir)))
-        keys, identity = local.all_keys(), folder.identity
+        keys, identity = local.load_all_keys(), folder.identity
         names = identity.node_name, identity.cluster_name
         target = _build_restore_target(local, folder, names, keys, stack)
-        yield prepare(
-            from_former(target, keys),
+        yield prepare_restore(
+            make_undo_source(target, keys),
             target,
             keys,
             replace(options, undo=True, by=get_login_name()),
@@ -275,12 +275,12 @@ def open_undo(
 
 
 def _build_restore_target(
-    local: Local,
+    local: LocalSettings,
     folder: DataDirectory | None,
     names: tuple[str, str],
     keys: Sequence[BackupKey],
     stack: ExitStack,
-) -> FolderTarget:
+) -> DataDirTarget:
     """Build the restore target for a data directory. `names` is (node, cluster).
 
     If the target has to create the directory, `stack` closes it.
@@ -291,7 +291,7 @@ def _build_restore_target(
         created = DataDirectory.open(local.data_dir, node_name=node_name, cluster_name=cluster_name)
         return stack.enter_context(closing(created))
 
-    return FolderTarget(
+    return DataDirTarget(
         folder,
         create_data_dir,
         node_name=node_name,
@@ -302,7 +302,7 @@ def _build_restore_target(
 
 
 def _resolve_names(
-    local: Local, folder: DataDirectory | None, head: ManifestHeader
+    local: LocalSettings, folder: DataDirectory | None, head: ManifestHeader
 ) -> tuple[str, str]:
     """Return the node and cluster names from the directory, configuration or archive."""
     if folder is not None:
@@ -310,12 +310,12 @@ def _resolve_names(
     return local.node_name or "node-1", local.cluster_name or head.cluster_name
 
 
-def _load_or_generate_wrapping_key(local: Local, keys: Sequence[BackupKey]) -> BackupKey:
+def _load_or_generate_wrapping_key(local: LocalSettings, keys: Sequence[BackupKey]) -> BackupKey:
     """Return the key that the node will open its keyring with.
 
     If there is no key, generate one, as an embedded node does at its first start.
     """
-    key = local.wrapping_key()
+    key = local.load_wrapping_key()
     if key is not None:
         return key
     if keys:
@@ -323,7 +323,7 @@ def _load_or_generate_wrapping_key(local: Local, keys: Sequence[BackupKey]) -> B
     return generate_key_file(local.data_dir / CLUSTER_KEY)
 
 
-def join(local: Local, address: str) -> None:
+def join(local: LocalSettings, address: str) -> None:
     """Mark a stopped, empty node to join the member at `address` on its next start.
 
     Raises Busy, RecoveryError or UsageError.
@@ -332,7 +332,7 @@ def join(local: Local, address: str) -> None:
         folder.set_join_address(address)
 
 
-def bootstrap(local: Local) -> None:
+def bootstrap(local: LocalSettings) -> None:
     """Create a one-member cluster in the empty data directory of a stopped node.
 
     Raises Busy, RecoveryError or UsageError.
@@ -352,7 +352,7 @@ def bootstrap(local: Local) -> None:
 
 
 @contextmanager
-def _open_configured_data_dir(local: Local) -> Iterator[tuple[DataDirectory, str, str]]:
+def _open_configured_data_dir(local: LocalSettings) -> Iterator[tuple[DataDirectory, str, str]]:
     """Open or create the data directory, and yield it with the node and cluster names.
 
     Files that root creates are handed to the directory's owner, who will run the node.

@@ -20,7 +20,7 @@ _POLL_S: Final = 0.02
 log = logging.getLogger("heroctl.config")
 
 
-def checked(extensions: Iterable[Extension]) -> tuple[Extension, ...]:
+def validate_extensions(extensions: Iterable[Extension]) -> tuple[Extension, ...]:
     """Validate the extensions and return them as a tuple.
 
     Raises:
@@ -39,7 +39,7 @@ def checked(extensions: Iterable[Extension]) -> tuple[Extension, ...]:
     return items
 
 
-def raft_settings(
+def build_raft_settings(
     config: Config,
     key_id: str,
     extensions: Sequence[Extension],
@@ -63,7 +63,7 @@ def raft_settings(
     )
 
 
-def config_of(
+def resolve_config(
     config: str | Path | Config | None, data_dir: str | Path | None, key_file: str | Path | None
 ) -> tuple[Config, bool]:
     """Return the given, loaded or default configuration, and whether it sets api.listen.
@@ -78,22 +78,22 @@ def config_of(
     if config is not None:
         from ..config.load import load_with_origins  # Import YAML and pydantic only for a file.
 
-        loaded = load_with_origins(path_of("config", config))
+        loaded = load_with_origins(parse_path_argument("config", config))
         for warning in loaded.warnings:
             log.warning("%s: %s", config, warning)
         return loaded.config, "api.listen" in loaded.origins
     if data_dir is None:
         raise UsageError("open() needs a configuration or data_dir")
-    keys = (path_of("key_file", key_file),) if key_file is not None else ()
+    keys = (parse_path_argument("key_file", key_file),) if key_file is not None else ()
     default_config = Config(
         cluster=Cluster(bootstrap_expect=1),
-        node=Node(data_dir=path_of("data_dir", data_dir)),
+        node=Node(data_dir=parse_path_argument("data_dir", data_dir)),
         backup=Backup(encryption_key_file=keys),
     )
     return default_config, False
 
 
-def path_of(name: str, value: object) -> Path:
+def parse_path_argument(name: str, value: object) -> Path:
     """Convert the argument `name` to a path, raising UsageError if it is likely a mistake.
 
     An empty string would mean the working directory, and an unexpanded ~ would create a directory
@@ -107,7 +107,7 @@ def path_of(name: str, value: object) -> Path:
     return Path(text)
 
 
-def wait_until_it_serves(runtime: Runtime, keyring: KeyringSource) -> None:
+def wait_until_serving(runtime: Runtime, keyring: KeyringSource) -> None:
     """Wait until a single embedded node has elected itself, then open its keyring."""
     try:
         runtime.read_barrier().result()

@@ -11,7 +11,7 @@ from ..state.envelope import SCHEMA
 from ..version import __version__
 
 
-def about() -> dict[str, str | int]:
+def get_release_info() -> dict[str, str | int]:
     """Return the release, dependency, protocol and command schema versions.
 
     Nodes can communicate if their protocol ranges overlap. A write waits until all voters support

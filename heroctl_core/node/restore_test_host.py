@@ -26,13 +26,13 @@ from ..config.model import Config
 from ..crypto.keys import BackupKey
 from ..errors import ArchiveError, Busy, CommandRejected, RecoveryError
 from ..raft.interface import Replicator
-from ..recovery.checks import Examined, check_state, examine, find_malformed_tables
+from ..recovery.checks import ExpectedState, check_state, examine_archive, find_malformed_tables
 from ..recovery.facts import RestoreOptions
-from ..recovery.target import DrillResult
+from ..recovery.target import RestoreTestResult
 from ..state.backups import PAUSED
 from .lifecycle import Lifecycle
 
-DRILL: Final = Actor("drill", operator=True, source="drill")
+RESTORE_TEST_ACTOR: Final = Actor("drill", operator=True, source="drill")
 TEST_JOB: Final = "heroctl-restore-test"
 _WAIT_HINT: Final = "wait until it is done"
 _LOST_AFTER_S: Final = 5.0
@@ -93,7 +93,7 @@ class DrillHost:
             raise Busy("a restore test is in progress on this node", hint=_WAIT_HINT)
         self._check_no_other_test(self._catalogue.backups.record(TEST_HOST_RECORD))
 
-    def test(self, archive: Path, key: BackupKey) -> DrillResult:
+    def test(self, archive: Path, key: BackupKey) -> RestoreTestResult:
         """Restore an archive into this cluster, verify it, and wipe the cluster again.
 
         This blocks until the test is over. The cluster is wiped even if the restore fails.
@@ -113,23 +113,23 @@ class DrillHost:
         if not self._lock.acquire(blocking=False):
             raise Busy("a restore test is in progress on this node", hint=_WAIT_HINT)
         try:
-            examined = examine(archive, [key])
+            examined = examine_archive(archive, [key])
             if isinstance(examined, Check):
-                return DrillResult((examined,), {})
+                return RestoreTestResult((examined,), {})
             self._check_archive_is_foreign(examined)
             self._claim_cluster()
             try:
                 # Wipe first, too. The restore keeps a safety copy of the current state, and a test
                 # that was killed may have left production rows behind.
-                self._lifecycle.wipe(DRILL)
+                self._lifecycle.wipe(RESTORE_TEST_ACTOR)
                 # Pause before the restore does. Otherwise a metric sample that this cluster records
                 # about itself would count as a restored row.
                 since = {"since_ms": self._replicator.time_ms()}
-                self._catalogue.backups.change(PAUSED, lambda _: since, DRILL)
+                self._catalogue.backups.change(PAUSED, lambda _: since, RESTORE_TEST_ACTOR)
                 return self._restore_and_verify(archive, key, examined)
             finally:
-                self._lifecycle.wipe(DRILL)
-                self._catalogue.backups.change(TEST_HOST_RECORD, lambda _: None, DRILL)
+                self._lifecycle.wipe(RESTORE_TEST_ACTOR)
+                self._catalogue.backups.change(TEST_HOST_RECORD, lambda _: None, RESTORE_TEST_ACTOR)
         finally:
             self._lock.release()
 
@@ -145,8 +145,8 @@ class DrillHost:
             with suppress(Busy):
                 self._claim_cluster()
                 if self._replicator.machine.is_paused and self._config().drill.may_be_wiped:
-                    self._lifecycle.wipe(DRILL)
-                self._catalogue.backups.change(TEST_HOST_RECORD, lambda _: None, DRILL)
+                    self._lifecycle.wipe(RESTORE_TEST_ACTOR)
+                self._catalogue.backups.change(TEST_HOST_RECORD, lambda _: None, RESTORE_TEST_ACTOR)
         finally:
             self._lock.release()
 
@@ -160,7 +160,7 @@ class DrillHost:
             self._check_no_other_test(record)
             return {"member": member_id}
 
-        self._catalogue.backups.change(TEST_HOST_RECORD, claim_record, DRILL)
+        self._catalogue.backups.change(TEST_HOST_RECORD, claim_record, RESTORE_TEST_ACTOR)
 
     def _check_no_other_test(self, record: Mapping[str, Any] | None) -> None:
         """Raise Busy if the record names another member that is still alive."""
@@ -175,7 +175,7 @@ class DrillHost:
         if record and (name := others.get(record["member"])):
             raise Busy(f"a restore test is in progress on {name}", hint=_WAIT_HINT)
 
-    def _check_archive_is_foreign(self, examined: Examined) -> None:
+    def _check_archive_is_foreign(self, examined: ExpectedState) -> None:
         """Raise RecoveryError if the archive is a backup of this cluster.
 
         If production and staging share a server.yaml with a wrong address, production would
@@ -187,28 +187,32 @@ class DrillHost:
                 hint="correct the address of backup.test_restore.target under clusters:",
             )
 
-    def _restore_and_verify(self, archive: Path, key: BackupKey, examined: Examined) -> DrillResult:
+    def _restore_and_verify(
+        self, archive: Path, key: BackupKey, examined: ExpectedState
+    ) -> RestoreTestResult:
         options = RestoreOptions(
             confirm_cluster=examined.cluster_id,
             revoke_tokens=True,
             paused=True,
-            by=DRILL.name,
+            by=RESTORE_TEST_ACTOR.name,
         )
         times = [time.monotonic()]
         try:
-            self._lifecycle.restore_online(archive, options, DRILL, keys=[key])
+            self._lifecycle.restore_online(archive, options, RESTORE_TEST_ACTOR, keys=[key])
         # Any other error is a problem of this cluster, not the backup.
         except ArchiveError as error:
-            return DrillResult((Check("restore", False, str(error)),), {})
+            return RestoreTestResult((Check("restore", False, str(error)),), {})
         except CommandRejected as error:
             # Malformed rows are refused before they are proposed. That is a fault of the backup,
             # so it must fail the test instead of looking like a problem of this cluster.
             if error.reason == "invalid" and (failed := find_malformed_tables(archive, [key])):
-                return DrillResult(failed, {})
+                return RestoreTestResult(failed, {})
             raise
         times.append(time.monotonic())
         view = self._catalogue.view()
-        self._catalogue.jobs.put(TEST_JOB, {"written": "by the restore test"}, actor=DRILL)
+        self._catalogue.jobs.put(
+            TEST_JOB, {"written": "by the restore test"}, actor=RESTORE_TEST_ACTOR
+        )
         times.append(time.monotonic())
         rows, keyring = examined.rows, unwrap_keyring(view, self._keys)
         checks: list[Check] = []
@@ -217,4 +221,4 @@ class DrillHost:
             checked_view = examined.acl if kind == "acl" else view
             checks += check_state(checked_view, {kind: rows[kind]}, keyring, examined.metrics_ms)
         seconds = {"restore": times[1] - times[0], "write": times[2] - times[1]}
-        return DrillResult(tuple(checks), seconds)
+        return RestoreTestResult(tuple(checks), seconds)

@@ -19,7 +19,7 @@ from typing import Any
 from ..catalogue.backup_records import Check
 from ..client.wire import parse_problem
 from ..errors import NodeFault
-from ..recovery.target import DrillResult
+from ..recovery.target import RestoreTestResult
 from ..snapshot.manifest import MadeOf
 
 
@@ -72,14 +72,16 @@ class ScratchNode:
         self._process = ScratchProcess()
         self.close = self._process.close  # A test that is interrupted by this has no verdict.
 
-    def test(self, archive: Path) -> DrillResult:
+    def test_archive(self, archive: Path) -> RestoreTestResult:
         """Restore and check an archive in a temporary node, then delete the node."""
         with TemporaryDirectory(prefix="restore-test-", dir=self._folder) as folder:
             result = self._process.run(archive=archive, folder=folder, key_files=self._key_files)
-        return DrillResult(tuple(Check(**check) for check in result["checks"]), result["seconds"])
+        return RestoreTestResult(
+            tuple(Check(**check) for check in result["checks"]), result["seconds"]
+        )
 
 
-class ScratchRebuild:
+class ScratchReplayer:
     """A replayer of change segments that runs outside the live node's process."""
 
     def __init__(self, key_files: Sequence[Path]) -> None:
@@ -88,7 +90,7 @@ class ScratchRebuild:
         self._process = ScratchProcess()
         self.close = self._process.close
 
-    def add(self, snapshot: Path, pieces: Path, file: Path) -> MadeOf | None:
+    def replay_segments(self, snapshot: Path, pieces: Path, file: Path) -> MadeOf | None:
         """Replay the segments in `pieces` onto `snapshot` and write the archive `file`."""
         result = self._process.run(
             archive=snapshot, pieces=pieces, file=file, key_files=self._key_files

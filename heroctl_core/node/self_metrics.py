@@ -19,10 +19,10 @@ from ..raft.interface import CommitTimes, Replicator
 _MINUTE_MS: Final = 60_000
 _LATENCY_QUANTILE: Final = 0.99
 
-Value = tuple[str, dict[str, str], float]
+MetricValue = tuple[str, dict[str, str], float]
 
 
-class Measures:
+class NodeMetricsRecorder:
     """A recorder of one node's own metrics. Use it from one thread.
 
     `get_lag_s` returns how many seconds each backup destination is behind.
@@ -67,7 +67,7 @@ class Measures:
             (name, labels, [(time_ms, value)]) for name, labels, value in values
         )
 
-    def _sample_node(self, p99_s: float | None) -> Iterator[Value]:
+    def _sample_node(self, p99_s: float | None) -> Iterator[MetricValue]:
         labels = {"node": self._node}
         with wrap_os_errors(self._folder):
             disk = os.statvfs(self._folder)
@@ -76,6 +76,6 @@ class Measures:
         if p99_s is not None:
             yield "heroctl_raft_commit_p99_seconds", labels, round(p99_s, 4)
 
-    def _sample_backup_lag(self) -> Iterator[Value]:
+    def _sample_backup_lag(self) -> Iterator[MetricValue]:
         for name, seconds in self._get_lag_s().items():
             yield "heroctl_backup_exposure_seconds", {"dest": name}, round(seconds)

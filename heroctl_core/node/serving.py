@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from ..server.node_interface import ApiNode
 
 
-class Serving:
+class ApiListeners:
     """The HTTP API listeners of one node.
 
     Each listener has its own threads and connections, so an operator can use the socket while
@@ -25,7 +25,7 @@ class Serving:
         self._node = node
         self._servers: dict[str, ApiServer] = {}
 
-    def on_socket(self, config: Config) -> None:
+    def listen_on_socket(self, config: Config) -> None:
         """Start listening on the Unix socket.
 
         Raises:
@@ -37,7 +37,7 @@ class Serving:
         path = config.socket_path()
         self._start_listener("socket", ApiServer(self._node, socket_path=path, limit=config.limits))
 
-    def on_network(self, config: Config) -> None:
+    def listen_on_network(self, config: Config) -> None:
         """Start listening on `api.listen`, unless already listening.
 
         Raises:
@@ -60,7 +60,7 @@ class Serving:
         self._servers[name] = server
         server.start()
 
-    def use(self, limit: Limits) -> None:
+    def apply_limits(self, limit: Limits) -> None:
         """Apply new limits to subsequent requests."""
         for server in self._servers.values():
             server.set_limits(limit)

@@ -16,12 +16,12 @@ from ..catalogue.access_control.authorization import OPERATOR, Actor, check_perm
 from ..config.model import Config
 from ..crypto.keys import load_key_file
 from ..errors import UsageError
-from .lifecycle import Lifecycle, PlannedOnly
-from .opening import config_of, path_of
+from .lifecycle import DryRunResult, Lifecycle
+from .opening import parse_path_argument, resolve_config
 
 if TYPE_CHECKING:
     from ..recovery.plan_json import RestoreReport
-    from .offline import Local
+    from .offline import LocalSettings
 
 
 class Snapshots:
@@ -117,13 +117,13 @@ class Snapshots:
             by=actor.name,
             without=tuple(without),
         )
-        archive = path_of("source", source)
+        archive = parse_path_argument("source", source)
         if force_bootstrap:
             actor.check_operator("a running node changes its generation")
             report = self._lifecycle.force_bootstrap(archive, options)
         else:
             report = self._lifecycle.restore_online(archive, options, actor)
-        assert not isinstance(report, PlannedOnly), "only a dry run has no report"
+        assert not isinstance(report, DryRunResult), "only a dry run has no report"
         return report
 
 
@@ -177,7 +177,7 @@ def restore(
     from .offline import open_restore
     from .probing import probe_peers
 
-    resolved_config, _ = config_of(config, data_dir, key_file)
+    resolved_config, _ = resolve_config(config, data_dir, key_file)
     local = _describe_stopped_node(resolved_config, alone=config is None)
     options = RestoreOptions(
         force_bootstrap=force_bootstrap,
@@ -190,9 +190,9 @@ def restore(
         rehearsal=rehearsal,
         without=tuple(without),
     )
-    name, keys, clock = resolved_config.cluster.name, local.all_keys(), SystemClock()
+    name, keys, clock = resolved_config.cluster.name, local.load_all_keys(), SystemClock()
     with open_restore(
-        path_of("source", source),
+        parse_path_argument("source", source),
         local,
         options,
         probe=lambda addresses: probe_peers(addresses, name, keys, resolved_config, clock),
@@ -213,15 +213,15 @@ def _validate_confirm_cluster(name: object) -> str:
     return name
 
 
-def _describe_stopped_node(config: Config, *, alone: bool) -> Local:
+def _describe_stopped_node(config: Config, *, alone: bool) -> LocalSettings:
     """Describe the stopped node, with the keys that node/keys.py will load at startup."""
     from ..crypto.recipients import Recipient
     from ..recovery.stored_ends import find_stored_ends
-    from .offline import Local
+    from .offline import LocalSettings
 
     keys = [load_key_file(path) for path in config.backup.encryption_key_file]
     secrets_key_file = config.secrets.key_file
-    return Local(
+    return LocalSettings(
         config.node.data_dir,
         keys,
         [Recipient.parse(text) for text in config.backup.encryption_recipients],

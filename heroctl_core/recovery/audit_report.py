@@ -16,7 +16,7 @@ from ..base.clock import rfc3339
 from ..base.files import wrap_os_errors, write_atomic
 from ..catalogue.backup_records import Check, RestoreTest, to_json
 
-REPORTS_KEPT: Final = 100
+MAX_STORED_REPORTS: Final = 100
 # The format whose path is reported to the user. It is written last.
 _MAIN_SUFFIX: Final = ".json"
 
@@ -58,7 +58,7 @@ class Evidence:
         return {**report, **{name: rfc3339(time_ms) for name, time_ms in times.items()}}
 
 
-def of_test(test: RestoreTest, cluster: str) -> Evidence:
+def build_test_report(test: RestoreTest, cluster: str) -> Evidence:
     """Build the audit report for a restore test of the backups of `cluster`."""
     seconds = {f"{phase} took": f"{seconds:.1f} s" for phase, seconds in test.seconds.items()}
     if seconds:
@@ -82,9 +82,9 @@ def of_test(test: RestoreTest, cluster: str) -> Evidence:
     )
 
 
-def rendered(report: Mapping[str, Any], suffix: str) -> str:
+def render_report(report: Mapping[str, Any], suffix: str) -> str:
     """Render a JSON report in the format for a file suffix, which is a key of `RENDERERS`."""
-    return FORMS[suffix](report)
+    return RENDERERS[suffix](report)
 
 
 def _iter_report_lines(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
@@ -125,7 +125,7 @@ def _render_json(report: Mapping[str, Any]) -> str:
     return json.dumps(report, ensure_ascii=False, indent=2) + "\n"
 
 
-FORMS: Final[Mapping[str, Callable[[Mapping[str, Any]], str]]] = {
+RENDERERS: Final[Mapping[str, Callable[[Mapping[str, Any]], str]]] = {
     ".html": _render_html,
     ".json": _render_json,
     ".txt": _render_text,
@@ -146,10 +146,12 @@ def store_report(directory: Path, name: str, evidence: Evidence) -> Path:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if path.exists():
             return path
-        for old in sorted(directory.glob(f"*{_MAIN_SUFFIX}"))[: 1 - REPORTS_KEPT]:
-            for suffix in FORMS:
+        for old in sorted(directory.glob(f"*{_MAIN_SUFFIX}"))[: 1 - MAX_STORED_REPORTS]:
+            for suffix in RENDERERS:
                 old.with_suffix(suffix).unlink(missing_ok=True)
     report = evidence.to_json()
-    for suffix in sorted(FORMS, key=_MAIN_SUFFIX.__eq__):
-        write_atomic(path.with_suffix(suffix), rendered(report, suffix).encode(errors="replace"))
+    for suffix in sorted(RENDERERS, key=_MAIN_SUFFIX.__eq__):
+        write_atomic(
+            path.with_suffix(suffix), render_report(report, suffix).encode(errors="replace")
+        )
     return path

@@ -27,7 +27,7 @@ from ..state.extensions import is_application_table
 from ..state.invariants import find_table_violations
 from ..state.machine import StateMachine, View
 from ..state.secrets import list_ciphertexts
-from .content import side_of, view_of
+from .content import load_view, open_diff_side
 
 # Metrics are recorded every minute, so samples this old mean that the archive lacks newer ones.
 _MAX_METRICS_AGE_MS: Final = int(timedelta(days=1).total_seconds() * 1000)
@@ -44,7 +44,7 @@ def check_state(
     have, because the time of `view` may be the current time.
     """
     return tuple(
-        check(
+        build_check(
             kind,
             _find_section_errors(kind, view, rows, keyring, saved_ms),
             format_count(rows[0], "row"),
@@ -53,7 +53,7 @@ def check_state(
     )
 
 
-def check(name: str, errors: Iterator[str], success_message: str) -> Check:
+def build_check(name: str, errors: Iterator[str], success_message: str) -> Check:
     """Build a check that lists the first few `errors`, or passes with `success_message`."""
     first_errors = list(islice(errors, _MAX_REPORTED_ERRORS + 1))
     more = ["and more"] if len(first_errors) > _MAX_REPORTED_ERRORS else []
@@ -78,14 +78,16 @@ def _find_section_errors(
         yield "the restored rows differ from those in the archive"
     yield from find_table_violations(view, kind)
     if kind == "secrets":
-        yield from closed_secrets(view.items("secrets"), keyring)
+        yield from find_undecryptable_secrets(view.items("secrets"), keyring)
     elif kind == "acl":
         yield from _find_missing_administrator(view)
     elif kind == "metrics":
         yield from _find_missing_metrics(view, saved_ms)
 
 
-def closed_secrets(rows: Iterable[tuple[str, bytes]], keyring: Keyring | None) -> Iterator[str]:
+def find_undecryptable_secrets(
+    rows: Iterable[tuple[str, bytes]], keyring: Keyring | None
+) -> Iterator[str]:
     """Yield an error message for each secret that cannot be decrypted in memory."""
     for name, row in rows:
         if keyring is None:
@@ -117,7 +119,7 @@ def _find_missing_metrics(view: View, saved_ms: int) -> Iterator[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Examined:
+class ExpectedState:
     """The values that a restore test expects from an intact archive.
 
     Attributes:
@@ -134,7 +136,7 @@ class Examined:
     metrics_ms: int
 
 
-def examine(path: Path, keys: Sequence[BackupKey]) -> Examined | Check:
+def examine_archive(path: Path, keys: Sequence[BackupKey]) -> ExpectedState | Check:
     """Verify an archive and return its expected values, or a failed check.
 
     The check fails if the archive is damaged or one of its secrets cannot be decrypted.
@@ -151,14 +153,16 @@ def examine(path: Path, keys: Sequence[BackupKey]) -> Examined | Check:
     with archive:
         try:
             archive.verify()
-            errors = closed_secrets(archive.records("secrets"), side_of(archive, keys).keyring)
-            secrets = check("secrets", errors, "")
+            errors = find_undecryptable_secrets(
+                archive.records("secrets"), open_diff_side(archive, keys).keyring
+            )
+            secrets = build_check("secrets", errors, "")
             if not secrets.passed:
                 return secrets
             head = archive.manifest.header
             metrics_ms = head.made_of.snapshot_ms if head.made_of else head.time_ms
             acl = _load_view(archive, ["acl"])
-            return Examined(head.cluster_id, _summarize_sections(archive), acl, metrics_ms)
+            return ExpectedState(head.cluster_id, _summarize_sections(archive), acl, metrics_ms)
         except ArchiveError as error:
             return Check("archive", False, str(error))
 
@@ -168,7 +172,7 @@ def find_malformed_tables(path: Path, keys: Sequence[BackupKey]) -> tuple[Check,
     with open_archive(path, keys) as archive:
         kinds = [kind for kind in _summarize_sections(archive) if not is_application_table(kind)]
         view = _load_view(archive, kinds)
-    checks = (check(kind, find_table_violations(view, kind), "") for kind in kinds)
+    checks = (build_check(kind, find_table_violations(view, kind), "") for kind in kinds)
     return tuple(result for result in checks if not result.passed)
 
 
@@ -184,4 +188,4 @@ def _summarize_sections(archive: ArchiveReader) -> dict[str, tuple[int, int]]:
 def _load_view(archive: ArchiveReader, kinds: Iterable[str]) -> View:
     head = archive.manifest.header
     rows = ((kind, *record) for kind in kinds for record in archive.records(kind))
-    return view_of(rows, head.revision, head.epoch, head.time_ms)
+    return load_view(rows, head.revision, head.epoch, head.time_ms)

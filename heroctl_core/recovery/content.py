@@ -30,7 +30,7 @@ from ..state.rows import BACKUPS, LOCKS, NOT_ARCHIVED, describe_row
 from ..state.secrets import KEYRING_KEY, list_ciphertexts
 from ..state.tables import FINGERPRINT_MASK, STAGED, digest_sum, row_digest
 from ..state.versions import HISTORY
-from .facts import FATES, METRICS, Loss
+from .facts import METRICS, ROW_OUTCOMES, Loss
 
 _TIMESTAMP_FIELDS: Final = ("created_ms", "modified_ms", "state_ms", "status_ms")
 # Objects are listed by name only if at most this many of one kind have the same outcome.
@@ -38,7 +38,7 @@ _MAX_LISTED_NAMES: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
-class Content:
+class ArchiveContent:
     """The decoded content of a verified archive.
 
     Attributes:
@@ -52,7 +52,7 @@ class Content:
     audit_head: bytes
 
 
-def read_content(archive: ArchiveReader, keys: Sequence[BackupKey]) -> Content:
+def read_content(archive: ArchiveReader, keys: Sequence[BackupKey]) -> ArchiveContent:
     """Decode and verify a whole archive in one pass, returning nothing from a damaged one.
 
     Raises:
@@ -69,23 +69,23 @@ def read_content(archive: ArchiveReader, keys: Sequence[BackupKey]) -> Content:
     versions = {
         section.name: section.schema_version for section in sections if section.is_extension
     }
-    view = view_of(rows, head.revision, head.epoch, head.time_ms, versions)
+    view = load_view(rows, head.revision, head.epoch, head.time_ms, versions)
     fingerprints = {name: view.fingerprint(name) for name in names if name in view.tables}
     archive.verify_fingerprints(
         {**dict.fromkeys(names, 0), **fingerprints, "keyring": digest_sum("keyring", sealed)}
     )
-    return Content(view, secrets.keyring, archive.audit_head())
+    return ArchiveContent(view, secrets.keyring, archive.audit_head())
 
 
-def without(content: Content, sections: Collection[str]) -> Content:
+def drop_sections(content: ArchiveContent, sections: Collection[str]) -> ArchiveContent:
     """Return a copy of `content` without the rows of `sections`."""
-    view, empty = content.view, view_of((), 0).tables
+    view, empty = content.view, load_view((), 0).tables
     kept = {kind: table for kind, table in view.tables.items() if kind not in sections}
     emptied = {kind: table for kind, table in empty.items() if kind in sections}
     return replace(content, view=replace(view, tables={**kept, **emptied}))
 
 
-def side_of(archive: ArchiveReader, keys: Sequence[BackupKey]) -> DiffSide:
+def open_diff_side(archive: ArchiveReader, keys: Sequence[BackupKey]) -> DiffSide:
     """Return a fully verified archive as one side of a diff.
 
     Raises:
@@ -98,8 +98,8 @@ def side_of(archive: ArchiveReader, keys: Sequence[BackupKey]) -> DiffSide:
     return DiffSide([entry.name for entry in archive.manifest.sections], archive.records, keyring)
 
 
-def state_for(
-    content: Content,
+def build_restored_state(
+    content: ArchiveContent,
     wrapping: BackupKey | None,
     *,
     revision: int,
@@ -117,8 +117,8 @@ def state_for(
     """
     view = content.view
     if view.time_ms > time_ms:  # A wrong clock had moved the state's time into the future.
-        dated = dated_by(view, time_ms)
-        view = view_of(dated, view.revision, time_ms=time_ms, versions=view.versions)
+        dated = clamp_timestamps(view, time_ms)
+        view = load_view(dated, view.revision, time_ms=time_ms, versions=view.versions)
     tables = dict(view.tables)
     keyring = content.keyring
     if keyring is not None and wrapping is not None:
@@ -126,14 +126,14 @@ def state_for(
         # keyring and is still in flight could never be decrypted.
         fields = {"data_key": keyring.active, "wrapped": keyring.wrap(wrapping)}
         row = _encode_new_row(view, fields)
-        tables["keyring"] = view_of([("keyring", KEYRING_KEY, row)], revision).tables["keyring"]
+        tables["keyring"] = load_view([("keyring", KEYRING_KEY, row)], revision).tables["keyring"]
     if revoke_tokens:
         non_token_rows = [
             ("acl", *row) for row in view.items("acl") if not row[0].startswith(TOKEN_PREFIX)
         ]
-        tables["acl"] = view_of(non_token_rows, revision).tables["acl"]
+        tables["acl"] = load_view(non_token_rows, revision).tables["acl"]
     # Drop the locks of the previous generation.
-    tables[LOCKS] = view_of((), revision).tables[LOCKS]
+    tables[LOCKS] = load_view((), revision).tables[LOCKS]
     added = {**(records or {}), **({PAUSED: {"since_ms": time_ms}} if paused else {})}
     if added:
         rows = dict(view.items(BACKUPS))
@@ -142,7 +142,7 @@ def state_for(
             for name, record in added.items()
         }
         table = [(BACKUPS, name, row) for name, row in sorted(rows.items())]
-        tables[BACKUPS] = view_of(table, revision).tables[BACKUPS]
+        tables[BACKUPS] = load_view(table, revision).tables[BACKUPS]
     return DumpState(View(revision, epoch, time_ms, tables), RequestTable(), audit)
 
 
@@ -157,7 +157,7 @@ def _load_keyring(record: bytes, keys: Sequence[BackupKey], *, encrypted: bool) 
     return Keyring.unwrap(wrapped, keys)
 
 
-def view_of(
+def load_view(
     rows: Iterable[Row],
     revision: int,
     epoch: int = 1,
@@ -220,7 +220,7 @@ class _SecretVerifier:
             self.keyring.open(name, sealed)
 
 
-def dated_by(view: View, time_ms: int) -> Iterator[Row]:
+def clamp_timestamps(view: View, time_ms: int) -> Iterator[Row]:
     """Yield every row with timestamps after `time_ms` replaced by `time_ms`.
 
     This repairs a state whose time a wrong clock moved into the future. No row may be dated after
@@ -247,7 +247,7 @@ def _clamp_row_timestamps(row: bytes, time_ms: int) -> bytes:
     return pack(fields)
 
 
-def losses(present: Content | None, restored: Content) -> tuple[Loss, ...]:
+def compute_losses(present: ArchiveContent | None, restored: ArchiveContent) -> tuple[Loss, ...]:
     """Return a Loss for each kind that a restore changes, or none if `present` is None."""
     if present is None:
         return ()
@@ -261,7 +261,7 @@ def _is_archived(kind: str) -> bool:
     return kind not in ("keyring", *NOT_ARCHIVED) and not kind.startswith(STAGED)
 
 
-def _compute_loss(kind: str, present: Content, restored: Content) -> Loss:
+def _compute_loss(kind: str, present: ArchiveContent, restored: ArchiveContent) -> Loss:
     counts: Counter[str] = Counter()
     names: dict[str, list[str]] = {}
     digest = 0
@@ -276,12 +276,12 @@ def _compute_loss(kind: str, present: Content, restored: Content) -> Loss:
         for outcome, object_names in names.items()
         if counts[outcome] <= _MAX_LISTED_NAMES
     }
-    dropped, changed, returned = (counts[outcome] for outcome in FATES)
+    dropped, changed, returned = (counts[outcome] for outcome in ROW_OUTCOMES)
     return Loss(kind, dropped, changed, returned, listed_names, digest & FINGERPRINT_MASK)
 
 
 def _find_differing_rows(
-    kind: str, present: Content, restored: Content
+    kind: str, present: ArchiveContent, restored: ArchiveContent
 ) -> Iterator[tuple[str, str, bytes]]:
     """Yield (outcome, key, row) for each row that a restore drops, changes or brings back.
 
@@ -302,7 +302,7 @@ def _find_differing_rows(
 
 
 def _is_changed(
-    kind: str, key: str, old: tuple[Content, bytes], new: tuple[Content, bytes]
+    kind: str, key: str, old: tuple[ArchiveContent, bytes], new: tuple[ArchiveContent, bytes]
 ) -> bool:
     """Return whether two rows differ in meaning, assuming so if one cannot be decrypted."""
     if kind == METRICS or is_application_table(kind):
@@ -333,7 +333,7 @@ def _get_display_name(kind: str, key: str, row: bytes) -> str:
     )
 
 
-def revived_tokens(present: View | None, restored: View, now_ms: int) -> int:
+def count_revived_tokens(present: View | None, restored: View, now_ms: int) -> int:
     """Count the unexpired tokens in the archive that have since been deleted.
 
     If the current state is unknown, every unexpired token counts, because any of them may have been

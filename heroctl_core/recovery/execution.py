@@ -24,14 +24,14 @@ from ..state.audit import RESTORE, Audit, is_restore
 from ..state.machine import DumpState, View
 from ..state.outcome import Applied
 from .audit_report import store_report
-from .content import Content, losses, revived_tokens, state_for
+from .content import ArchiveContent, build_restored_state, compute_losses, count_revived_tokens
 from .facts import Loss
-from .initial_records import initial_records
-from .plan import COPY_PREFIX, RestorePlan, refuse_more_losses
+from .initial_records import build_initial_records
+from .plan import SAFETY_COPY_PREFIX, RestorePlan, check_losses_unchanged
 from .plan_json import RestoreReport
-from .target import RestoreTarget, Stored
+from .target import RestoreTarget, TargetState
 
-Step = Callable[[str], None]
+StepCallback = Callable[[str], None]
 STEPS: Final = ("prepare", "stage", "safety copy", "publish", "switch", "receipt")
 # The only harmless reason for having no safety copy. The CLI compares it with the text that a node
 # of any release sends, so it must not change.
@@ -58,13 +58,13 @@ class PreparedRestore:
     """
 
     plan: RestorePlan
-    content: Content
-    stored: Stored
+    content: ArchiveContent
+    stored: TargetState
     target: RestoreTarget
     keys: Sequence[BackupKey]
     clock: Clock
 
-    def execute(self, step: Step = lambda _: None) -> RestoreReport:
+    def execute(self, step: StepCallback = lambda _: None) -> RestoreReport:
         """Execute the plan and return a report, whose plan lists what was actually lost.
 
         `step` is called with each name in `STEPS` before that step runs.
@@ -85,9 +85,9 @@ class PreparedRestore:
         step("stage")
         target.stage(plan, self._build_state())
         step("safety copy")
-        before = target.latest(self.stored)
+        before = target.refresh_state(self.stored)
         if plan.options.online:  # Once the rows are staged, no other restore can complete.
-            refuse_other_restore(plan, before)
+            check_no_concurrent_restore(plan, before)
         copy = self._write_safety_copy(before, required=plan.options.online)
         step("publish")
         target.publish(plan)
@@ -98,16 +98,16 @@ class PreparedRestore:
 
     def _build_state(self) -> DumpState:
         plan, sealed = self.plan, self.content.keyring is not None
-        return state_for(
+        return build_restored_state(
             self.content,
-            self.target.wrapping_key() if sealed else None,
+            self.target.get_wrapping_key() if sealed else None,
             revision=plan.revision,
             epoch=plan.epoch,
             time_ms=plan.time_ms,
             revoke_tokens=plan.options.revoke_tokens,
             paused=plan.options.paused,
             audit=self._build_audit_log(),
-            records=initial_records(plan, self.stored.view),
+            records=build_initial_records(plan, self.stored.view),
         )
 
     def _build_audit_log(self) -> Audit:
@@ -123,7 +123,7 @@ class PreparedRestore:
         audit.add(plan.now_ms, actor, actor, RESTORE, details, Applied(plan.revision))
         return audit
 
-    def _switch_state(self, before: Stored) -> None:
+    def _switch_state(self, before: TargetState) -> None:
         """Switch the target to the restored state.
 
         In a running cluster, a confirmed plan may overwrite only what it lists. A concurrent write
@@ -134,10 +134,10 @@ class PreparedRestore:
             target.switch(plan)
             return
         for _ in range(_SWITCH_ATTEMPTS):
-            refuse_more_losses(plan, losses_of(before, self.content, self.keys))
+            check_losses_unchanged(plan, compute_target_losses(before, self.content, self.keys))
             if target.switch(plan, before):
                 return
-            before = target.latest(before)
+            before = target.refresh_state(before)
         raise CommandRejected(
             "conflict",
             "the cluster receives too many writes to compare its state with the restore plan",
@@ -145,10 +145,10 @@ class PreparedRestore:
         )
 
     def _include_late_writes(
-        self, before: Stored, copy: SafetyCopy
+        self, before: TargetState, copy: SafetyCopy
     ) -> tuple[RestorePlan, SafetyCopy]:
         """Update the plan and the safety copy to include all writes up to the switch."""
-        replaced, (path, problem) = self.target.replaced(before), copy
+        replaced, (path, problem) = self.target.get_replaced_state(before), copy
         plan = self.plan if replaced is self.stored else self._recount_losses(replaced or before)
         if replaced is None:
             return plan, (
@@ -163,14 +163,14 @@ class PreparedRestore:
             f"{_LAST_WRITES}: {problem}" if path and problem else problem,
         )
 
-    def _recount_losses(self, state: Stored) -> RestorePlan:
+    def _recount_losses(self, state: TargetState) -> RestorePlan:
         """Return the plan with its losses recomputed against `state`."""
         plan = self.plan
-        revived = revived_tokens(state.view, self.content.view, plan.now_ms)
+        revived = count_revived_tokens(state.view, self.content.view, plan.now_ms)
         return replace(
             plan,
             present=state.facts,
-            losses=losses_of(state, self.content, self.keys),
+            losses=compute_target_losses(state, self.content, self.keys),
             revived_tokens=0 if plan.options.revoke_tokens else revived,
         )
 
@@ -193,7 +193,7 @@ class PreparedRestore:
         self.target.write_receipt(plan.effective_receipt)
         return report
 
-    def _write_safety_copy(self, stored: Stored, *, required: bool = False) -> SafetyCopy:
+    def _write_safety_copy(self, stored: TargetState, *, required: bool = False) -> SafetyCopy:
         """Save the current state as a verified archive; return its path and any problem.
 
         `required` means that the old generation will not stay on disk, so a FileFault is raised.
@@ -210,12 +210,12 @@ class PreparedRestore:
         path = self.target.backups / plan.copy_name
         try:
             with wrap_os_errors(path.parent):
-                for old in select_expired_copies(path.parent.glob(f"{COPY_PREFIX}*")):
+                for old in select_expired_copies(path.parent.glob(f"{SAFETY_COPY_PREFIX}*")):
                     old.unlink()
             write_view(
                 path,
                 view,
-                header_of(stored, view, plan.now_ms),
+                build_target_header(stored, view, plan.now_ms),
                 self.keys[:1],
                 unwrap_keyring(view, self.keys),
                 self.target.spool,
@@ -234,7 +234,7 @@ class PreparedRestore:
         unapplied = stored.facts.unapplied
         return path, unapplied and self._mention_kept_files(unapplied, stored)
 
-    def _mention_kept_files(self, problem: str, stored: Stored) -> str:
+    def _mention_kept_files(self, problem: str, stored: TargetState) -> str:
         """Append the location of the replaced generation to a safety copy problem."""
         if self.plan.options.online:  # An online restore does not replace a generation.
             return problem
@@ -242,7 +242,7 @@ class PreparedRestore:
         return f"{problem}; its files are kept for inspection in generations/{directory}"
 
 
-def refuse_other_restore(plan: RestorePlan, stored: Stored) -> None:
+def check_no_concurrent_restore(plan: RestorePlan, stored: TargetState) -> None:
     """Raise CommandRejected if another online restore completed after this was planned."""
     planned_epoch = plan.options.present_epoch or plan.present.epoch
     if stored.facts.epoch == planned_epoch:
@@ -258,7 +258,9 @@ def refuse_other_restore(plan: RestorePlan, stored: Stored) -> None:
     )
 
 
-def losses_of(stored: Stored, content: Content, keys: Sequence[BackupKey]) -> tuple[Loss, ...]:
+def compute_target_losses(
+    stored: TargetState, content: ArchiveContent, keys: Sequence[BackupKey]
+) -> tuple[Loss, ...]:
     """Return what a target's state would lose if `content` replaced it.
 
     If none of `keys` unwraps the target's keyring, the states are compared without it.
@@ -269,10 +271,10 @@ def losses_of(stored: Stored, content: Content, keys: Sequence[BackupKey]) -> tu
         keyring = unwrap_keyring(stored.view, keys)
     except ArchiveError:
         keyring = None
-    return losses(Content(stored.view, keyring, b""), content)
+    return compute_losses(ArchiveContent(stored.view, keyring, b""), content)
 
 
-def header_of(stored: Stored, view: View, now_ms: int) -> ManifestHeader:
+def build_target_header(stored: TargetState, view: View, now_ms: int) -> ManifestHeader:
     """Build the manifest header for an archive of a target's state."""
     facts = stored.facts
     return ManifestHeader(

@@ -54,7 +54,7 @@ class ArchiveFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class Present:
+class TargetFacts:
     """Facts about the target data directory before a restore.
 
     Attributes:
@@ -124,7 +124,7 @@ class Present:
 
 
 @dataclass(frozen=True, slots=True)
-class Peer:
+class ProbedPeer:
     """A node that responded to the probe before a restore."""
 
     address: str
@@ -222,7 +222,7 @@ class RestoreOptions:
                 )
 
 
-FATES: Final = ("dropped", "changed", "returned")
+ROW_OUTCOMES: Final = ("dropped", "changed", "returned")
 
 
 @dataclass(frozen=True, slots=True)
@@ -247,7 +247,7 @@ class Loss:
 
 
 @dataclass(frozen=True, slots=True)
-class Refusal:
+class RestoreRefusal:
     """A reason why a restore is refused.
 
     Attributes:

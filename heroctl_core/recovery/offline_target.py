@@ -27,15 +27,15 @@ from ..raft.interface import Generation
 from ..raft.log.entry_log import RaftLog
 from ..raft.members.membership import Configuration, MemberSpec
 from ..state.machine import DumpState
-from .facts import Present
+from .facts import TargetFacts
 from .plan import RestorePlan
-from .target import Stored
+from .target import TargetState
 
 FIRST_INDEX: Final = 2  # This differs from the anchor (1, 0) of an empty log.
 FIRST_TERM: Final = 1
 
 
-class FolderTarget:
+class DataDirTarget:
     """A `RestoreTarget` that writes to a data directory."""
 
     def __init__(
@@ -89,34 +89,34 @@ class FolderTarget:
         """The directory for restore reports."""
         return self._data_dir.reports
 
-    def wrapping_key(self) -> BackupKey:
+    def get_wrapping_key(self) -> BackupKey:
         """Return the key that this node will open the keyring with."""
         return self._wrapping()
 
     # Reading
 
-    def stored(self) -> Stored:
+    def read_state(self) -> TargetState:
         """Read the current state from the data directory, including uncommitted entries."""
         folder = self._folder
         if folder is None:
-            return Stored(Present(self._node_name, "", self._cluster_name))
+            return TargetState(TargetFacts(self._node_name, "", self._cluster_name))
         if folder.header is None:
-            return Stored(self._collect_facts(folder, None))
+            return TargetState(self._collect_facts(folder, None))
         try:
             state = read_state_until_failure(
                 folder.generation_directory, folder.header, include_uncommitted=True
             )
         except (ArchiveError, NodeFault, FileFault) as error:
-            return Stored(self._collect_facts(folder, None, unreadable=str(error)))
+            return TargetState(self._collect_facts(folder, None, unreadable=str(error)))
         facts = self._collect_facts(folder, state)
         machine = state.machine
-        return Stored(facts, machine.view(), state.index, state.term, machine.audit)
+        return TargetState(facts, machine.view(), state.index, state.term, machine.audit)
 
-    def latest(self, stored: Stored) -> Stored:
+    def refresh_state(self, stored: TargetState) -> TargetState:
         """Return `stored` unchanged, because nothing writes to a stopped node's directory."""
         return stored
 
-    def former(self, name: str) -> Stored | None:
+    def read_generation(self, name: str) -> TargetState | None:
         """Read the earlier generation `name`, or return None if it is no longer on disk."""
         path = self._data_dir.generations / name
         if not path.exists():
@@ -129,11 +129,13 @@ class FolderTarget:
             members=state.configuration,
             unapplied=state.unapplied.describe() if state.unapplied else None,
         )
-        return Stored(facts, state.machine.view(), state.index, state.term, state.machine.audit)
+        return TargetState(
+            facts, state.machine.view(), state.index, state.term, state.machine.audit
+        )
 
     def _collect_facts(
         self, folder: DataDirectory, state: StoredState | None, unreadable: str | None = None
-    ) -> Present:
+    ) -> TargetFacts:
         header, identity = folder.header, folder.identity
         receipt = read_receipt(folder.path)
         facts = replace(
@@ -229,13 +231,13 @@ class FolderTarget:
         files.fsync_dir(target.parent)
         files.fsync_dir(self.spool)
 
-    def switch(self, plan: RestorePlan, over: Stored | None = None) -> bool:
+    def switch(self, plan: RestorePlan, over: TargetState | None = None) -> bool:
         """Make the new generation current. This always succeeds, as there are no writers."""
         self._data_dir.make_current(self._build_header(plan))
         files.chown_like(self._data_dir.path, self._data_dir.path)
         return True
 
-    def replaced(self, before: Stored) -> Stored:
+    def get_replaced_state(self, before: TargetState) -> TargetState:
         """Return `before`, because nothing writes to a stopped node's directory."""
         return before
 
@@ -261,9 +263,9 @@ class FolderTarget:
         )
 
 
-def _build_identity_facts(identity: Identity, header: Header | None) -> Present:
+def _build_identity_facts(identity: Identity, header: Header | None) -> TargetFacts:
     """Return the facts that identify a data directory's node and generation."""
-    facts = Present(identity.node_name, identity.member_id, identity.cluster_name)
+    facts = TargetFacts(identity.node_name, identity.member_id, identity.cluster_name)
     if header is None:
         return facts
     lineage = tuple((g.number, g.restore_id) for g in header.lineage)

@@ -51,10 +51,10 @@ from ..state.outcome import Outcome
 from ..state.rows import NOT_ARCHIVED
 from ..state.staging import user_data_fingerprints
 from ..state.tables import STAGED
-from .content import Content, state_for
-from .facts import Present
+from .content import ArchiveContent, build_restored_state
+from .facts import TargetFacts
 from .plan import RestorePlan
-from .target import KEY_HEADER, DrillResult, Stored
+from .target import KEY_HEADER, RestoreTestResult, TargetState
 
 # The size of the rows in one command. Other writes can run between commands.
 _BATCH_BYTES: Final = 64 * 1024
@@ -63,13 +63,13 @@ _COMMANDS_IN_FLIGHT: Final = 16
 _RETRY_HINT: Final = "run it again when heroctl status shows a leader"
 
 Row = tuple[str, bytes]
-PATH: Final = "/v1/drill"
+RESTORE_TEST_PATH: Final = "/v1/drill"
 # The first and the longest retry delay. The delay doubles with each attempt.
 _BUSY_WAIT_S: Final = (5.0, 60.0)
 _BUSY_TIMEOUT_S: Final = 3600.0
 
 
-class RunningCluster:
+class RunningClusterTarget:
     """A `RestoreTarget` that writes to a running cluster, for one restore by `actor`.
 
     `spool`, `backups` and `reports` are directories of the local node.
@@ -102,16 +102,16 @@ class RunningCluster:
         self._fingerprints: dict[str, bytes] = {}
         self._versions: dict[str, int] = {}
 
-    def wrapping_key(self) -> BackupKey:
+    def get_wrapping_key(self) -> BackupKey:
         """Return the key that wraps the cluster's keyring."""
         return self._wrapping
 
-    def stored(self) -> Stored:
+    def read_state(self) -> TargetState:
         """Read the current state linearizably; raise ReadOnly or NoLeader without a quorum."""
         view, audit = self._reader.view("linearizable"), self._reader.read_audit_log("stale")
         status, (node, cluster) = self._replicator.status(), self._names
         members = {m.member_id: MemberSpec(m.name, m.address, m.voter) for m in status.members}
-        facts = Present(
+        facts = TargetFacts(
             node_name=node,
             member_id=status.member_id,
             cluster_name=cluster,
@@ -125,13 +125,13 @@ class RunningCluster:
             runs=True,
             is_rehearsal=self._replicator.machine.is_rehearsal,
         )
-        return Stored(facts, view, status.applied_index, status.term, audit)
+        return TargetState(facts, view, status.applied_index, status.term, audit)
 
-    def latest(self, _: Stored) -> Stored:
+    def refresh_state(self, _: TargetState) -> TargetState:
         """Read the cluster's current state again."""
-        return self.stored()
+        return self.read_state()
 
-    def former(self, name: str) -> Stored | None:
+    def read_generation(self, name: str) -> TargetState | None:
         """Return None, because an online restore has no earlier generation to return to."""
 
     def prepare(self) -> None:
@@ -155,13 +155,13 @@ class RunningCluster:
         _wait_for_writes(
             self._writer.submit(command, self._actor)
             for kind in kinds
-            for command in staging_commands(self._name, kind, view.items(kind))
+            for command in build_staging_commands(self._name, kind, view.items(kind))
         )
 
     def publish(self, plan: RestorePlan) -> None:
         """Do nothing, because every node already has the staged rows."""
 
-    def switch(self, plan: RestorePlan, over: Stored | None = None) -> bool:
+    def switch(self, plan: RestorePlan, over: TargetState | None = None) -> bool:
         """Commit the entry that makes every node serve the restored state.
 
         With `over`, return False and change nothing if rows were written since that state.
@@ -185,7 +185,7 @@ class RunningCluster:
             return False
         return True
 
-    def replaced(self, before: Stored) -> Stored | None:
+    def get_replaced_state(self, before: TargetState) -> TargetState | None:
         """Return the state that the commit entry replaced, or None if it is unavailable.
 
         A linearizable read first ensures that this node has applied the entry.
@@ -229,8 +229,8 @@ class RunningCluster:
 
     def wipe(self) -> None:
         """Erase everything except the backup records, and replace the keyring."""
-        empty_content = Content(StateMachine().view(), Keyring.create(), b"")
-        state = state_for(
+        empty_content = ArchiveContent(StateMachine().view(), Keyring.create(), b"")
+        state = build_restored_state(
             empty_content,
             self._wrapping,
             revision=1,
@@ -270,7 +270,7 @@ def _wait_for_writes(futures: Iterable[Future[Outcome]]) -> None:
         unwrap_outcome(future.result())
 
 
-def staging_commands(restore: str, kind: str, rows: Iterable[Row]) -> Iterator[Command]:
+def build_staging_commands(restore: str, kind: str, rows: Iterable[Row]) -> Iterator[Command]:
     """Yield the commands that stage the rows of one table."""
     for batch in _split_into_batches(rows):
         if pairs := [[key, row] for key, row in batch if row]:
@@ -310,7 +310,7 @@ class StagingCluster:
         self._client: Client | None = None
         self._closed = threading.Event()
 
-    def test(self, archive: Path) -> DrillResult:
+    def test_archive(self, archive: Path) -> RestoreTestResult:
         """Rewrap the archive in place with a one-time key and test it on the staging cluster."""
         if self._cluster is None:
             raise ConfigError(
@@ -327,14 +327,14 @@ class StagingCluster:
         except WrongKey:
             raise
         except ArchiveError as error:
-            return DrillResult((Check("archive", False, str(error)),), {})
+            return RestoreTestResult((Check("archive", False, str(error)),), {})
         tls = ClientTls(self._cluster.ca_file, named_in=f"clusters.{self.name}.ca_file")
         headers = {KEY_HEADER: base64.b64encode(one_time_key).decode()}
         with Client(self._cluster.addr, token=token, tls=tls) as client:
             self._client = client
             result = self._upload_with_retry(client, archive, headers)
         try:
-            return DrillResult(
+            return RestoreTestResult(
                 tuple(Check(**check) for check in result["checks"]), result["seconds"]
             )
         except (KeyError, TypeError) as error:
@@ -350,7 +350,7 @@ class StagingCluster:
             try:
                 with wrap_os_errors(archive), archive.open("rb") as source:
                     size = archive.stat().st_size
-                    return client.upload(PATH, {}, source, size, headers=headers).body
+                    return client.upload(RESTORE_TEST_PATH, {}, source, size, headers=headers).body
             except Busy:
                 if time.monotonic() > deadline_s or self._closed.wait(wait_s):
                     raise

@@ -21,12 +21,27 @@ from ..raft.members.membership import EMPTY, Configuration
 from ..raft.network.handshake import Lineage, extends_lineage
 from ..snapshot.manifest import ManifestHeader
 from ..state.extensions import SETTINGS, is_extension
-from .facts import METRICS, ArchiveFacts, Loss, Peer, Present, Refusal, RestoreOptions, StoredEnds
-from .preflight import is_finishing, is_foreign, refusals_of, start_and_stop, warnings_of
+from .facts import (
+    METRICS,
+    ArchiveFacts,
+    Loss,
+    ProbedPeer,
+    RestoreOptions,
+    RestoreRefusal,
+    StoredEnds,
+    TargetFacts,
+)
+from .preflight import (
+    find_refusals,
+    find_warnings,
+    get_start_stop_instructions,
+    is_finishing,
+    is_foreign,
+)
 from .revisions import choose_revision
 
 _NOT_LISTED: Final = StoredEnds()
-COPY_PREFIX: Final = "before-restore-"  # The file name prefix of safety copies.
+SAFETY_COPY_PREFIX: Final = "before-restore-"  # The file name prefix of safety copies.
 NOT_IN_ARCHIVE: Final = (
     "server.yaml",
     "TLS keys",
@@ -70,7 +85,7 @@ class RestorePlan:
     """
 
     archive: ArchiveFacts
-    present: Present
+    present: TargetFacts
     options: RestoreOptions
     restore_id: str
     now_ms: int
@@ -84,7 +99,7 @@ class RestorePlan:
     losses: tuple[Loss, ...]
     revived_tokens: int
     warnings: tuple[str, ...]
-    refusals: tuple[Refusal, ...]
+    refusals: tuple[RestoreRefusal, ...]
     nodes: Mapping[str, str]
     next_steps: tuple[str, ...]
     was_shown: bool = False
@@ -98,7 +113,7 @@ class RestorePlan:
     @property
     def copy_name(self) -> str:
         """The file name of the safety copy of the previous state."""
-        return f"{COPY_PREFIX}{self.generation}-{self.restore_id}.tar.gz"
+        return f"{SAFETY_COPY_PREFIX}{self.generation}-{self.restore_id}.tar.gz"
 
     @property
     def is_foreign(self) -> bool:
@@ -161,8 +176,8 @@ class RestorePlan:
 
 def make_plan(
     archive: ArchiveFacts,
-    present: Present,
-    peers: Sequence[Peer],
+    present: TargetFacts,
+    peers: Sequence[ProbedPeer],
     options: RestoreOptions,
     *,
     restore_id: str,
@@ -202,15 +217,19 @@ def make_plan(
         revived_tokens=0 if options.revoke_tokens else revived_tokens,
         warnings=(
             *warnings,
-            *warnings_of(archive, present),
+            *find_warnings(archive, present),
             *stored.warnings,
             *_find_newer_state(head, stored, options),
             *time_warnings,
         ),
-        refusals=refusals_of(archive, present, cluster_peers, options),
+        refusals=find_refusals(archive, present, cluster_peers, options),
         nodes=_describe_node_outcomes(present, parent, foreign=foreign),
         next_steps=_build_next_steps(
-            present, parent, options, start_and_stop(archive, present, options)[0], foreign=foreign
+            present,
+            parent,
+            options,
+            get_start_stop_instructions(archive, present, options)[0],
+            foreign=foreign,
         ),
     )
     return _adapt_to_online(plan) if options.online else plan
@@ -240,7 +259,7 @@ def _find_newer_state(
     return [text if options.newest else f"{text}; --latest restores the newest one"]
 
 
-def stays_in_timeline(archive: ArchiveFacts, present: Present, options: RestoreOptions) -> bool:
+def stays_in_timeline(archive: ArchiveFacts, present: TargetFacts, options: RestoreOptions) -> bool:
     """Return whether a running cluster restores an archive of its own current timeline."""
     is_same = archive.header.cluster_id == present.cluster_id
     return options.online and is_same and archive.lineage[-1:] == present.lineage[-1:]
@@ -248,7 +267,7 @@ def stays_in_timeline(archive: ArchiveFacts, present: Present, options: RestoreO
 
 def _choose_start_revision(
     archive: ArchiveFacts,
-    present: Present,
+    present: TargetFacts,
     stored: StoredEnds,
     options: RestoreOptions,
     now_ms: int,
@@ -270,7 +289,7 @@ def _choose_start_revision(
 
 
 def _choose_start_time(
-    head: ManifestHeader, present: Present, options: RestoreOptions, now_ms: int
+    head: ManifestHeader, present: TargetFacts, options: RestoreOptions, now_ms: int
 ) -> tuple[int, list[str]]:
     """Return the time of the restored state and any warnings about it.
 
@@ -308,7 +327,7 @@ def _adapt_to_online(plan: RestorePlan) -> RestorePlan:
 
 
 def _choose_generation_number(
-    archive: ArchiveFacts, present: Present, peers: Sequence[Peer], stored: StoredEnds
+    archive: ArchiveFacts, present: TargetFacts, peers: Sequence[ProbedPeer], stored: StoredEnds
 ) -> int:
     """Return a generation number above all in the archive, target, peers and destinations."""
     lineages = [present.lineage, archive.lineage, *(peer.lineage for peer in peers)]
@@ -317,7 +336,7 @@ def _choose_generation_number(
     return max(*numbers, int(present.receipt.get("generation", 0)), 0) + 1
 
 
-def _choose_parent_members(present: Present, lineage: Lineage) -> Configuration:
+def _choose_parent_members(present: TargetFacts, lineage: Lineage) -> Configuration:
     """Return the members that must not keep running next to the new generation.
 
     If the archive continues the directory's lineage, it comes from a generation whose voters are
@@ -329,7 +348,7 @@ def _choose_parent_members(present: Present, lineage: Lineage) -> Configuration:
     return Configuration({m: replace(s, voter=False) for m, s in members})
 
 
-def _choose_parent_lineage(present: Present, archive: ArchiveFacts) -> Lineage:
+def _choose_parent_lineage(present: TargetFacts, archive: ArchiveFacts) -> Lineage:
     """Return the lineage that the new generation extends.
 
     If one lineage contains the other, that is the longer one. Otherwise it is the data directory's,
@@ -340,7 +359,7 @@ def _choose_parent_lineage(present: Present, archive: ArchiveFacts) -> Lineage:
     return present.lineage
 
 
-def _list_other_nodes(present: Present, parent: Configuration) -> list[str]:
+def _list_other_nodes(present: TargetFacts, parent: Configuration) -> list[str]:
     """Return the names of all known nodes except this one."""
     configurations = (present.members, parent)
     names = {
@@ -350,7 +369,7 @@ def _list_other_nodes(present: Present, parent: Configuration) -> list[str]:
 
 
 def _describe_node_outcomes(
-    present: Present, parent: Configuration, *, foreign: bool
+    present: TargetFacts, parent: Configuration, *, foreign: bool
 ) -> dict[str, str]:
     """Describe what happens to each known node. Members of another cluster do not follow."""
     local_outcome = "gets the restored state and is the only voter until others join"
@@ -363,14 +382,19 @@ def _describe_node_outcomes(
     }
 
 
-OTHERS_GONE: Final = (
+OTHERS_DESTROYED_STEP: Final = (
     "if most of the other disks are lost: heroctl cluster resume --others-destroyed "
     "(backups wait until then)"
 )
 
 
 def _build_next_steps(
-    present: Present, parent: Configuration, options: RestoreOptions, start: str, *, foreign: bool
+    present: TargetFacts,
+    parent: Configuration,
+    options: RestoreOptions,
+    start: str,
+    *,
+    foreign: bool,
 ) -> tuple[str, ...]:
     """Return the commands that the operator must run on each node afterwards, in order."""
     node, prefix = (
@@ -388,15 +412,15 @@ def _build_next_steps(
         others.append("if one stops at the same log entry: move its data directory away first")
     steps += others
     if others and not options.rehearsal:
-        steps.append(OTHERS_GONE)
+        steps.append(OTHERS_DESTROYED_STEP)
     if options.paused:
         steps.append(f"on {node}, after checking the restored state: heroctl cluster resume")
     return tuple(steps)
 
 
-def refuse_other_plan(confirmed: RestorePlan, plan: RestorePlan) -> None:
+def check_plan_unchanged(confirmed: RestorePlan, plan: RestorePlan) -> None:
     """Raise CommandRejected if `plan` differs in effect from the confirmed plan."""
-    refuse_more_losses(confirmed, plan.losses)
+    check_losses_unchanged(confirmed, plan.losses)
     if _build_comparison_key(confirmed) != _build_comparison_key(plan):
         raise CommandRejected(
             "conflict",
@@ -405,7 +429,7 @@ def refuse_other_plan(confirmed: RestorePlan, plan: RestorePlan) -> None:
         )
 
 
-def refuse_more_losses(confirmed: RestorePlan, losses: Sequence[Loss]) -> None:
+def check_losses_unchanged(confirmed: RestorePlan, losses: Sequence[Loss]) -> None:
     """Raise CommandRejected if `losses` differ from those of the confirmed plan.
 
     Metrics are ignored, because they change every minute.

@@ -13,7 +13,7 @@ from ..base.formatting import format_count, format_count_with_names, format_row_
 from ..catalogue.backup_records import Check
 from ..snapshot.manifest import ManifestHeader
 from .audit_report import Evidence
-from .facts import FATES, Loss
+from .facts import ROW_OUTCOMES, Loss
 from .plan import NOT_IN_ARCHIVE, RestorePlan
 
 
@@ -110,7 +110,7 @@ class RestoreReportJson(PlanJson):
     evidence: dict[str, Any]
 
 
-def shown_plan(plan: RestorePlan) -> PlanJson:
+def serialize_plan(plan: RestorePlan) -> PlanJson:
     """Serialize a restore plan as JSON."""
     head = plan.archive.header
     return {
@@ -118,7 +118,7 @@ def shown_plan(plan: RestorePlan) -> PlanJson:
         "archive_sha256": plan.archive.sha256,
         "archive_created_at": head.created_at,
         "archive_node": head.node,
-        "made_of": made_of(head),
+        "made_of": serialize_archive_origin(head),
         "age_s": plan.age_s,
         "stale": head.stale,
         "cluster": plan.cluster_name,
@@ -150,7 +150,7 @@ def shown_plan(plan: RestorePlan) -> PlanJson:
     }
 
 
-def made_of(head: ManifestHeader) -> MadeOfJson | None:
+def serialize_archive_origin(head: ManifestHeader) -> MadeOfJson | None:
     """Describe how a rebuilt archive was assembled, or return None for a plain snapshot."""
     if head.made_of is None:
         return None
@@ -165,7 +165,7 @@ def made_of(head: ManifestHeader) -> MadeOfJson | None:
     }
 
 
-def made_of_lines(origin: MadeOfJson | None) -> dict[str, str]:
+def format_archive_origin(origin: MadeOfJson | None) -> dict[str, str]:
     """Return the lines of a plan or report that describe a rebuilt archive, by label."""
     if origin is None:
         return {}
@@ -227,7 +227,7 @@ class RestoreReport:
     def to_json(self) -> RestoreReportJson:
         """Return the report as the API and `-o json` present it."""
         return {
-            **shown_plan(self.plan),
+            **serialize_plan(self.plan),
             "receipt": dict(self.receipt),
             "safety_copy": None if self.safety_copy is None else str(self.safety_copy),
             "no_safety_copy": self.no_safety_copy,
@@ -262,7 +262,7 @@ class RestoreReport:
             ),
             facts={
                 "archive made": f"{plan.archive.header.created_at} on {plan.archive.header.node}",
-                **made_of_lines(made_of(plan.archive.header)),
+                **format_archive_origin(serialize_archive_origin(plan.archive.header)),
                 "cluster id": plan.cluster_id,
                 "generation": str(receipt["generation"]),
                 "restore id": receipt["restore_id"],
@@ -287,5 +287,5 @@ class RestoreReport:
 def _format_loss_counts(loss: Loss) -> str:
     return ", ".join(
         format_count_with_names(getattr(loss, outcome), loss.names.get(outcome, ()))
-        for outcome in FATES
+        for outcome in ROW_OUTCOMES
     )

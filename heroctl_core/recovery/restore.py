@@ -23,23 +23,27 @@ from ..snapshot.archive import ArchiveReader
 from ..state.extensions import is_extension
 from ..state.invariants import find_violations
 from ..state.machine import View
-from .content import Content, read_content, revived_tokens, without
-from .execution import PreparedRestore, header_of, losses_of
-from .facts import METRICS, ArchiveFacts, Peer, Present, RestoreOptions, StoredEnds
-from .plan import RestorePlan, make_plan, refuse_other_plan
-from .target import RestoreTarget, Stored
+from .content import ArchiveContent, count_revived_tokens, drop_sections, read_content
+from .execution import PreparedRestore, build_target_header, compute_target_losses
+from .facts import METRICS, ArchiveFacts, ProbedPeer, RestoreOptions, StoredEnds, TargetFacts
+from .plan import RestorePlan, check_plan_unchanged, make_plan
+from .target import RestoreTarget, TargetState
 
-Probe = Callable[[Sequence[str]], Sequence[Peer]]  # Returns the nodes that respond at addresses.
+Probe = Callable[
+    [Sequence[str]], Sequence[ProbedPeer]
+]  # Returns the nodes that respond at addresses.
 # Given the target's state, returns the state to restore.
-Source = Callable[[Stored], tuple[ArchiveFacts, Content]]
+RestoreSource = Callable[[TargetState], tuple[ArchiveFacts, ArchiveContent]]
 FindEnds = Callable[[], StoredEnds]
 _WARNINGS_MAX: Final = 5
 
 
-def from_archive(archive: ArchiveReader, name: str, keys: Sequence[BackupKey]) -> Source:
+def make_archive_source(
+    archive: ArchiveReader, name: str, keys: Sequence[BackupKey]
+) -> RestoreSource:
     """Return a restore source that reads an archive, shown to the operator as `name`."""
 
-    def read_archive(_: Stored) -> tuple[ArchiveFacts, Content]:
+    def read_archive(_: TargetState) -> tuple[ArchiveFacts, ArchiveContent]:
         content, outline = read_content(archive, keys), archive.outline
         facts = ArchiveFacts(
             name,
@@ -58,8 +62,8 @@ def from_archive(archive: ArchiveReader, name: str, keys: Sequence[BackupKey]) -
     return read_archive
 
 
-def prepare(
-    source: Source,
+def prepare_restore(
+    source: RestoreSource,
     target: RestoreTarget,
     keys: Sequence[BackupKey],
     options: RestoreOptions,
@@ -92,22 +96,22 @@ def prepare(
         ArchiveError: The archive cannot be used. This includes NoKey and WrongKey.
         CommandRejected: The confirmed plan is no longer valid (`conflict`).
     """
-    stored = target.stored()
+    stored = target.read_state()
     facts, content = _exclude_sections(*source(stored), options.without)
     now_ms, restored = (
         clock.time_ms() if confirmed_plan is None else confirmed_plan.now_ms,
         content.view,
     )
     try:
-        losses = losses_of(stored, content, keys)
-        revived = revived_tokens(stored.view, restored, now_ms)
+        losses = compute_target_losses(stored, content, keys)
+        revived = count_revived_tokens(stored.view, restored, now_ms)
     except Exception as error:
         if options.online:  # Without a safety copy, an online restore cannot be undone.
             raise
         # Rows that cannot be compared must not block the restore that replaces them.
         present = replace(stored.facts, unreadable=describe_error(error), unapplied=None)
         stored = replace(stored, facts=present, view=None)
-        losses, revived = (), revived_tokens(None, restored, now_ms)
+        losses, revived = (), count_revived_tokens(None, restored, now_ms)
     ends = find_ends() if confirmed_plan is None else confirmed_plan.stored
     plan = make_plan(
         facts,
@@ -122,18 +126,18 @@ def prepare(
         stored=ends,
     )
     if confirmed_plan is not None and not plan.refusals:  # A refusal gives a more specific reason.
-        refuse_other_plan(confirmed_plan, plan)
+        check_plan_unchanged(confirmed_plan, plan)
         plan = replace(plan, was_shown=True)
     return PreparedRestore(plan, content, stored, target, keys, clock)
 
 
 def _exclude_sections(
-    facts: ArchiveFacts, content: Content, sections: Sequence[str]
-) -> tuple[ArchiveFacts, Content]:
+    facts: ArchiveFacts, content: ArchiveContent, sections: Sequence[str]
+) -> tuple[ArchiveFacts, ArchiveContent]:
     """Remove `sections` from the content, and update the archive's facts to match."""
     tables = content.view.tables
     left_out = {name: tables[name].count for name in sections if name in tables}
-    content = without(content, left_out)
+    content = drop_sections(content, left_out)
     extra_counts = {
         kind: table.count
         for kind, table in content.view.tables.items()
@@ -143,7 +147,7 @@ def _exclude_sections(
     return replace(facts, left_out=left_out, counts=counts, versions=versions), content
 
 
-def _list_peer_addresses(stored: Stored) -> set[str]:
+def _list_peer_addresses(stored: TargetState) -> set[str]:
     """Return the addresses of other nodes that may be serving the cluster being replaced."""
     facts = stored.facts
     return {
@@ -154,16 +158,16 @@ def _list_peer_addresses(stored: Stored) -> set[str]:
     }
 
 
-def from_former(target: RestoreTarget, keys: Sequence[BackupKey]) -> Source:
+def make_undo_source(target: RestoreTarget, keys: Sequence[BackupKey]) -> RestoreSource:
     """Return a restore source that reads the generation replaced by the latest restore.
 
     `keys` decrypt that generation's keyring. The source raises RecoveryError if there is nothing to
     undo.
     """
 
-    def read_previous_generation(stored: Stored) -> tuple[ArchiveFacts, Content]:
-        name = former_of(stored.facts)
-        former = target.former(name)
+    def read_previous_generation(stored: TargetState) -> tuple[ArchiveFacts, ArchiveContent]:
+        name = find_replaced_generation(stored.facts)
+        former = target.read_generation(name)
         receipt = stored.facts.receipt or stored.facts.unfinished
         copy = f"before-restore-{receipt['generation']}-{receipt['restore_id']}.tar.gz"
         hint = (
@@ -186,16 +190,16 @@ def from_former(target: RestoreTarget, keys: Sequence[BackupKey]) -> Source:
             path=f"generation {name}",
             sha256=_compute_state_digest(view),
             size_bytes=0,
-            header=replace(header_of(former, view, view.time_ms), stale=False),
+            header=replace(build_target_header(former, view, view.time_ms), stale=False),
             encrypted=True,
             counts=count_objects(view),
         )
-        return facts, Content(view, unwrap_keyring(view, keys), former.audit.head())
+        return facts, ArchiveContent(view, unwrap_keyring(view, keys), former.audit.head())
 
     return read_previous_generation
 
 
-def former_of(present: Present) -> str:
+def find_replaced_generation(present: TargetFacts) -> str:
     """Return the directory name of the generation that the latest restore replaced."""
     receipt = present.unfinished or present.receipt
     link = (receipt.get("generation"), receipt.get("restore_id"))

@@ -44,7 +44,7 @@ from ..errors import (
 from ..raft.interface import Replicator
 from ..snapshot.archive import outline
 from .chain import in_order
-from .target import AddsChanges, DrillTarget
+from .target import RestoreTestTarget, SegmentReplayer
 
 _RECORD_RETRY_S: Final = 1.0
 
@@ -87,13 +87,13 @@ class Drills:
         replicator: Replicator,
         backups: Backups,
         storages: Sequence[Storage],
-        target: DrillTarget | None,
+        target: RestoreTestTarget | None,
         spool_dir: Path,
         clock: Clock,
         node: str,
         keep: Callable[[RestoreTest], object] = lambda _: None,
         changes: Sequence[Storage] = (),
-        adds_changes: AddsChanges | None = None,
+        adds_changes: SegmentReplayer | None = None,
     ) -> None:
         """`target` is None where no key opens the archives. `keep` makes a report of each test.
         `changes`: where the destinations keep what came after a snapshot. Tests rotate through
@@ -236,7 +236,7 @@ class Drills:
                 return _judged(begun, (Check("copy", False, "another archive under its name"),))
             path, checks = self._with_changes(path, name)
             fetched_s = self._clock.monotonic_s() - started_s
-            tested = self._target.test(path)
+            tested = self._target.test_archive(path)
         seconds = {"download": fetched_s, **tested.seconds} if tested.seconds else {}
         return _judged(replace(begun, seconds=seconds), (*checks, *tested.checks))
 
@@ -255,7 +255,7 @@ class Drills:
         stored.copy(in_order(names), folder, self._go_on)
         newest = path.with_name("with-changes")
         try:
-            made = self._adds_changes.add(path, folder, newest)
+            made = self._adds_changes.replay_segments(path, folder, newest)
         except RecoveryError as error:
             return path, (Check("changes", False, str(error)),)
         if made is None:

@@ -16,12 +16,12 @@ from ..crypto.keys import BackupKey
 from ..snapshot.manifest import MadeOf
 from ..state.audit import Audit
 from ..state.machine import DumpState, View
-from .facts import Present
+from .facts import TargetFacts
 from .plan import RestorePlan
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
+class TargetState:
     """The state that a restore target holds.
 
     Attributes:
@@ -32,7 +32,7 @@ class Stored:
         audit: The audit log.
     """
 
-    facts: Present
+    facts: TargetFacts
     view: View | None = None
     index: int = 0
     term: int = 0
@@ -45,13 +45,13 @@ class RestoreTarget(Protocol):
     Each step can be killed and repeated.
     """
 
-    def stored(self) -> Stored:
+    def read_state(self) -> TargetState:
         """Read the current state without changing anything."""
 
-    def latest(self, stored: Stored) -> Stored:
+    def refresh_state(self, stored: TargetState) -> TargetState:
         """Return the current state, which in a running cluster may be newer than `stored`."""
 
-    def former(self, name: str) -> Stored | None:
+    def read_generation(self, name: str) -> TargetState | None:
         """Read the earlier generation `name`, or return None if it is no longer kept.
 
         Raises ArchiveError or NodeFault if it cannot be read.
@@ -72,7 +72,7 @@ class RestoreTarget(Protocol):
     def reports(self) -> Path | None:
         """The directory for restore reports, or None for a restore test, which leaves none."""
 
-    def wrapping_key(self) -> BackupKey:
+    def get_wrapping_key(self) -> BackupKey:
         """Return the key that this node will open the keyring with."""
 
     def stage(self, plan: RestorePlan, state: DumpState) -> None:
@@ -81,13 +81,13 @@ class RestoreTarget(Protocol):
     def publish(self, plan: RestorePlan) -> None:
         """Move the staged generation into place with one rename, without activating it."""
 
-    def switch(self, plan: RestorePlan, over: Stored | None = None) -> bool:
+    def switch(self, plan: RestorePlan, over: TargetState | None = None) -> bool:
         """Activate the new generation in one atomic step, and return whether that was done.
 
         With `over`, return False and change nothing if rows were written since that state.
         """
 
-    def replaced(self, before: Stored) -> Stored | None:
+    def get_replaced_state(self, before: TargetState) -> TargetState | None:
         """Return the state that the switch replaced, or None if it is no longer known.
 
         This is `before` itself if nothing was written in between.
@@ -103,7 +103,7 @@ FILE_KEY_HEADER: Final = "X-Heroctl-File-Key"  # Its key decrypts only the uploa
 
 
 @dataclass(frozen=True, slots=True)
-class DrillResult:
+class RestoreTestResult:
     """The checks of a restore test, and the seconds of each phase up to the first write.
 
     `seconds` is empty if the archive could not be restored.
@@ -113,14 +113,14 @@ class DrillResult:
     seconds: Mapping[str, float]
 
 
-class DrillTarget(Protocol):
+class RestoreTestTarget(Protocol):
     """A node or cluster that restore tests restore into, never the cluster being tested."""
 
     @property
     def name(self) -> str:
         """The name of the target in reports."""
 
-    def test(self, archive: Path) -> DrillResult:
+    def test_archive(self, archive: Path) -> RestoreTestResult:
         """Restore and check an archive, leaving nothing behind.
 
         A bad archive results in a failed check.
@@ -134,10 +134,10 @@ class DrillTarget(Protocol):
         """Stop a running test, which gets no verdict. This is thread-safe."""
 
 
-class AddsChanges(Protocol):
+class SegmentReplayer(Protocol):
     """A builder of an archive from a snapshot and change segments, outside the live node."""
 
-    def add(self, snapshot: Path, pieces: Path, file: Path) -> MadeOf | None:
+    def replay_segments(self, snapshot: Path, pieces: Path, file: Path) -> MadeOf | None:
         """Replay the segments in `pieces` onto `snapshot` and write the archive `file`.
 
         Return what the archive was built from. See recovery/replay.py for the errors and for when

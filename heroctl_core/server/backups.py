@@ -10,7 +10,7 @@ from typing import Any, Final
 from ..base.clock import rfc3339
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.backup_records import RestoreTest, to_json
-from ..recovery.audit_report import of_test
+from ..recovery.audit_report import build_test_report
 from . import documents, schemas
 from .node_interface import ApiNode
 from .route import Route, StreamRoute
@@ -165,7 +165,11 @@ def serialize_restore_test(test: RestoreTest, cluster: str) -> dict[str, Any]:
         time_ms = document.pop(f"{key}_ms")
         document[f"{key}_at"] = None if time_ms is None else rfc3339(time_ms)
     recovery_s = round(sum(test.seconds.values()), 3) or None
-    return {**document, "recovery_s": recovery_s, "evidence": of_test(test, cluster).to_json()}
+    return {
+        **document,
+        "recovery_s": recovery_s,
+        "evidence": build_test_report(test, cluster).to_json(),
+    }
 
 
 _TEST: Final = schemas.make_response(

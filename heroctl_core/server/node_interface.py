@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from ..recovery.facts import RestoreOptions
     from ..recovery.repository import BackupRepository
     from ..recovery.restore_tests import RestoreTests  # This loads croniter.
-    from ..recovery.target import DrillResult
+    from ..recovery.target import RestoreTestResult
 
 
 class DoctorInterface(Protocol):
@@ -146,7 +146,7 @@ class RestoreTestHostInterface(Protocol):
     def admit(self, authorization: str) -> None:
         """Raise CommandRejected unless the Authorization header permits a restore test here."""
 
-    def test(self, archive: Path, key: BackupKey) -> DrillResult:
+    def test(self, archive: Path, key: BackupKey) -> RestoreTestResult:
         """Restore the archive and return the test result. `key` decrypts only this archive."""
 
 

@@ -17,7 +17,7 @@ from heroctl_core.backup.storage.s3_client import S3Client
 from heroctl_core.backup.storage.s3_errors import S3RetryPolicy
 from heroctl_core.backup.storage.s3_upload import PART_BYTES
 from heroctl_core.base.clock import SystemClock
-from heroctl_core.config.s3_providers import lifecycle_rule
+from heroctl_core.config.s3_providers import build_lifecycle_rule
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable
 from tests.harness.minio_server import Minio
 from tests.harness.minio_server import minio as minio_server
@@ -143,7 +143,7 @@ def test_the_doctor_leaves_no_version(minio_running: Minio) -> None:
 def test_the_rule_that_we_advise_is_one(minio_running: Minio) -> None:
     """A bucket takes it as it stands in the doctor's words."""
     server = minio_running.bucket("rule", versions=True)
-    rule = json.loads(lifecycle_rule("prod/", 30))
+    rule = json.loads(build_lifecycle_rule("prod/", 30))
     client = minio_running.client()
     client.put_bucket_lifecycle_configuration(Bucket=server.bucket, LifecycleConfiguration=rule)
     [kept] = client.get_bucket_lifecycle_configuration(Bucket=server.bucket)["Rules"]

@@ -17,7 +17,7 @@ from test_cli_server import WAIT_S, environment, heroctl
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_core.base.files import has_systemd_unit
-from heroctl_core.recovery.preflight import STOP
+from heroctl_core.recovery.preflight import STOP_INSTRUCTIONS
 from tests.harness.forked import ForkedCluster
 
 CLUSTER = "local"
@@ -169,7 +169,7 @@ def test_a_folder_of_a_running_node_is_not_restored(
     assert done.returncode == 13, done.stderr
     process = cluster.nodes["node-1"].process
     assert process is not None and f"pid {process.pid}" in done.stderr
-    assert f"stop it first: {STOP[has_systemd_unit()]}; or restore into" in done.stderr
+    assert f"stop it first: {STOP_INSTRUCTIONS[has_systemd_unit()]}; or restore into" in done.stderr
     # Its socket is not in the folder: the hint must not send the operator in a circle.
     data_dir, key_file = cluster.nodes["node-1"].data_dir, cluster.folder / "backup.key"
     local = ("--data-dir", data_dir, "--key-file", key_file)

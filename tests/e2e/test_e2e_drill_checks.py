@@ -16,7 +16,7 @@ from heroctl_core.errors import WrongKey
 from heroctl_core.node.scratch_node import ScratchNode
 from heroctl_core.recovery import online_target
 from heroctl_core.recovery.online_target import StagingCluster
-from heroctl_core.recovery.target import DrillTarget
+from heroctl_core.recovery.target import RestoreTestTarget
 from heroctl_core.snapshot.archive import rewrap
 from tests.harness.forked import ForkedCluster
 from tests.harness.prepared_backups import (
@@ -31,7 +31,7 @@ from tests.harness.prepared_backups import (
 @pytest.fixture(scope="module", params=["scratch", "staging"])
 def target(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[DrillTarget]:
+) -> Iterator[RestoreTestTarget]:
     """Each place where backups are tested, as a process of its own."""
     folder = tmp_path_factory.mktemp(request.param)
     secret = folder / "secret"
@@ -50,9 +50,9 @@ def target(
         yield StagingCluster("staging", cluster, [KEY])
 
 
-def test_a_good_backup_passes(target: DrillTarget, tmp_path: Path) -> None:
+def test_a_good_backup_passes(target: RestoreTestTarget, tmp_path: Path) -> None:
     """However old it is. All checks pass, and the recovery time is known in its parts."""
-    found = target.test(prepared_backup(tmp_path, small_state()))
+    found = target.test_archive(prepared_backup(tmp_path, small_state()))
     assert [(check.name, check.passed, check.told) for check in found.checks] == [
         ("jobs", True, "1 row"),
         ("secrets", True, "1 row"),
@@ -65,7 +65,7 @@ def test_a_good_backup_passes(target: DrillTarget, tmp_path: Path) -> None:
 
 
 def test_no_code_of_the_present_folder_is_run(
-    target: DrillTarget, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    target: RestoreTestTarget, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A service that was started in /tmp gave its backup key to whoever had put a json.py there."""
     (tmp_path / "json.py").write_text("raise SystemExit(3)")
@@ -74,7 +74,7 @@ def test_no_code_of_the_present_folder_is_run(
 
 
 def test_several_at_once(
-    target: DrillTarget, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    target: RestoreTestTarget, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Clusters with one schedule share a staging cluster: each has its turn."""
     monkeypatch.setattr(online_target, "_BUSY_WAIT_S", (0.1, 0.1))
@@ -87,7 +87,7 @@ def test_several_at_once(
 
 
 def test_a_cluster_that_never_had_an_administrator_passes(
-    target: DrillTarget, tmp_path: Path
+    target: RestoreTestTarget, tmp_path: Path
 ) -> None:
     """It is managed over the sockets of its nodes, and its tokens are for machines."""
     path = prepared_backup(tmp_path, small_state(bootstrap=False))
@@ -95,7 +95,7 @@ def test_a_cluster_that_never_had_an_administrator_passes(
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_a_bad_backup_fails_one_check(target: DrillTarget, tmp_path: Path, name: str) -> None:
+def test_a_bad_backup_fails_one_check(target: RestoreTestTarget, tmp_path: Path, name: str) -> None:
     """Whole archives, sealed with the right key: only a restore shows what is wrong with them."""
     bad = BAD[name]
     found = failed(target, prepared_backup(tmp_path, small_state(bad.sampled_ms), bad.change))
@@ -103,7 +103,7 @@ def test_a_bad_backup_fails_one_check(target: DrillTarget, tmp_path: Path, name:
     assert bad.told in found[name]
 
 
-def test_a_damaged_archive(target: DrillTarget, tmp_path: Path) -> None:
+def test_a_damaged_archive(target: RestoreTestTarget, tmp_path: Path) -> None:
     """Nothing of it is restored."""
     path = prepared_backup(tmp_path, small_state())
     data = bytearray(path.read_bytes())
@@ -112,14 +112,16 @@ def test_a_damaged_archive(target: DrillTarget, tmp_path: Path) -> None:
     assert list(failed(target, path)) == ["archive"]
 
 
-def test_an_archive_of_another_key(target: DrillTarget, tmp_path: Path) -> None:
+def test_an_archive_of_another_key(target: RestoreTestTarget, tmp_path: Path) -> None:
     """It may be a good one: whoever has the key has to say."""
     path = prepared_backup(tmp_path, small_state())
     rewrap(path, [KEY], [BackupKey(b"o" * KEY_BYTES)])
     with pytest.raises(WrongKey, match=KEY.key_id):
-        target.test(path)
+        target.test_archive(path)
 
 
-def failed(target: DrillTarget, path: Path) -> dict[str, str]:
+def failed(target: RestoreTestTarget, path: Path) -> dict[str, str]:
     """The checks that did not pass, with what they told."""
-    return {check.name: check.told for check in target.test(path).checks if not check.passed}
+    return {
+        check.name: check.told for check in target.test_archive(path).checks if not check.passed
+    }

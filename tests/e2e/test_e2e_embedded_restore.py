@@ -58,7 +58,7 @@ class Service:
     def restore_stopped(self) -> None:
         """The program is stopped; `heroctl snapshot restore` on its data folder."""
         keys = [load_key_file(path) for path in self.config.backup.encryption_key_file]
-        local = offline.Local(self.config.node.data_dir, keys)
+        local = offline.LocalSettings(self.config.node.data_dir, keys)
         with offline.open_restore(
             self.archive, local, RestoreOptions(), probe=lambda _: []
         ) as opened:

@@ -85,7 +85,7 @@ def test_rows_come_back_with_a_restore(tmp_path: Path) -> None:
         saved = plane.snapshot.save(archive)
         assert told == ["before", saved.revision]
 
-    local = offline.Local(tmp_path / "new", [load_key_file(key_file)])
+    local = offline.LocalSettings(tmp_path / "new", [load_key_file(key_file)])
     with offline.open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
         opened.execute()
     with ControlPlane.open(data_dir=tmp_path / "new", key_file=key_file) as plane:
@@ -93,7 +93,7 @@ def test_rows_come_back_with_a_restore(tmp_path: Path) -> None:
         plane.snapshot.save(archive, overwrite=True)
     assert not restored.is_set()
 
-    local = offline.Local(tmp_path / "next", [load_key_file(key_file)])
+    local = offline.LocalSettings(tmp_path / "next", [load_key_file(key_file)])
     with offline.open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
         opened.execute()
     with ControlPlane.open(
@@ -114,7 +114,7 @@ def test_an_older_version_does_not_open_what_a_newer_one_wrote(tmp_path: Path) -
         plane.extensions["flags"].call(b"dark=on")
         plane.snapshot.save(archive)
         cluster = plane.status().raft.cluster_id
-    local = offline.Local(new, [load_key_file(key_file)])
+    local = offline.LocalSettings(new, [load_key_file(key_file)])
     with offline.open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
         opened.execute()
     for folder in (old, new):

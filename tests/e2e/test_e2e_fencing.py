@@ -43,7 +43,7 @@ class Fenced(ThreeNodes):
         """`heroctl snapshot restore`, without anybody who would have to be asked."""
         config = config or self.config(name)
         keys = [load_key_file(self.key_file)]
-        local = offline.Local(
+        local = offline.LocalSettings(
             config.node.data_dir,
             keys,
             node_name=name,

@@ -93,7 +93,7 @@ def test_the_state_can_be_rescued_after_a_file_is_lost(
         plane.jobs.put("db", {})
 
     plane.snapshot.save(tmp_path / "rescue.tar.gz")
-    local = offline.Local(tmp_path / "new", [load_key_file(tmp_path / "key")])
+    local = offline.LocalSettings(tmp_path / "new", [load_key_file(tmp_path / "key")])
     with offline.open_restore(
         tmp_path / "rescue.tar.gz", local, RestoreOptions(), probe=lambda _: []
     ) as prepared:

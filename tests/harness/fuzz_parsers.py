@@ -25,7 +25,7 @@ from heroctl_core.base import json_text
 from heroctl_core.base.text import TextParseError, decode
 from heroctl_core.catalogue.resources.selectors import GlobSet, parse_selector
 from heroctl_core.catalogue.watching.watch import parse_marked_cursor
-from heroctl_core.config.documents import read_documents, values_of
+from heroctl_core.config.documents import parse_values, read_documents
 from heroctl_core.config.model import Limits
 from heroctl_core.errors import CommandRejected, ConfigError, UsageError
 from heroctl_core.server import documents, wire
@@ -60,7 +60,7 @@ def check_json(text: str) -> None:
 def check_documents(text: str) -> None:
     """Require that both readers of YAML and JSON documents refuse a text or give equal values."""
     try:
-        values = list(values_of(text, name="input"))
+        values = list(parse_values(text, name="input"))
     except ConfigError:
         with suppress(ConfigError):
             read_documents(text, name="input")

@@ -15,7 +15,7 @@ from heroctl_core.raft.generations.actions import GenerationActions
 from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
 from heroctl_core.raft.network.handshake import Hello, Lineage, Relation
-from heroctl_core.recovery.facts import ArchiveFacts, Peer, Present, RestoreOptions
+from heroctl_core.recovery.facts import ArchiveFacts, ProbedPeer, RestoreOptions, TargetFacts
 from heroctl_core.recovery.plan import RestorePlan, make_plan
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.machine import DumpState
@@ -93,7 +93,7 @@ class Operator:
             now_ms=world.time_ms(),
         )
 
-    def _peers(self, member: Member) -> list[Peer]:
+    def _peers(self, member: Member) -> list[ProbedPeer]:
         """Who answers a probe."""
         world, found = self._world, []
         for other in world.up:
@@ -102,7 +102,7 @@ class Operator:
                 said = other.generations.build_hello()
                 if said.cluster_id:
                     found.append(
-                        Peer(other.address, other.name, said.cluster_id, said.has_quorum,
+                        ProbedPeer(other.address, other.name, said.cluster_id, said.has_quorum,
                              said.lineage)
                     )  # fmt: skip
         return found
@@ -176,20 +176,20 @@ class Operator:
         return True
 
 
-def _present(member: Member) -> Present:
+def _present(member: Member) -> TargetFacts:
     """The facts of a stopped folder, as recovery/offline_target.py reads them."""
     folder = member.locked()
     try:
         header = folder.header
         if header is None:
-            return Present(member.name, folder.member_id, CLUSTER)
+            return TargetFacts(member.name, folder.member_id, CLUSTER)
         fenced = member.newest_configuration(header)
         voters = Configuration({m: s for m, s in fenced.members.items() if s.voter})
         last = member.disk_of(header).log.entries[-1]
         known = (voters, last[2], last[1])
         if not markers.is_confirmed(folder):
             known = (header.parent, header.known_term, header.known_index)
-        return Present(
+        return TargetFacts(
             member.name,
             folder.member_id,
             CLUSTER,

@@ -41,7 +41,7 @@ from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.repository import BackupRepository
 from heroctl_core.recovery.restore_test_runner import Drills
 from heroctl_core.recovery.restore_tests import RestoreTests
-from heroctl_core.recovery.target import DrillResult
+from heroctl_core.recovery.target import RestoreTestResult
 from heroctl_core.server.http.api_server import ApiServer
 from heroctl_core.server.status import Status
 from heroctl_core.state.extensions import Extension
@@ -107,7 +107,7 @@ class NoDrills:
         """Denied, whoever asks."""
         raise CommandRejected("denied", "this cluster does not say that it may be wiped")
 
-    def test(self, archive: Path, key: BackupKey) -> DrillResult:
+    def test(self, archive: Path, key: BackupKey) -> RestoreTestResult:
         """Nobody was admitted."""
         raise AssertionError(f"{archive.name} must not be restored here")
 

@@ -15,7 +15,7 @@ from heroctl_core.backup.save import unwrap_keyring, write_view
 from heroctl_core.base.codec import unpack
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.node.offline import Local, open_restore
+from heroctl_core.node.offline import LocalSettings, open_restore
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions
@@ -49,7 +49,7 @@ def opened(view: View) -> dict[str, bytes]:
 def restored(archive: Path, data_dir: Path) -> View:
     """What a restore into an empty folder leaves on its disk."""
     with open_restore(
-        archive, Local(data_dir, [KEY]), RestoreOptions(), probe=lambda _: []
+        archive, LocalSettings(data_dir, [KEY]), RestoreOptions(), probe=lambda _: []
     ) as restore:
         restore.execute()
     folder = DataDirectory.open_existing(data_dir)

@@ -22,9 +22,9 @@ from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.errors import CommandRejected, NotApplied
 from heroctl_core.raft import guard
 from heroctl_core.raft.members.compatibility import find_compatibility_error
-from heroctl_core.recovery.checks import Examined, check_state, examine
+from heroctl_core.recovery.checks import ExpectedState, check_state, examine_archive
 from heroctl_core.recovery.content import read_content
-from heroctl_core.recovery.online_target import staging_commands
+from heroctl_core.recovery.online_target import build_staging_commands
 from heroctl_core.server import documents, wire
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state import commands as c
@@ -174,8 +174,8 @@ def check_rendering(node: MemoryNode) -> None:
 def check_backup(node: MemoryNode, directory: Path) -> None:
     path = directory / "snapshot.tar.gz"
     assert node.snapshot.save(path, overwrite=True).warning is None
-    examined = examine(path, [KEY])
-    assert isinstance(examined, Examined), examined
+    examined = examine_archive(path, [KEY])
+    assert isinstance(examined, ExpectedState), examined
     with open_archive(path, [KEY]) as archive:
         content = read_content(archive, [KEY])
     restored = restore_online(content.view, directory)
@@ -188,7 +188,9 @@ def restore_online(view: View, directory: Path) -> View:
     kinds = [kind for kind in view.kinds if view.count(kind)]
     fingerprints = {kind: view.fingerprint(kind).to_bytes(32) for kind in kinds}
     commands: list[c.Command] = [StageRows("r", "", [])]
-    commands += [each for kind in kinds for each in staging_commands("r", kind, view.items(kind))]
+    commands += [
+        each for kind in kinds for each in build_staging_commands("r", kind, view.items(kind))
+    ]
     commands.append(CommitRestore("r", view.revision, view.time_ms, fingerprints))
     for command in commands:
         assert isinstance(target.submit(command).result(), Applied)

@@ -18,7 +18,7 @@ from cryptography import x509
 from install_page import prepare_deployment
 
 from heroctl_core.config.load import load, load_with_origins
-from heroctl_core.config.values import leaves
+from heroctl_core.config.values import flatten_config
 
 DEPLOY = Path(__file__).resolve().parents[2] / "examples" / "deploy"
 KUBERNETES = [*yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text(encoding="utf-8"))]
@@ -144,7 +144,7 @@ def test_kubernetes_backs_up_with_files_of_its_secret(
     (tmp_path / "server.yaml").write_text(KUBERNETES[0]["data"]["server.yaml"], encoding="utf-8")
     loaded = load_with_origins(tmp_path / "server.yaml")
     assert loaded.config.backup.enabled and loaded.config.backup.storage and not loaded.warnings
-    paths = [value for _, value in leaves(loaded.config) if isinstance(value, Path)]
+    paths = [value for _, value in flatten_config(loaded.config) if isinstance(value, Path)]
     needed = {path.name for path in paths if path.parent == Path("/run/secrets")}
     present = {path.name for path in kubernetes_secret.iterdir()}
     assert len(needed) == 6 and needed <= present and "ca.key" not in present

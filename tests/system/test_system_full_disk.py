@@ -184,7 +184,7 @@ class Stopped:
         self._execute(offline.open_undo)
 
     def _execute(self, opened: Callable[..., AbstractContextManager[PreparedRestore]]) -> None:
-        local = offline.Local(self.data_dir, self.keys[:1])
+        local = offline.LocalSettings(self.data_dir, self.keys[:1])
         with opened(local, RestoreOptions(), probe=lambda _: []) as restore:
             restore.execute()
 

@@ -18,7 +18,7 @@ import pytest
 
 from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
 from heroctl_core.base.clock import rfc3339
-from heroctl_core.config.values import tree
+from heroctl_core.config.values import to_json_tree
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import ArchiveError, RecoveryError
 from tests.harness.checkouts import ROOT, install_pure
@@ -50,7 +50,9 @@ class Backups:
 
     def configure(self, directory: Path, size: int = 1) -> LocalCluster:
         """Return stopped nodes with empty data directories that back up to the bucket."""
-        storage = tree(self.bucket.storage()) | {"secret_access_key": self.bucket.secret_access_key}
+        storage = to_json_tree(self.bucket.storage()) | {
+            "secret_access_key": self.bucket.secret_access_key
+        }
         # The interval is long, so that only `backup flush` stores segments.
         backup = {"enabled": True, "continuous": {"every_s": 600}, "storage": storage}
         cluster = ForkedCluster(directory, size=size, name=CLUSTER, blocks={"backup": backup})

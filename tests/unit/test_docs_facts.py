@@ -14,7 +14,7 @@ from pysyncobj import SyncObj
 from heroctl_core.config import model
 from heroctl_core.config.keys import KEYS
 from heroctl_core.config.load import load_with_origins
-from heroctl_core.config.values import reloaded
+from heroctl_core.config.values import merge_reloadable
 from heroctl_core.raft import pysyncobj_adapter
 
 ROOT = Path(__file__).parents[2]
@@ -95,7 +95,7 @@ def test_reference_lists_exactly_the_keys_that_need_a_restart() -> None:
     backup["storage"] = (model.Storage("local", "near", path=Path("/backups")),)
     alerts = (model.AlertChannel("webhook", "chat"),)
     file = model.Config(tls=replace(tls), backup=model.Backup(**backup), alerts=alerts)
-    result = reloaded(running, file)
+    result = merge_reloadable(running, file)
     ignored = [
         f"{prefix}{field.name}"
         for prefix, taken, wanted in (("", result, file), ("backup.", result.backup, file.backup))

@@ -11,8 +11,8 @@ import jsonschema_rs
 import pytest
 
 from heroctl_core.config.documents import read_documents
-from heroctl_core.config.keys import KEYS, json_schema, keys_in
-from heroctl_core.config.load import Loaded, load_with_origins
+from heroctl_core.config.keys import KEYS, build_json_schema, walk_keys
+from heroctl_core.config.load import LoadedConfig, load_with_origins
 from heroctl_core.config.model import Config
 
 ROOT = Path(__file__).parents[2]
@@ -29,11 +29,11 @@ def test_the_reference_is_what_the_code_says() -> None:
 
 def test_there_are_words_for_the_keys_that_exist() -> None:
     """A key that goes takes its words along; one without words fails before this."""
-    schema = json_schema()
-    assert [key for key, _ in keys_in(schema, schema["$defs"])] == list(KEYS)
+    schema = build_json_schema()
+    assert [key for key, _ in walk_keys(schema, schema["$defs"])] == list(KEYS)
 
 
-def load(tmp_path: Path, text: str) -> Loaded:
+def load(tmp_path: Path, text: str) -> LoadedConfig:
     path = tmp_path / "server.yaml"
     path.write_text(text, encoding="utf-8")
     path.chmod(0o600)
@@ -55,7 +55,7 @@ def everything() -> str:
 
 def test_the_json_schema_knows_right_from_wrong() -> None:
     """As an editor uses it: both forms of the sample pass; a wrong word, key or type does not."""
-    schema = jsonschema_rs.validator_for(json_schema())
+    schema = jsonschema_rs.validator_for(build_json_schema())
     for text in (SAMPLE, everything()):
         schema.validate(read_documents(text, name="sample")[0].value)
     for wrong in ({"log": {"level": "loud"}}, {"logs": {}}, {"limits": {"api_threads": "4"}}):

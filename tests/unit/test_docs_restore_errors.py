@@ -70,7 +70,7 @@ def messages() -> Iterator[tuple[str, str, str]]:
                 case ast.Call(func=ast.Name(id=name), args=[_, *_] as args):
                     kind = getattr(errors, name, None)
                     is_error = isinstance(kind, type) and issubclass(kind, HeroctlError)
-                    if is_error or name in ("Refusal", "RuleViolation"):
+                    if is_error or name in ("RestoreRefusal", "Refusal", "RuleViolation"):
                         message = args[name in BEHIND_REASON]
                         yield f"{path.name}:{node.lineno}", name, text_of(message)
 

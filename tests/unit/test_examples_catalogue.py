@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.config.documents import values_of
+from heroctl_core.config.documents import parse_values
 from tests.harness.memory_node import serve
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -28,7 +28,7 @@ def catalogue() -> dict[str, list[dict[str, Any]]]:
     """Kind → its documents, over all files."""
     found: dict[str, list[dict[str, Any]]] = {}
     for path in sorted((ROOT / "examples" / "catalogue").glob("*.yaml")):
-        for value in values_of(path.read_text(encoding="utf-8"), name=path.name):
+        for value in parse_values(path.read_text(encoding="utf-8"), name=path.name):
             assert isinstance(value, dict)
             found.setdefault(str(value["kind"]), []).append(value)
     return found

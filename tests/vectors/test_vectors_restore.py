@@ -34,7 +34,7 @@ from heroctl_core.base.codec import unpack
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.stream import CHUNK_BYTES
 from heroctl_core.errors import ArchiveError
-from heroctl_core.node.offline import Local, open_restore
+from heroctl_core.node.offline import LocalSettings, open_restore
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions
@@ -53,7 +53,9 @@ def restore(data: bytes | Path, data_dir: Path) -> ArchiveError | None:
     path = data if isinstance(data, Path) else data_dir.with_name("snap.tar.gz")
     if isinstance(data, bytes):
         path.write_bytes(data)
-    local = Local(data_dir, [KEY], cluster_name="heroctl")  # the name that an embedded node has
+    local = LocalSettings(
+        data_dir, [KEY], cluster_name="heroctl"
+    )  # the name that an embedded node has
     try:
         with open_restore(path, local, RestoreOptions(), probe=lambda _: []) as opened:
             opened.execute()

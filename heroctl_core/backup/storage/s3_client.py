@@ -33,7 +33,7 @@ from botocore.config import Config
 from ...base.clock import add_clock_hint, is_certificate_date_error
 from ...base.secret_files import read_secret
 from ...config.model import Storage
-from ...config.s3_providers import endpoint_of, provider_of
+from ...config.s3_providers import get_provider, resolve_endpoint
 from ...errors import FileFault, StorageDenied, StorageUnavailable
 from ...version import __version__
 from .base import ProgressCallback
@@ -111,7 +111,7 @@ class S3Client:
         self._cached_client: Any = None
         self._created_s = 0.0
         self._keys: tuple[str | None, str | None] = (None, None)
-        provider = provider_of(config.provider, config.endpoint_url)
+        provider = get_provider(config.provider, config.endpoint_url)
         self.connections = config.connections or provider.connections
 
     def call(self, operation: str, **parameters: object) -> dict[str, Any]:
@@ -178,7 +178,7 @@ class S3Client:
 
     def _create_client(self, key_id: str | None, secret: str | None) -> Any:
         config = self._config
-        provider = provider_of(config.provider, config.endpoint_url)
+        provider = get_provider(config.provider, config.endpoint_url)
         proxies = {"http": config.proxy_url, "https": config.proxy_url}
         settings = Config(
             signature_version="s3v4",
@@ -199,7 +199,7 @@ class S3Client:
             client = boto3.Session().client(
                 "s3",
                 region_name=config.region or provider.region,
-                endpoint_url=endpoint_of(config.provider, config.endpoint_url, config.region),
+                endpoint_url=resolve_endpoint(config.provider, config.endpoint_url, config.region),
                 verify=None if config.ca_file is None else str(config.ca_file),
                 aws_access_key_id=key_id,
                 aws_secret_access_key=secret,

@@ -235,7 +235,7 @@ def test_a_running_node_begins_and_ends_it(tmp_path: Path) -> None:
         plane.jobs.put("web", {})
 
         def is_sent() -> bool:
-            outlook = plane._node_backups.outlook
+            outlook = plane._node_backups.lag_summary
             return outlook is not None and any(each.sent_revision for each in outlook.exposures)
 
         wait(lambda: is_sent() and [*(near / "changes").glob("*.piece")])

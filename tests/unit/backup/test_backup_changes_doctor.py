@@ -13,7 +13,7 @@ from heroctl_core.backup.destination_doctor import (
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.model import Backup, Config, Continuous, Node, Storage
 from heroctl_core.errors import StorageDenied
-from heroctl_core.node.doctor import examine
+from heroctl_core.node.doctor import examine_backup_setup
 from tests.harness.bucket import VersionedStorage
 from tests.harness.memory_storage import MemoryStorage
 
@@ -61,7 +61,11 @@ def test_only_destinations_of_continuous_backup_are_tried(tmp_path: Path) -> Non
     for continuous, count in ((None, 0), (Continuous(), 1)):
         backup = Backup(storage=(near,), continuous=continuous)
         config = Config(node=Node(name="n1", data_dir=tmp_path), backup=backup)
-        found = [each for each in examine(config, SystemClock()) if "changes can" in each.text]
+        found = [
+            each
+            for each in examine_backup_setup(config, SystemClock())
+            if "changes can" in each.text
+        ]
         assert [each.subject for each in found] == ["near"] * count
 
 

@@ -14,7 +14,7 @@ from heroctl_core.catalogue.backup_records import Run, RunState
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Config
 from heroctl_core.node.backup_threads import open_scheduler
-from heroctl_core.node.destinations import open_stored
+from heroctl_core.node.destinations import open_stored_backups
 from heroctl_core.raft.datadir.directory import DataDirectory
 from tests.harness.clock import ManualClock
 from tests.harness.memory_node import KEY, MemoryNode
@@ -77,7 +77,7 @@ def test_retention_keeps_what_keep_says(tmp_path: Path) -> None:
     storage = open_storage(config.backup.storage[0])
     *_, last_of_october, old = shop.fill(storage, [0, 1, 2, 16, 46, 47])
     with closing(DataDirectory.open(tmp_path / "data", node_name="n1", cluster_name="c")) as data:
-        plan = open_stored(config, shop.replicator, shop.backups, data).plans()["usb"]
+        plan = open_stored_backups(config, shop.replicator, shop.backups, data).plans()["usb"]
     reasons = {verdict.name: verdict.reason for verdict in plan.verdicts}
     assert reasons[last_of_october] == "monthly: the last one of 2026-10"
     assert plan.deletes == (old,)

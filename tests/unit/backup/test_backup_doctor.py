@@ -28,7 +28,7 @@ from heroctl_core.config.load import load
 from heroctl_core.config.model import AlertChannel, Backup, Config, Node, Raft, Secret, Storage
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import StorageDenied
-from heroctl_core.node.doctor import examine
+from heroctl_core.node.doctor import examine_backup_setup
 from tests.harness.clock import ManualClock
 from tests.harness.memory_storage import MemoryStorage
 
@@ -216,7 +216,9 @@ def test_backups_whose_failure_nobody_hears_of(tmp_path: Path) -> None:
     """It says what to write; who makes none by schedule has nothing to hear of."""
 
     def told(backup: Backup, *channels: AlertChannel) -> list[tuple[str, str]]:
-        found = examine(Config(node=Node(data_dir=tmp_path), backup=backup, alerts=channels))
+        found = examine_backup_setup(
+            Config(node=Node(data_dir=tmp_path), backup=backup, alerts=channels)
+        )
         return [(finding.level, finding.action) for finding in found if finding.subject == "alerts"]
 
     [(level, action)] = told(Backup(enabled=True))
@@ -251,7 +253,7 @@ def test_everything_is_examined_without_a_node(tmp_path: Path) -> None:
         encryption_key_file=(tmp_path / "key",),
         storage=(Storage("local", "near", path=tmp_path / "gone"),),
     )
-    found = examine(Config(node=Node(data_dir=tmp_path), backup=backup))
+    found = examine_backup_setup(Config(node=Node(data_dir=tmp_path), backup=backup))
     failed = {finding.subject: finding for finding in found if finding.level == "fail"}
     assert set(failed) == {"key", "near"}
     assert "chmod 600" in failed["key"].action and "mount its disk" in failed["near"].action

@@ -14,7 +14,7 @@ from heroctl_core import ControlPlane
 from heroctl_core.backup.names import build_archive_name
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft, Storage
-from heroctl_core.config.values import tree
+from heroctl_core.config.values import to_json_tree
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import UsageError
@@ -71,7 +71,7 @@ def test_a_new_cluster_says_what_was_there_before(config: Config, tmp_path: Path
 def test_the_command_that_makes_a_cluster_says_it_too(config: Config, tmp_path: Path) -> None:
     """After `heroctl cluster bootstrap` the server finds no empty folder any more."""
     store(tmp_path, "prod", 1)
-    (tmp_path / "server.yaml").write_text(dump(tree(config)))
+    (tmp_path / "server.yaml").write_text(dump(to_json_tree(config)))
     words = ["cluster", "bootstrap", "--config", tmp_path / "server.yaml"]
     command = [sys.executable, "-m", "heroctl_cli", *words]
     done = subprocess.run(command, capture_output=True, text=True, check=True)

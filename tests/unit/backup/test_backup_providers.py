@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.config.s3_providers import endpoint_of
+from heroctl_core.config.s3_providers import resolve_endpoint
 
 
 @pytest.mark.parametrize(
@@ -20,6 +20,6 @@ def test_the_region_gives_the_address(
     provider: str | None, region: str | None, found: str | None
 ) -> None:
     """As the providers document it; an address in the configuration counts first."""
-    assert endpoint_of(provider, None, region) == found
+    assert resolve_endpoint(provider, None, region) == found
     own = "https://s3.example.org"
-    assert endpoint_of(provider, own, region) == own
+    assert resolve_endpoint(provider, own, region) == own

@@ -9,7 +9,7 @@ import pytest
 
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.node.self_metrics import Measures
+from heroctl_core.node.self_metrics import NodeMetricsRecorder
 from heroctl_core.raft.interface import COMMIT_BOUNDS_S, CommitTimes
 from tests.harness.clock import ManualClock
 from tests.harness.replicator import InMemoryReplicator
@@ -45,7 +45,8 @@ def test_each_node_tells_of_itself_and_the_leader_of_destinations(
     took = {"n1": times(0, 0, 0, 0, 0, 100), "n2": times()}
     metrics = Catalogue(replicator, Keyring.create).metrics
     nodes = {
-        name: Measures(name, tmp_path, replicator, metrics, lambda: {"far": 7.9}) for name in took
+        name: NodeMetricsRecorder(name, tmp_path, replicator, metrics, lambda: {"far": 7.9})
+        for name in took
     }
     for minute in range(2):
         for name, node in nodes.items():
@@ -76,5 +77,5 @@ def test_a_cluster_that_cannot_be_written_gets_nothing(tmp_path: Path) -> None:
     replicator = InMemoryReplicator(ManualClock(time_ms=1_790_000_040_000))
     metrics = Catalogue(replicator, Keyring.create).metrics
     replicator.go_read_only()
-    Measures("n1", tmp_path, replicator, metrics, dict).record()
+    NodeMetricsRecorder("n1", tmp_path, replicator, metrics, dict).record()
     assert metrics.list(consistency="stale") == []

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.config.documents import values_of
+from heroctl_core.config.documents import parse_values
 from tests.harness.memory_node import ServedNode
 
 JOB = "name: web\nlabels: {team: shop}\nspec: {image: web:2, replicas: 3}\n"
@@ -63,10 +63,10 @@ def test_what_was_put_is_got_listed_put_again_and_deleted(
     words = noun.split()
     put = cli(*words, "put", "-f", write("d.yaml", DOCUMENTS[noun]))
     assert put.code == 0, put.err
-    (given,) = values_of(DOCUMENTS[noun], name="d")
+    (given,) = parse_values(DOCUMENTS[noun], name="d")
     name = given["name"]
     got = cli(*words, "get", name)
-    (shown,) = values_of(got.out, name="got")
+    (shown,) = parse_values(got.out, name="got")
     assert {key: shown[key] for key in given} == given
     again = cli(*words, "put", "-f", "-", stdin=got.out)
     assert again.code == 0, again.err

@@ -10,7 +10,7 @@ import pytest
 from heroctl_core.base.periodic import PeriodicRunner
 from heroctl_core.catalogue import rotation
 from heroctl_core.catalogue.access_control.authorization import Actor
-from heroctl_core.config.documents import values_of
+from heroctl_core.config.documents import parse_values
 from heroctl_core.errors import CommandRejected, UsageError
 from tests.harness.memory_node import ServedNode
 
@@ -29,7 +29,7 @@ def test_a_job_goes_back(cli: Any, served: ServedNode) -> None:
         ("2", "web:2"),
         ("1", "web:1"),
     ]
-    (first,) = values_of(cli("job", "get", "web", "--version", 1).out, name="web")
+    (first,) = parse_values(cli("job", "get", "web", "--version", 1).out, name="web")
     assert (first["spec"]["image"], first["meta"]["version"]) == ("web:1", 1)
     assert cli("job", "revert", "web").out == "job web: revision 4\n"
     assert served.node.jobs.get("web").spec["image"] == "web:2"
@@ -95,7 +95,7 @@ def test_a_status_is_written_beside_the_job(cli: Any, served: ServedNode) -> Non
         "job web: status written\n"
     )
     assert "running=3" in cli("job", "list").out
-    (shown,) = values_of(cli("job", "get", "web").out, name="web")
+    (shown,) = parse_values(cli("job", "get", "web").out, name="web")
     assert shown["meta"]["status"] == {"running": 3}
     for wrong in ("", "- 1\n", "a: 1\n---\nb: 2\n"):
         refused = cli("job", "status", "web", "-f", "-", stdin=wrong)

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from heroctl_core.base.text import decode
-from heroctl_core.config.documents import places_of, text_of, values_of
+from heroctl_core.config.documents import locate_values, parse_values, read_text_file
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.errors import ConfigError
 
@@ -23,16 +23,16 @@ JSON = st.recursive(
 
 def test_documents_and_lists_are_read_alike() -> None:
     """One document, a list, or several documents: always the same stream of values."""
-    assert list(values_of("a: 1", name="f")) == [{"a": 1}]
-    assert list(values_of("- a: 1\n- b: 2", name="f")) == [{"a": 1}, {"b": 2}]
-    assert list(values_of("a: 1\n---\n---\n- b: 2", name="f")) == [{"a": 1}, {"b": 2}]
+    assert list(parse_values("a: 1", name="f")) == [{"a": 1}]
+    assert list(parse_values("- a: 1\n- b: 2", name="f")) == [{"a": 1}, {"b": 2}]
+    assert list(parse_values("a: 1\n---\n---\n- b: 2", name="f")) == [{"a": 1}, {"b": 2}]
 
 
 @given(st.dictionaries(st.text(), JSON, max_size=4))
 def test_json_is_read_as_it_is(value: dict[str, object]) -> None:
     """Whatever json writes comes back, escapes included."""
     text = json.dumps(value).replace("/", "\\/")
-    read = list(values_of(text, name="f"))
+    read = list(parse_values(text, name="f"))
     assert read == [value]
 
 
@@ -40,7 +40,7 @@ def test_a_document_has_nothing_that_turns_the_direction_of_reading() -> None:
     """It is shown on terminals, and has words of others; what people can read stays as it is."""
     turned, plain = {"image": "web:\u202e1.2\u2066", "owner": "J\u00f6rg"}, {"owner": "J\u00f6rg"}
     assert "\u202e" not in dump(turned) and "\u2066" not in dump(turned)
-    assert list(values_of(dump(turned), name="f")) == [turned]
+    assert list(parse_values(dump(turned), name="f")) == [turned]
     assert dump(plain) == "owner: J\u00f6rg\n"
 
 
@@ -59,21 +59,21 @@ def test_what_nobody_means_is_refused_without_quotes(text: str, told: str) -> No
     """A deny rule for `pay-*` and a no-break space would deny nothing. The place and the character
     are named, and a secret is not."""
     with pytest.raises(ConfigError, match=told) as caught:
-        list(values_of(text, name="f"))
+        list(parse_values(text, name="f"))
     assert "geheim" not in str(caught.value)
 
 
 def test_what_is_in_quotes_or_seen_is_taken_as_typed() -> None:
     """A secret may end with any character, and a sentence with a quotation."""
     for value in ("geheim\xa0", "\u201cpay\u201d", "\u2013v"):
-        assert list(values_of(f'value: "{value}"', name="f")) == [{"value": value}]
-        assert list(values_of(f"value: |-\n  {value}", name="f")) == [{"value": value}]
+        assert list(parse_values(f'value: "{value}"', name="f")) == [{"value": value}]
+        assert list(parse_values(f"value: |-\n  {value}", name="f")) == [{"value": value}]
     for value in (
         "Er sagt \u201eja\u201c",
         "Loading\u2026",
         "\u0645\u06cc\u200c\u062e\u0648\u0627\u0647\u0645",
     ):
-        assert list(values_of(f"title: {value}", name="f")) == [{"title": value}]
+        assert list(parse_values(f"title: {value}", name="f")) == [{"title": value}]
 
 
 @pytest.mark.parametrize(("text", "shown"), [("é 東 😀", "é 東 😀"), ("\ud83d", r'"\uD83D"')])
@@ -87,13 +87,13 @@ def test_lines_are_shown_as_lines() -> None:
     value = {"value": "-----BEGIN-----\nMIIB\n-----END-----\n", "metadata": {"b": "1\n 2"}}
     text = dump(value)
     assert "value: |\n  -----BEGIN-----\n  MIIB\n  -----END-----\n" in text
-    assert list(values_of(text, name="f")) == [value]
+    assert list(parse_values(text, name="f")) == [value]
 
 
 @given(st.dictionaries(st.text(), JSON | st.lists(st.text(" \n\t#:-a\u0085")), max_size=4))
 def test_a_dumped_document_is_read_as_it_was(value: dict[str, object]) -> None:
     """Whatever people put into it; what is no YAML character is escaped."""
-    read = list(values_of(dump(value), name="f"))
+    read = list(parse_values(dump(value), name="f"))
     assert read == [value]
 
 
@@ -102,12 +102,12 @@ def test_a_bare_time_is_taken_where_a_time_is_meant() -> None:
     may be a version or a name."""
     time = "2027-01-01T00:00:00Z"
     text = f"[{{expires: {time}}}, {{start: {time}}}, {{samples: [[{time}, 1]]}}]"
-    assert list(values_of(text, name="f")) == [
+    assert list(parse_values(text, name="f")) == [
         {"expires": time}, {"start": time}, {"samples": [[time, 1]]},
     ]  # fmt: skip
     for text in ("a: 2027-01-01", "spec: {start: 2027-01-01}", "2027-01-01: a"):
         with pytest.raises(ConfigError, match="quote this"):
-            list(values_of(text, name="f"))
+            list(parse_values(text, name="f"))
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,7 @@ def test_a_bare_time_is_taken_where_a_time_is_meant() -> None:
 def test_what_is_to_be_quoted_is_shown_unless_it_is_secret(text: str, told: str) -> None:
     """As one sentence."""
     with pytest.raises(ConfigError) as caught:
-        list(values_of(text, name="f"))
+        list(parse_values(text, name="f"))
     assert str(caught.value).endswith(told)
 
 
@@ -136,13 +136,13 @@ def test_what_is_to_be_quoted_is_shown_unless_it_is_secret(text: str, told: str)
 def test_what_yaml_would_twist_is_refused(scalar: str) -> None:
     """A port written 1:30 must not become 90."""
     with pytest.raises(ConfigError, match=r"f:1:4: a: "):
-        list(values_of(f"a: {scalar}", name="f"))
+        list(parse_values(f"a: {scalar}", name="f"))
 
 
 def test_every_problem_of_every_document_is_told() -> None:
     """One run shows all."""
     with pytest.raises(ConfigError) as caught:
-        list(values_of("a: NO\n---\n- b: 017\n- {1: x}", name="f"))
+        list(parse_values("a: NO\n---\n- b: 017\n- {1: x}", name="f"))
     assert [line.split(": ")[0] for line in str(caught.value).split("\n")] == [
         "f:1:4", "f:3:6", "f:4:4",
     ]  # fmt: skip
@@ -152,15 +152,15 @@ def test_a_deep_text_is_refused_without_a_crash() -> None:
     """A hostile file costs an error message, not the interpreter's stack."""
     for depth in (40, 700):  # JSON's reader takes 700, and we looked at them with two calls each
         with pytest.raises(ConfigError, match="nested deeper"):
-            list(values_of("[" * depth + "]" * depth, name="f"))
+            list(parse_values("[" * depth + "]" * depth, name="f"))
     with pytest.raises(ConfigError):
-        list(values_of("[" * 100_000, name="f"))
+        list(parse_values("[" * 100_000, name="f"))
 
 
 def test_what_is_no_text_is_refused() -> None:
     """A binary file that was given by mistake is an error that names it."""
     with pytest.raises(ConfigError, match=r"^f:1:4: U\+0000 \(control character\): remove it"):
-        list(values_of("a: \0", name="f"))
+        list(parse_values("a: \0", name="f"))
 
 
 @pytest.mark.parametrize(
@@ -177,13 +177,13 @@ def test_what_is_no_text_is_refused() -> None:
 def test_what_nobody_can_keep_is_refused_with_its_place(text: str, wrong: str) -> None:
     """Each was a traceback once, or lost its tag without a word."""
     with pytest.raises(ConfigError, match=wrong):
-        list(values_of(text, name="f"))
+        list(parse_values(text, name="f"))
 
 
 def test_a_duplicate_key_in_json_is_refused_with_its_place() -> None:
     """JSON's own reader would keep the last one."""
     with pytest.raises(ConfigError, match=r"f:2:2: a: duplicate key, first in line 1"):
-        list(values_of('{"a": 1,\n "a": 2}', name="f"))
+        list(parse_values('{"a": 1,\n "a": 2}', name="f"))
 
 
 def test_a_file_without_text_is_told_in_the_systems_words(tmp_path: Path) -> None:
@@ -195,7 +195,7 @@ def test_a_file_without_text_is_told_in_the_systems_words(tmp_path: Path) -> Non
         ("binary:1:4", "contains a byte that is not valid UTF-8: save it as UTF-8"),
     ):
         with pytest.raises(ConfigError) as caught:
-            text_of(tmp_path / name.partition(":")[0])
+            read_text_file(tmp_path / name.partition(":")[0])
         assert str(caught.value) == f"{tmp_path / name}: {words}"
 
 
@@ -216,41 +216,50 @@ def test_a_file_without_text_is_told_in_the_systems_words(tmp_path: Path) -> Non
 def test_a_number_that_would_be_written_otherwise_is_refused(text: str, told: str) -> None:
     """It is perhaps a release or a date, and 3.10 is another release than 3.1."""
     with pytest.raises(ConfigError) as caught:
-        list(values_of(text, name="f"))
+        list(parse_values(text, name="f"))
     assert told in str(caught.value)
 
 
 def test_numbers_that_are_measured_may_be_written_as_programs_do() -> None:
     """`printf %.2f` writes 0.50; and what we print ourselves is always read."""
     text = "series: load\nstep_s: 60.0\nvalues: [0.50, 1.00, +2]\n"
-    assert list(values_of(text, name="f")) == [
+    assert list(parse_values(text, name="f")) == [
         {"series": "load", "step_s": 60.0, "values": [0.5, 1.0, 2]}
     ]
     for number in (1e20, 1e-7, 1.5e300, 0.1, -0.0, 1.0):
-        assert list(values_of(dump({"a": number}), name="f")) == [{"a": number}]
+        assert list(parse_values(dump({"a": number}), name="f")) == [{"a": number}]
 
 
 def test_json_keeps_its_types_whatever_stands_around_it() -> None:
     """`1e3` is a number there, and a text in YAML; a comment or --- before it changes nothing."""
     for text in ('{"a": 1e3}', '# x\n{"a": 1e3}', '---\n{"a": 1e3}', '\ufeff{\n\t"a": 1e3}'):
-        assert list(values_of(decode(text.encode()), name="f")) == [{"a": 1000.0}]
+        assert list(parse_values(decode(text.encode()), name="f")) == [{"a": 1000.0}]
     for wrong in ('{"a": 1e3,}', '{"a": 1e3, // x\n"b": 1}', '{"a": 1e3} b: 1'):
         with pytest.raises(ConfigError, match=r"^f:1:\d+: "):
-            list(values_of(wrong, name="f"))
+            list(parse_values(wrong, name="f"))
 
 
 def test_documents_of_both_kinds_may_follow_each_other() -> None:
     """As `get -o json` prints them twice, as `jq -c` does, and as `cat` puts files together."""
     one, two = '{\n  "a": "---"\n}\n', "b: |\n  x\n"
     read = [{"a": "---"}, {"b": "x\n"}]
-    assert list(values_of(one + one, name="f")) == [read[0]] * 2
-    assert list(values_of('{"a":1}{"a":2}\n[{"a":3}]', name="f")) == [{"a": 1}, {"a": 2}, {"a": 3}]
+    assert list(parse_values(one + one, name="f")) == [read[0]] * 2
+    assert list(parse_values('{"a":1}{"a":2}\n[{"a":3}]', name="f")) == [
+        {"a": 1},
+        {"a": 2},
+        {"a": 3},
+    ]
     text = f"{one}---\n{two}---\n{one}---\n# nothing\n---\n{two}"
-    assert list(values_of(text, name="f")) == read * 2
+    assert list(parse_values(text, name="f")) == read * 2
     lines = text.split("\n")
-    assert [lines[line - 1][:1] for line, _ in places_of(text, name="f")] == ["{", "b", "{", "b"]
+    assert [lines[line - 1][:1] for line, _ in locate_values(text, name="f")] == [
+        "{",
+        "b",
+        "{",
+        "b",
+    ]
 
 
 def test_deeply_nested_json_is_refused_without_exhausting_the_stack() -> None:
     with pytest.raises(ConfigError, match="nested deeper"):
-        list(values_of('{"a":' * 600 + "1" + "}" * 600, name="input"))
+        list(parse_values('{"a":' * 600 + "1" + "}" * 600, name="input"))

@@ -193,7 +193,7 @@ def test_a_variable_is_read_as_its_key_needs_it(
     monkeypatch.setenv("HERO_TEST", value)
     loaded = load.load_with_origins(write(tmp_path, text.format("'${HERO_TEST}'")))
     (key,) = [k for k, origin in loaded.origins.items() if origin.startswith("environment")]
-    found = dict(values.leaves(loaded.config))
+    found = dict(values.flatten_config(loaded.config))
     assert found[key.replace("storage.", "storage[0].")] == read
 
 
@@ -220,7 +220,7 @@ def test_a_missing_file_says_how_to_name_one(tmp_path: Path) -> None:
 def test_continuous_backup_is_off_until_its_block_stands_there(tmp_path: Path) -> None:
     """An empty one means the defaults; without backups it is a warning, too often a mistake."""
 
-    def loaded(block: str) -> load.Loaded:
+    def loaded(block: str) -> load.LoadedConfig:
         return load.load_with_origins(write(tmp_path, f"backup: {{{block}}}"))
 
     assert loaded("enabled: true").config.backup.continuous is None

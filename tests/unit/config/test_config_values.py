@@ -18,7 +18,14 @@ from heroctl_core.config.model import (
     Storage,
     Tls,
 )
-from heroctl_core.config.values import Change, changes, digest, leaves, reloaded, shown
+from heroctl_core.config.values import (
+    ConfigChange,
+    compute_config_digest,
+    diff_configs,
+    flatten_config,
+    merge_reloadable,
+    to_json_value,
+)
 
 CERTIFICATES = Tls(Path("/a/ca.crt"), Path("/a/n.crt"), Path("/a/n.key"))
 
@@ -34,42 +41,52 @@ def test_logs_and_limits_are_taken_and_addresses_are_not() -> None:
     file = Config(
         raft=Raft(listen="127.0.0.1:7301"), limits=Limits(api_threads=4), log=Log(level="debug")
     )
-    assert changes(Config(), file) == [
-        Change("raft.listen", "127.0.0.1:7101", "127.0.0.1:7301", is_taken=False),
-        Change("limits.api_threads", "16", "4", is_taken=True),
-        Change("log.level", "info", "debug", is_taken=True),
+    assert diff_configs(Config(), file) == [
+        ConfigChange("raft.listen", "127.0.0.1:7101", "127.0.0.1:7301", is_reloadable=False),
+        ConfigChange("limits.api_threads", "16", "4", is_reloadable=True),
+        ConfigChange("log.level", "info", "debug", is_reloadable=True),
     ]
-    running = reloaded(Config(), file)
+    running = merge_reloadable(Config(), file)
     assert running.raft == Raft() and running.log == Log(level="debug")
-    assert [c.is_taken for c in changes(running, file)] == [False], "told again until the restart"
+    assert [c.is_reloadable for c in diff_configs(running, file)] == [False], (
+        "told again until the restart"
+    )
 
 
 def test_backups_are_taken_but_not_their_keys() -> None:
     """Keys are read at the start; digests of blocks tell whether two nodes have the same."""
     file = Config(backup=Backup(enabled=True, encryption_key_file=(Path("/a/new.key"),)))
-    assert [(c.key, c.is_taken) for c in changes(Config(), file)] == [
+    assert [(c.key, c.is_reloadable) for c in diff_configs(Config(), file)] == [
         ("backup.enabled", True),
         ("backup.encryption_key_file[0]", False),
     ]
-    assert digest(file.backup) != digest(Backup()) == digest(Backup())
-    assert digest(storage("hush").backup) == digest(storage("other").backup)
+    assert (
+        compute_config_digest(file.backup)
+        != compute_config_digest(Backup())
+        == compute_config_digest(Backup())
+    )
+    assert compute_config_digest(storage("hush").backup) == compute_config_digest(
+        storage("other").backup
+    )
 
 
 def test_continuous_backup_is_taken() -> None:
     """Switched on and off while the server runs; where it is off the digest is that of 0.2.0, so
     that an upgrade brings no warning of nodes that differ."""
     file = Config(backup=Backup(continuous=Continuous(every_s=10)))
-    assert changes(Config(), file) == [
-        Change("backup.continuous.every_s", "not set", "10", is_taken=True),
-        Change("backup.continuous.keep_days", "not set", "7", is_taken=True),
+    assert diff_configs(Config(), file) == [
+        ConfigChange("backup.continuous.every_s", "not set", "10", is_reloadable=True),
+        ConfigChange("backup.continuous.keep_days", "not set", "7", is_reloadable=True),
     ]
-    assert digest(file.backup) != digest(Backup()) == "6be8a9b9d2c056c4"
+    assert (
+        compute_config_digest(file.backup) != compute_config_digest(Backup()) == "6be8a9b9d2c056c4"
+    )
 
 
 def test_the_clusters_of_restore_tests_are_taken() -> None:
     """On both sides: nobody restarts production for them."""
     file = Config(clusters={"staging": NamedCluster("127.0.0.1:7100")}, drill=Drill(True))
-    assert {c.key: c.is_taken for c in changes(Config(), file)} == {
+    assert {c.key: c.is_reloadable for c in diff_configs(Config(), file)} == {
         "clusters.staging.addr": True,
         "drill.may_be_wiped": True,
     }
@@ -79,23 +96,23 @@ def test_other_certificates_are_taken_but_not_the_first_ones() -> None:
     """A node that talks without TLS cannot begin with it while it runs, nor stop."""
     renewed = replace(CERTIFICATES, cert_file=Path("/a/new.crt"))
     before, after = Config(tls=CERTIFICATES), Config(tls=renewed)
-    assert changes(before, after) == [
-        Change("tls.cert_file", "/a/n.crt", "/a/new.crt", is_taken=True)
+    assert diff_configs(before, after) == [
+        ConfigChange("tls.cert_file", "/a/n.crt", "/a/new.crt", is_reloadable=True)
     ]
     for pair in ((Config(), after), (after, Config())):
-        assert {c.is_taken for c in changes(*pair)} == {False}
-        assert len(changes(*pair)) == 3
+        assert {c.is_reloadable for c in diff_configs(*pair)} == {False}
+        assert len(diff_configs(*pair)) == 3
 
 
 def test_a_secret_that_changed_is_told_but_not_shown() -> None:
     """Equal secrets are no change, and no form of a value has the text."""
-    assert changes(storage("hush"), storage("hush")) == []
-    changed = changes(storage("hush"), storage("other"))
+    assert diff_configs(storage("hush"), storage("hush")) == []
+    changed = diff_configs(storage("hush"), storage("other"))
     assert [c.key for c in changed] == ["backup.storage[0].secret_access_key"]
-    told = [shown(value) for _, value in leaves(storage("hush"))]
+    told = [to_json_value(value) for _, value in flatten_config(storage("hush"))]
     assert "hush" not in repr((changed, told)) and "(hidden)" in told
 
 
 def test_keys_are_those_of_the_file() -> None:
     """The field jitter_s is the key jitter."""
-    assert dict(leaves(storage("x")))["backup.jitter"] == 5
+    assert dict(flatten_config(storage("x")))["backup.jitter"] == 5

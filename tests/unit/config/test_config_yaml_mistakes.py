@@ -6,7 +6,7 @@ import pytest
 import yaml
 
 from heroctl_core.config import yaml_text
-from heroctl_core.config.documents import values_of
+from heroctl_core.config.documents import parse_values
 from heroctl_core.errors import ConfigError
 
 TEXTS = {
@@ -69,7 +69,7 @@ def test_a_mistake_says_what_to_do(
     """With line and column, by PyYAML's own parser and by that of libyaml, where it is there."""
     monkeypatch.setattr(yaml_text, "_PARSER", parser)
     with pytest.raises(ConfigError) as caught:
-        list(values_of(text + "\n", name="f"))
+        list(parse_values(text + "\n", name="f"))
     place, said = TEXTS[text] or ("1:4", "needs quotes")
     assert str(caught.value).startswith(f"f:{place}") and said in str(caught.value)
 
@@ -77,5 +77,5 @@ def test_a_mistake_says_what_to_do(
 def test_a_block_that_is_there_twice_is_no_other_document() -> None:
     """What is pasted into a server.yaml that has such a block: there is one document only."""
     with pytest.raises(ConfigError) as caught:
-        list(values_of("backup: {a: 1}\nbackup: {b: 1}\n", name="f"))
+        list(parse_values("backup: {a: 1}\nbackup: {b: 1}\n", name="f"))
     assert str(caught.value) == "f:2:1: backup: duplicate key, first in line 1"

@@ -21,12 +21,12 @@ PIECES = WORDS.split() + SPACES.split("|")
 
 def is_as_read(text: str) -> bool:
     """Whether the quick way gives what the careful one gives; False where it leaves it to that."""
-    plain = yaml_text.plain_values(text)
+    plain = yaml_text.try_fast_parse(text)
     if plain is None:
         return False
-    found = list(yaml_text.read(text))
+    found = list(yaml_text.parse_documents(text))
     assert repr([document.value for document in found]) == repr(plain)  # 1 is not true, nor 1.0
-    assert not any(document.problems or document.typed for document in found)
+    assert not any(document.problems or document.number_spellings for document in found)
     return True
 
 
@@ -58,8 +58,10 @@ def test_what_people_write_goes_the_quick_way(text: str) -> None:
 )
 def test_what_has_to_be_told_goes_the_careful_way(text: str) -> None:
     """Which refuses it, with its place."""
-    assert yaml_text.plain_values(text) is None
+    assert yaml_text.try_fast_parse(text) is None
     try:
-        assert any(each.problems or each.typed for each in yaml_text.read(text))
+        assert any(
+            each.problems or each.number_spellings for each in yaml_text.parse_documents(text)
+        )
     except TextParseError:
         pass

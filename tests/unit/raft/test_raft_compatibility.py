@@ -10,7 +10,7 @@ from heroctl_core.base import codec
 from heroctl_core.errors import NotApplied, OutcomeUnknown
 from heroctl_core.raft.admin_requests import FORWARDED_WRITE, encode_rejection
 from heroctl_core.raft.members.compatibility import find_compatibility_error
-from heroctl_core.recovery.online_target import staging_commands
+from heroctl_core.recovery.online_target import build_staging_commands
 from heroctl_core.state import command_kinds, envelope
 from heroctl_core.state.acl_commands import PutPolicy, PutToken
 from heroctl_core.state.cluster_commands import CommitRestore
@@ -106,7 +106,7 @@ def test_what_is_inside_a_command_counts(command: Command, is_new: bool) -> None
 
 
 def test_only_empty_rows_make_a_restore_wait_for_schema_9() -> None:
-    commands = staging_commands("r", "ext-members", [("ann", b"1"), ("bob", b"")])
+    commands = build_staging_commands("r", "ext-members", [("ann", b"1"), ("bob", b"")])
     envelopes = [encode(Envelope(REQUEST_ID, 1, "a", "b", command)) for command in commands]
     filled, empty = (
         find_compatibility_error(each, ABC, {"a": 9, "b": 8, "c": 9}, {}) for each in envelopes

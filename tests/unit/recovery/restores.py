@@ -8,8 +8,8 @@ from pathlib import Path
 from stopped_nodes import T0
 
 from heroctl_core.node import offline
-from heroctl_core.node.offline import Local
-from heroctl_core.recovery.facts import Peer, RestoreOptions
+from heroctl_core.node.offline import LocalSettings
+from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
 from heroctl_core.recovery.plan import RestorePlan
 from heroctl_core.recovery.plan_json import RestoreReport
 from tests.harness.clock import ManualClock
@@ -19,19 +19,19 @@ PLAIN = RestoreOptions()
 LATER = ManualClock(T0 + 3_600_000)
 
 
-def nobody(_addresses: Sequence[str]) -> list[Peer]:
+def nobody(_addresses: Sequence[str]) -> list[ProbedPeer]:
     return []
 
 
 def restore(
-    archive: Path, local: Local, options: RestoreOptions = PLAIN, **more: object
+    archive: Path, local: LocalSettings, options: RestoreOptions = PLAIN, **more: object
 ) -> RestoreReport:
     more = {"probe": nobody, "clock": LATER, **more}
     with offline.open_restore(archive, local, options, **more) as opened:  # type: ignore[arg-type]
         return opened.execute()
 
 
-def planned(archive: Path, local: Local, options: RestoreOptions = PLAIN) -> RestorePlan:
+def planned(archive: Path, local: LocalSettings, options: RestoreOptions = PLAIN) -> RestorePlan:
     with offline.open_restore(archive, local, options, probe=nobody, clock=LATER) as opened:
         return opened.plan
 

@@ -100,8 +100,8 @@ class StoppedNode:
         finally:
             folder.close()
 
-    def local(self) -> offline.Local:
-        return offline.Local(self.path, [KEY])
+    def local(self) -> offline.LocalSettings:
+        return offline.LocalSettings(self.path, [KEY])
 
     def save(self, target: Path) -> Path:
         """An archive of the state on disk."""

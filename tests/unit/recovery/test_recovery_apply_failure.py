@@ -47,7 +47,7 @@ def break_log(node: StoppedNode, entry: bytes = BAD_ENTRIES["undecodable"]) -> i
 
 def read_rows(archive: Path, directory: Path) -> dict[tuple[str, str], bytes]:
     """Restore `archive` into a new directory and return its rows."""
-    restore(archive, offline.Local(directory, [KEY]))
+    restore(archive, offline.LocalSettings(directory, [KEY]))
     return rows(StoppedNode(directory).view())
 
 
@@ -116,7 +116,9 @@ def test_restore_replaces_a_log_that_cannot_be_applied(
     assert any("stops at the same log entry" in step for step in report.plan.next_steps)
 
 
-@pytest.mark.parametrize("step", [(execution, "write_view"), (preparation, "losses_of")])
+@pytest.mark.parametrize(
+    "step", [(execution, "write_view"), (preparation, "compute_target_losses")]
+)
 def test_restore_proceeds_when_the_present_rows_cannot_be_processed(
     node: StoppedNode, archive: Path, monkeypatch: pytest.MonkeyPatch, step: tuple[object, str]
 ) -> None:
@@ -158,7 +160,7 @@ def test_node_names_the_way_out_and_serves_after_it(
         ControlPlane.open(data_dir=data_dir, key_file=key_file)
     assert "heroctl snapshot save FILE" in str(failure.value.hint)
 
-    local, rescue = offline.Local(data_dir, [KEY]), tmp_path / "rescue.tar.gz"
+    local, rescue = offline.LocalSettings(data_dir, [KEY]), tmp_path / "rescue.tar.gz"
     offline.save(local, rescue)
     with offline.open_restore(rescue, local, RestoreOptions(), probe=nobody) as prepared:
         prepared.execute()

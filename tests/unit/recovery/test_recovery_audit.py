@@ -27,7 +27,7 @@ def audit_of(path: Path) -> Audit:
 
 def restored(archive: Path, path: Path) -> Audit:
     """The log after a restore of the archive into a folder."""
-    local = offline.Local(path, [KEY], node_name="node-1")
+    local = offline.LocalSettings(path, [KEY], node_name="node-1")
     with offline.open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
         opened.execute()
     return audit_of(path)
@@ -73,7 +73,7 @@ def test_another_clusters_log_does_not_go_on(tmp_path: Path) -> None:
     """What was done in the folder's old cluster was not done in the restored one."""
     archive = StoppedNode(tmp_path / "one").begin().fill().save(tmp_path / "snap.tar.gz")
     node = StoppedNode(tmp_path / "two").begin().fill()
-    local = offline.Local(node.path, [KEY])
+    local = offline.LocalSettings(node.path, [KEY])
     with open_archive(archive, [KEY]) as opened:
         options = RestoreOptions(confirm_cluster=opened.manifest.header.cluster_id)
     with offline.open_restore(archive, local, options, probe=lambda _: []) as restore:

@@ -10,13 +10,13 @@ from stopped_nodes import KEY, OTHER_KEY, StoppedNode, job, life_after_the_snaps
 
 from heroctl_core.backup.save import unwrap_keyring
 from heroctl_core.base.codec import pack_canonical, unpack
-from heroctl_core.recovery.plan_json import shown_plan
+from heroctl_core.recovery.plan_json import serialize_plan
 from heroctl_core.state.commands import PutJobStatus, PutKeyring, PutSecret, ResealSecret
 
 
 def lost(node: StoppedNode, archive: Path) -> dict[str, dict[str, list[str]]]:
     """By kind and by what becomes of them, the names that the plan shows."""
-    shown = shown_plan(planned(archive, node.local()))
+    shown = serialize_plan(planned(archive, node.local()))
     return {each["kind"]: each["names"] for each in shown["lost"]}
 
 

@@ -8,8 +8,8 @@ import pytest
 from test_recovery_plan import ARCHIVE, NOW, PRESENT
 
 from heroctl_core.errors import CommandRejected
-from heroctl_core.recovery.facts import Loss, Present, RestoreOptions
-from heroctl_core.recovery.plan import RestorePlan, make_plan, refuse_other_plan
+from heroctl_core.recovery.facts import Loss, RestoreOptions, TargetFacts
+from heroctl_core.recovery.plan import RestorePlan, check_plan_unchanged, make_plan
 
 JOBS = Loss("jobs", 1, 0, 0, digest=7)
 METRICS = Loss("metrics", 3, 0, 0, digest=9)
@@ -17,7 +17,7 @@ FORCED, ONLINE = RestoreOptions(force_bootstrap=True), RestoreOptions(online=Tru
 
 
 def plan(
-    options: RestoreOptions, present: Present = PRESENT, losses: tuple[Loss, ...] = ()
+    options: RestoreOptions, present: TargetFacts = PRESENT, losses: tuple[Loss, ...] = ()
 ) -> RestorePlan:
     return make_plan(
         ARCHIVE, present, (), options, restore_id="mine", now_ms=NOW, losses=(JOBS, *losses)
@@ -28,11 +28,11 @@ def plan(
 def test_what_differs_in_nothing_that_matters_holds(options: RestoreOptions) -> None:
     """How much of the log is known to be committed is seen while a node is frozen; a cluster that
     serves is written, by itself too."""
-    refuse_other_plan(plan(options), plan(options))
-    refuse_other_plan(plan(options), plan(options, replace(PRESENT, doubtful=2)))
+    check_plan_unchanged(plan(options), plan(options))
+    check_plan_unchanged(plan(options), plan(options, replace(PRESENT, doubtful=2)))
     if options.online:
         written = replace(PRESENT, revision=PRESENT.revision + 5)
-        refuse_other_plan(plan(options), plan(options, written, (METRICS,)))
+        check_plan_unchanged(plan(options), plan(options, written, (METRICS,)))
 
 
 @pytest.mark.parametrize(
@@ -46,11 +46,11 @@ def test_what_differs_in_nothing_that_matters_holds(options: RestoreOptions) -> 
     ],
 )
 def test_another_plan_is_a_conflict(
-    options: RestoreOptions, present: Present, losses: tuple[Loss, ...], words: str
+    options: RestoreOptions, present: TargetFacts, losses: tuple[Loss, ...], words: str
 ) -> None:
     """It names what changed, and where the next step is a plain yes."""
     with pytest.raises(CommandRejected, match=words) as caught:
-        refuse_other_plan(plan(options), plan(options, present, losses))
+        check_plan_unchanged(plan(options), plan(options, present, losses))
     assert caught.value.exit_code == 14
     assert "review the new plan" in str(caught.value.hint)
     assert options.online or "--yes" not in str(caught.value.hint)
@@ -59,4 +59,4 @@ def test_another_plan_is_a_conflict(
 def test_the_same_number_of_other_writes_is_another_loss() -> None:
     """A job that was written once more is not the one that the plan counted."""
     with pytest.raises(CommandRejected, match="jobs changed since"):
-        refuse_other_plan(plan(ONLINE), replace(plan(ONLINE), losses=(replace(JOBS, digest=8),)))
+        check_plan_unchanged(plan(ONLINE), replace(plan(ONLINE), losses=(replace(JOBS, digest=8),)))

@@ -13,9 +13,9 @@ from heroctl_core.backup.object_metadata import build_archive_record, build_meta
 from heroctl_core.catalogue.backup_records import Copy, CopyState, RestoreTest, Verdict
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.node.scratch_node import ScratchRebuild
+from heroctl_core.node.scratch_node import ScratchReplayer
 from heroctl_core.recovery.restore_test_runner import Drills
-from heroctl_core.recovery.target import DrillResult
+from heroctl_core.recovery.target import RestoreTestResult
 from heroctl_core.scratch_process import restore_and_verify
 from heroctl_core.snapshot.archive import outline
 from tests.harness.bucket import Bucket, restore
@@ -36,7 +36,7 @@ class HereAndNow:
         self.folder = folder
         self.revision = 0
 
-    def test(self, archive: Path) -> DrillResult:
+    def test_archive(self, archive: Path) -> RestoreTestResult:
         self.revision = outline(archive).manifest.header.revision
         return restore_and_verify(archive, [KEY], self.folder)
 
@@ -115,6 +115,6 @@ def drilled(
         clock,
         "n1",
         changes=[changes],
-        adds_changes=ScratchRebuild([key]),
+        adds_changes=ScratchReplayer([key]),
     )
     return drills.run(clock.time_ms()), target

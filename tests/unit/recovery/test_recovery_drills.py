@@ -26,7 +26,7 @@ from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import HeroctlError, NodeFault, StorageUnavailable, WrongKey
 from heroctl_core.recovery.restore_test_runner import Drills, due_ms, newest_copy
-from heroctl_core.recovery.target import DrillResult
+from heroctl_core.recovery.target import RestoreTestResult
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.state.outcome import Outcome
 from tests.harness.clock import ManualClock
@@ -138,11 +138,11 @@ class Target:
     error: HeroctlError = field(default_factory=lambda: NodeFault("no memory left"))
     name: str = "elsewhere"
 
-    def test(self, archive: Path) -> DrillResult:
+    def test_archive(self, archive: Path) -> RestoreTestResult:
         if not self.checks:
             raise self.error
         assert archive.read_bytes() == CONTENT
-        return DrillResult(self.checks, {"restore": 2.0})
+        return RestoreTestResult(self.checks, {"restore": 2.0})
 
     def close(self) -> None:
         """Nothing runs on."""
@@ -191,7 +191,7 @@ def test_who_stops_a_scheduled_test_does_not_end_it_for_a_month(
     asked for one by hand waits for its record."""
 
     class Stopped(Target):
-        def test(self, archive: Path) -> DrillResult:
+        def test_archive(self, archive: Path) -> RestoreTestResult:
             drills.close()
             raise NodeFault("hung up")
 

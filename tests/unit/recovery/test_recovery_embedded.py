@@ -23,7 +23,7 @@ from heroctl_core.node.snapshots import restore
 from heroctl_core.recovery import restore as preparing
 from heroctl_core.recovery.execution import PreparedRestore
 from heroctl_core.recovery.facts import RestoreOptions
-from heroctl_core.recovery.restore import prepare
+from heroctl_core.recovery.restore import prepare_restore
 from heroctl_core.snapshot.archive import outline
 
 RESTORER = Actor("ci", (Policy("p", (Rule("snapshot", "*", ("restore",)),)),))
@@ -75,12 +75,12 @@ def test_of_two_restores_at_once_the_later_one_is_told(
         plane.lifecycle.restore_online(other, answered, OPERATOR)
 
     def slow(*given: Any, **more: Any) -> PreparedRestore:
-        prepared = prepare(*given, **more)
+        prepared = prepare_restore(*given, **more)
         monkeypatch.undo()
         plane.snapshot.restore(archive, confirm_cluster="heroctl")
         return prepared
 
-    monkeypatch.setattr(preparing, "prepare", slow)
+    monkeypatch.setattr(preparing, "prepare_restore", slow)
     with pytest.raises(CommandRejected, match="was restored by") as caught:
         plane.snapshot.restore(other, confirm_cluster="heroctl")
     assert caught.value.reason == "conflict" and jobs(plane) == ["kept"]

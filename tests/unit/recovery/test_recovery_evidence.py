@@ -9,7 +9,7 @@ from html.parser import HTMLParser
 import pytest
 
 from heroctl_core.catalogue.backup_records import Check, RestoreTest, Verdict
-from heroctl_core.recovery.audit_report import FORMS, Evidence, of_test, rendered
+from heroctl_core.recovery.audit_report import RENDERERS, Evidence, build_test_report, render_report
 
 T0 = 1_780_000_000_000
 DONE = Evidence(
@@ -47,11 +47,11 @@ class Words(HTMLParser):
         self.text += data
 
 
-@pytest.mark.parametrize("suffix", FORMS)
+@pytest.mark.parametrize("suffix", RENDERERS)
 def test_every_form_says_all(suffix: str) -> None:
     """What, from where, by whom, when, digest, counts, and each check with its verdict; a name is
     no markup."""
-    page = rendered(DONE.to_json(), suffix)
+    page = render_report(DONE.to_json(), suffix)
     if suffix == ".html":
         words = Words(page)
         assert words.open == []
@@ -84,11 +84,11 @@ def test_a_restore_test_has_the_same() -> None:
         checks=(Check("secrets", False, "one does not open"),),
         seconds={"download": 1.25, "restore": 2.0},
     )
-    text = rendered(of_test(test, "shop").to_json(), ".txt")
+    text = render_report(build_test_report(test, "shop").to_json(), ".txt")
     for said in (
         *("failed", "node node-2", "scratch node", "cd" * 32, "s3", "of shop"),
         *("1.2 s", "recovery time   3.2 s"),
     ):
         assert said in text
-    assert of_test(test, "shop").by == "local:0"
-    assert of_test(replace(test, by=None, scheduled_ms=T0), "shop").by == "schedule"
+    assert build_test_report(test, "shop").by == "local:0"
+    assert build_test_report(replace(test, by=None, scheduled_ms=T0), "shop").by == "schedule"

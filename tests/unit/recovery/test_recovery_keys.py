@@ -15,7 +15,7 @@ from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
 from heroctl_core.errors import NoKey, WrongKey
 from heroctl_core.node import offline
-from heroctl_core.node.offline import Local
+from heroctl_core.node.offline import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.archive import open_archive
 
@@ -28,7 +28,7 @@ def key_file(path: Path, key: BackupKey) -> Path:
     return path
 
 
-def restored(archive: Path, local: Local) -> None:
+def restored(archive: Path, local: LocalSettings) -> None:
     with offline.open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
         opened.execute()
 
@@ -43,7 +43,7 @@ def test_an_embedded_node_makes_no_key_beside_sealed_secrets(tmp_path: Path, arc
     """Restored with a backup key and opened without: the error names the key that is needed and
     where to give it, nothing is written, and with the key it opens."""
     path = tmp_path / "node"
-    restored(archive, Local(path, [KEY], cluster_name="heroctl"))
+    restored(archive, LocalSettings(path, [KEY], cluster_name="heroctl"))
     for _ in range(2):
         with pytest.raises(NoKey, match=f"need key {KEY.key_id}, and no key was given") as caught:
             ControlPlane.open(data_dir=path)
@@ -65,7 +65,7 @@ def test_a_save_from_a_folder_asks_for_the_key_of_the_cluster(tmp_path: Path) ->
     """And not for a new one, which would not open the secrets that are there."""
     StoppedNode(tmp_path / "source").begin().fill()
     with pytest.raises(NoKey) as caught:
-        offline.save(Local(tmp_path / "source"), tmp_path / "snap.tar.gz")
+        offline.save(LocalSettings(tmp_path / "source"), tmp_path / "snap.tar.gz")
     assert caught.value.hint == "pass the cluster's key file: --key-file FILE"
 
 
@@ -74,7 +74,7 @@ def test_without_secrets_a_new_key_does_no_harm(tmp_path: Path) -> None:
     node = StoppedNode(tmp_path / "source", voters=1).begin()
     node.write(job("web", 1))
     path = tmp_path / "node"
-    restored(node.save(tmp_path / "snap"), Local(path, [KEY], cluster_name="heroctl"))
+    restored(node.save(tmp_path / "snap"), LocalSettings(path, [KEY], cluster_name="heroctl"))
     with ControlPlane.open(data_dir=path) as plane:
         plane.secrets.put("later", b"x")
     assert (path / "cluster.key").exists()
@@ -92,7 +92,7 @@ def test_an_embedded_node_that_made_its_own_key_takes_a_backup_key_later(tmp_pat
     with ControlPlane.open(data_dir=path, key_file=key_file(tmp_path / "new.key", KEY)) as plane:
         assert plane.secrets.get("db-password").value == b"hunter2"
         plane.snapshot.save(saved)
-    restored(saved, Local(tmp_path / "new", [KEY], cluster_name="heroctl"))
+    restored(saved, LocalSettings(tmp_path / "new", [KEY], cluster_name="heroctl"))
     assert opened_secret(StoppedNode(tmp_path / "new").view(), KEY) == b"hunter2"
 
 
@@ -138,5 +138,5 @@ def test_a_server_with_recipients_only_cannot_read_its_backups(tmp_path: Path) -
         plane.snapshot.save(saved)
     with pytest.raises(WrongKey, match=KEY.key_id):
         open_archive(saved, [OTHER_KEY])
-    restored(saved, Local(tmp_path / "new", [KEY], cluster_name="heroctl"))
+    restored(saved, LocalSettings(tmp_path / "new", [KEY], cluster_name="heroctl"))
     assert opened_secret(StoppedNode(tmp_path / "new").view(), KEY) == b"hunter2"

@@ -19,7 +19,7 @@ from test_recovery_plan import (
 
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
 from heroctl_core.recovery.facts import RestoreOptions
-from heroctl_core.recovery.plan import OTHERS_GONE
+from heroctl_core.recovery.plan import OTHERS_DESTROYED_STEP
 
 
 def test_next_steps_name_every_node_in_order() -> None:
@@ -29,7 +29,7 @@ def test_next_steps_name_every_node_in_order() -> None:
         "on node-1: heroctl status # wait for a leader",
         "on node-2, then: sudo systemctl start heroctl-server",
         "on node-3, then: sudo systemctl start heroctl-server",
-        OTHERS_GONE,
+        OTHERS_DESTROYED_STEP,
     )
 
 
@@ -72,7 +72,7 @@ def test_a_node_that_runs_is_not_told_to_start() -> None:
         "on node-1: heroctl status # wait for a leader",
         "on node-2, then: sudo systemctl start heroctl-server",
         "on node-3, then: sudo systemctl start heroctl-server",
-        OTHERS_GONE,
+        OTHERS_DESTROYED_STEP,
     )
     again = plan(present=replace(RESTORED, runs=True), options=RestoreOptions(force_bootstrap=True))
     assert "| check it with heroctl status. To restore anyway" in refusal(again)

@@ -28,7 +28,7 @@ from heroctl_core.errors import (
 )
 from heroctl_core.recovery import execution
 from heroctl_core.recovery.facts import RestoreOptions
-from heroctl_core.recovery.online_target import RunningCluster
+from heroctl_core.recovery.online_target import RunningClusterTarget
 from heroctl_core.snapshot.archive import open_archive, outline
 from heroctl_core.state.cluster_commands import AbortRestore, StageRows
 from heroctl_core.state.machine import StateMachine
@@ -139,14 +139,14 @@ Acts = list[Callable[[], object]]
 def before_each(monkeypatch: pytest.MonkeyPatch, step: str) -> Acts:
     """What is done just before this step of a restore, one of them each time."""
     acts: Acts = []
-    inner = getattr(RunningCluster, step)
+    inner = getattr(RunningClusterTarget, step)
 
     def late(*args: object) -> object:
         if acts:
             acts.pop(0)()
         return inner(*args)
 
-    monkeypatch.setattr(RunningCluster, step, late)
+    monkeypatch.setattr(RunningClusterTarget, step, late)
     return acts
 
 

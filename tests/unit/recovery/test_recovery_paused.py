@@ -11,7 +11,7 @@ from stopped_nodes import KEY, StoppedNode
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import RecoveryError
 from heroctl_core.node import offline
-from heroctl_core.node.offline import Local
+from heroctl_core.node.offline import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 
 
@@ -20,7 +20,7 @@ def test_paused_until_resumed(tmp_path: Path) -> None:
     once."""
     archive = StoppedNode(tmp_path / "source").begin().fill().save(tmp_path / "snap.tar.gz")
     path = tmp_path / "node"
-    local = Local(path, [KEY], wrapping=KEY, cluster_name="heroctl")
+    local = LocalSettings(path, [KEY], wrapping=KEY, cluster_name="heroctl")
     with offline.open_restore(
         archive, local, RestoreOptions(paused=True), probe=lambda _: []
     ) as opened:

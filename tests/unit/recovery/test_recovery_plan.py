@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from heroctl_core.raft.members.membership import EMPTY, Configuration, MemberSpec
-from heroctl_core.recovery.facts import ArchiveFacts, Peer, Present, RestoreOptions
+from heroctl_core.recovery.facts import ArchiveFacts, ProbedPeer, RestoreOptions, TargetFacts
 from heroctl_core.recovery.plan import RestorePlan, make_plan
 from heroctl_core.recovery.revisions import ORIGIN_MS
 from heroctl_core.snapshot.manifest import ManifestHeader
@@ -30,7 +30,7 @@ HEAD = ManifestHeader(
     node="node-2",
 )
 ARCHIVE = ArchiveFacts("/b/snap.tar.gz", SHA, 4000, HEAD, encrypted=True, counts={"jobs": 2})
-PRESENT = Present(
+PRESENT = TargetFacts(
     node_name="node-1",
     member_id="1" * 32,
     cluster_name="prod",
@@ -45,17 +45,17 @@ PRESENT = Present(
     time_ms=NOW - 1000,
 )
 PLAIN = RestoreOptions()
-NEW_DISK = Present("node-1", "", "prod")
+NEW_DISK = TargetFacts("node-1", "", "prod")
 FAR = "c9" * 16
 FOREIGN = replace(ARCHIVE, header=replace(HEAD, cluster_id=FAR, lineage=((3, "far"),)))
-UP = Peer("127.0.0.1:7102", "node-2", "c1", has_quorum=False, lineage=((1, "first"),))
+UP = ProbedPeer("127.0.0.1:7102", "node-2", "c1", has_quorum=False, lineage=((1, "first"),))
 SERVING = replace(UP, has_quorum=True)
 
 
 def plan(
     archive: ArchiveFacts = ARCHIVE,
-    present: Present = PRESENT,
-    peers: tuple[Peer, ...] = (),
+    present: TargetFacts = PRESENT,
+    peers: tuple[ProbedPeer, ...] = (),
     options: RestoreOptions = PLAIN,
 ) -> RestorePlan:
     return make_plan(archive, present, peers, options, restore_id="mine", now_ms=NOW)
@@ -86,7 +86,7 @@ def test_archive_that_is_ahead_of_the_folder() -> None:
 
 
 @pytest.mark.parametrize("present", [PRESENT, NEW_DISK])
-def test_the_revision_is_above_all_that_was_ever_reached(present: Present) -> None:
+def test_the_revision_is_above_all_that_was_ever_reached(present: TargetFacts) -> None:
     """Normally it is the clock, whichever archive is restored. A state that is ahead of the clock
     counts with one write for each millisecond since its time."""
     clock, high = NOW - ORIGIN_MS, 10**11
@@ -203,7 +203,7 @@ def test_number_is_above_everything_seen() -> None:
         ((replace(SERVING, cluster_id="another"),), False, None),
     ],
 )
-def test_live_peers(peers: tuple[Peer, ...], force: bool, words: str | None) -> None:
+def test_live_peers(peers: tuple[ProbedPeer, ...], force: bool, words: str | None) -> None:
     """Running peers need --force-bootstrap, nothing overrides a quorum, foreign clusters do not
     matter."""
     made = plan(peers=peers, options=RestoreOptions(force_bootstrap=force))

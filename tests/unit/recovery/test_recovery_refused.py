@@ -23,9 +23,9 @@ from heroctl_core.errors import (
     WrongKey,
 )
 from heroctl_core.node import offline
-from heroctl_core.node.offline import Local
+from heroctl_core.node.offline import LocalSettings
 from heroctl_core.raft.datadir.directory import DataDirectory
-from heroctl_core.recovery.facts import Peer, RestoreOptions
+from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
 from heroctl_core.state.commands import PutSecret
 
 
@@ -34,7 +34,7 @@ def test_a_plan_for_an_empty_folder_is_not_executed_in_a_full_one(
 ) -> None:
     """While the operator thinks, another restore or a first start may have filled it: what that
     would lose was never shown."""
-    local = Local(tmp_path / "new", [KEY])
+    local = LocalSettings(tmp_path / "new", [KEY])
     with offline.open_restore(archive, local, PLAIN, probe=nobody, clock=LATER) as opened:
         restore(archive, local)
         before = files_of(local.data_dir)
@@ -51,7 +51,7 @@ def test_a_bad_place_is_refused_before_the_operator_is_asked(archive: Path, tmp_
     loop.symlink_to(loop)
     for path in (file, loop):
         with pytest.raises((UsageError, FileFault), match=path.name):
-            planned(archive, Local(path, [KEY]))
+            planned(archive, LocalSettings(path, [KEY]))
 
 
 @pytest.mark.parametrize("name", ["CURRENT", "node.json", "lock", "generations/x", "spool/x"])
@@ -73,7 +73,7 @@ def test_a_refused_folder_is_left_as_it_is(archive: Path, tmp_path: Path) -> Non
     path.mkdir()
     (path / "letters.txt").write_text("x")
     with pytest.raises(UsageError, match="is not empty and is not a HeroCtl data directory"):
-        restore(archive, Local(path, [KEY]))
+        restore(archive, LocalSettings(path, [KEY]))
     assert [p.name for p in path.iterdir()] == ["letters.txt"]
 
 
@@ -81,12 +81,12 @@ def test_live_peers_are_asked_and_respected(node: StoppedNode, archive: Path) ->
     """Everybody whom the folder or the configuration knows is asked; a quorum stops everything."""
     asked: list[str] = []
 
-    def serving(addresses: Sequence[str]) -> list[Peer]:
+    def serving(addresses: Sequence[str]) -> list[ProbedPeer]:
         asked.extend(addresses)
-        return [Peer(addresses[0], "node-2", node.cluster_id, has_quorum=True)]
+        return [ProbedPeer(addresses[0], "node-2", node.cluster_id, has_quorum=True)]
 
     before = files_of(node.path)
-    local = Local(node.path, [KEY], peers={"node-4": "127.0.0.1:7104"})
+    local = LocalSettings(node.path, [KEY], peers={"node-4": "127.0.0.1:7104"})
     with pytest.raises(RecoveryError, match="the cluster is running with a quorum: node-2"):
         restore(archive, local, RestoreOptions(force_bootstrap=True), probe=serving)
     assert asked == ["127.0.0.1:7102", "127.0.0.1:7103", "127.0.0.1:7104"]
@@ -127,7 +127,7 @@ def test_without_the_key(node: StoppedNode, archive: Path, keys: list[object]) -
     """An archive that no key opens is refused before anything is changed."""
     before = files_of(node.path)
     with pytest.raises((NoKey, WrongKey)) as caught:
-        restore(archive, Local(node.path, keys))  # type: ignore[arg-type]
+        restore(archive, LocalSettings(node.path, keys))  # type: ignore[arg-type]
     assert caught.value.exit_code == 8
     assert files_of(node.path) == before
 

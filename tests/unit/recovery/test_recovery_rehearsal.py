@@ -15,7 +15,7 @@ from heroctl_core import restore as restore_directory
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Backup, Continuous, Storage
 from heroctl_core.errors import RecoveryError, UsageError
-from heroctl_core.node.offline import Local
+from heroctl_core.node.offline import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.backups import REHEARSAL
 from heroctl_core.state.rows import BACKUPS
@@ -66,7 +66,7 @@ def test_real_cluster_cannot_become_a_rehearsal(node: StoppedNode, archive: Path
 
 
 def test_rehearsal_cannot_become_a_real_cluster(archive: Path, tmp_path: Path) -> None:
-    local = Local(tmp_path / "rehearsal", [KEY])
+    local = LocalSettings(tmp_path / "rehearsal", [KEY])
     restore(archive, local, RestoreOptions(rehearsal=True))
     (refusal,) = planned(archive, local).refusals
     assert "belongs to a rehearsal" in refusal.message

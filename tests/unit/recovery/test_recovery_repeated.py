@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 from test_recovery_plan import ARCHIVE, HEAD, RECEIPT, RESTORED, SERVING, SHA, plan, refusal
 
-from heroctl_core.recovery.facts import Present, RestoreOptions
-from heroctl_core.recovery.plan_json import shown_plan
+from heroctl_core.recovery.facts import RestoreOptions, TargetFacts
+from heroctl_core.recovery.plan_json import serialize_plan
 
 
 @pytest.mark.parametrize(
@@ -23,7 +23,7 @@ from heroctl_core.recovery.plan_json import shown_plan
     ],
     ids=["again", "again, later", "plain", "another disk", "another archive", "no receipt"],
 )
-def test_the_same_forced_restore_again(present: Present, force: bool, refused: bool) -> None:
+def test_the_same_forced_restore_again(present: TargetFacts, force: bool, refused: bool) -> None:
     """A unit file with --force-bootstrap in it must not drop the new writes at each start."""
     made = plan(present=present, options=RestoreOptions(force_bootstrap=force))
     if refused:
@@ -95,7 +95,7 @@ def test_a_restore_that_was_done_shows_what_it_made() -> None:
     """Not the generation that another restore would make. The wrong cluster is refused even so."""
     options = RestoreOptions(force_bootstrap=True)
     made = plan(present=replace(RESTORED, untouched=True), options=options)
-    shown = shown_plan(made)
+    shown = serialize_plan(made)
     for key in ("generation", "restore_id", "revision", "restored_at"):
         assert shown[key] == RECEIPT[key]
     assert shown["epoch"] == RESTORED.epoch

@@ -10,7 +10,7 @@ from restores import restore
 from stopped_nodes import StoppedNode, life_after_the_snapshot
 
 from heroctl_core.recovery import audit_report
-from heroctl_core.recovery.audit_report import FORMS, rendered
+from heroctl_core.recovery.audit_report import RENDERERS, render_report
 from heroctl_core.recovery.facts import RestoreOptions
 
 
@@ -25,9 +25,9 @@ def test_every_restore_leaves_a_report(node: StoppedNode, archive: Path) -> None
     told = json.loads(path.read_text())
     assert told == report.evidence().to_json()
     assert told["facts"]["jobs lost, changed, returned"] == "1 (new), 1 (web), 1 (db)"
-    for suffix in FORMS:
+    for suffix in RENDERERS:
         file = path.with_suffix(suffix)
-        assert file.read_text() == rendered(told, suffix)
+        assert file.read_text() == render_report(told, suffix)
         assert file.stat().st_mode & 0o777 == 0o600
 
 
@@ -49,7 +49,7 @@ def test_the_oldest_reports_go(
     node: StoppedNode, archive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With all their forms; other files stay."""
-    monkeypatch.setattr(audit_report, "REPORTS_KEPT", 2)
+    monkeypatch.setattr(audit_report, "MAX_STORED_REPORTS", 2)
     folder = node.path / "reports"
     folder.mkdir()
     for name in ("2025-01-01T000000Z-a", "2025-01-02T000000Z-b", "note"):

@@ -26,12 +26,12 @@ from stopped_nodes import (
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import Damaged
 from heroctl_core.node import offline
-from heroctl_core.node.offline import Local
+from heroctl_core.node.offline import LocalSettings
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.identity import read_json
 from heroctl_core.recovery.execution import STEPS
 from heroctl_core.recovery.facts import RestoreOptions
-from heroctl_core.recovery.plan_json import shown_plan
+from heroctl_core.recovery.plan_json import serialize_plan
 from heroctl_core.state.cluster_commands import PutBackupRecord
 from heroctl_core.state.rows import BACKUPS
 
@@ -71,7 +71,7 @@ def test_plan_says_what_is_lost(node: StoppedNode, archive: Path) -> None:
     assert plan.revived_tokens == 1
     assert plan.archive.counts == {"jobs": 2, "secrets": 1, "acl_rules": 1, "nodes": 0}
     assert plan.age_s == 3600
-    json.dumps(shown_plan(plan))
+    json.dumps(serialize_plan(plan))
 
 
 def test_planning_changes_nothing(node: StoppedNode, archive: Path) -> None:
@@ -79,7 +79,7 @@ def test_planning_changes_nothing(node: StoppedNode, archive: Path) -> None:
     before = files_of(node.path)
     planned(archive, node.local())
     assert files_of(node.path) == before
-    nowhere = Local(node.path.parent / "nowhere", [KEY], node_name="node-9")
+    nowhere = LocalSettings(node.path.parent / "nowhere", [KEY], node_name="node-9")
     assert planned(archive, nowhere).present.is_empty
     assert not nowhere.data_dir.exists()
 
@@ -115,7 +115,7 @@ def test_old_generation_and_safety_copy_stay(node: StoppedNode, archive: Path) -
     assert files_of(old) == kept
     assert report.safety_copy is not None
     assert report.safety_copy.parent == node.path / "backups"
-    other = Local(node.path.parent / "other", [KEY])
+    other = LocalSettings(node.path.parent / "other", [KEY])
     restore(report.safety_copy, other)
     assert rows(StoppedNode(other.data_dir).view()) == before
 
@@ -144,7 +144,7 @@ def test_uncommitted_entries_are_in_the_safety_copy(node: StoppedNode, archive: 
     assert plan.present.doubtful == 2
     report = restore(archive, node.local())
     assert report.safety_copy is not None
-    other = Local(node.path.parent / "other", [KEY])
+    other = LocalSettings(node.path.parent / "other", [KEY])
     restore(report.safety_copy, other)
     assert StoppedNode(other.data_dir).view().get("jobs", "late") is not None
 
@@ -152,7 +152,9 @@ def test_uncommitted_entries_are_in_the_safety_copy(node: StoppedNode, archive: 
 def test_new_disk(node: StoppedNode, archive: Path, tmp_path: Path) -> None:
     """On a new machine archive and key are enough; names come from the configuration."""
     saved = rows(node.view())
-    local = Local(tmp_path / "new" / "disk", [KEY], node_name="node-7", address="127.0.0.1:7107")
+    local = LocalSettings(
+        tmp_path / "new" / "disk", [KEY], node_name="node-7", address="127.0.0.1:7107"
+    )
     report = restore(archive, local)
     assert rows(StoppedNode(local.data_dir).view()) == saved
     folder = DataDirectory.open(local.data_dir, node_name="node-7", cluster_name=CLUSTER)
@@ -192,7 +194,11 @@ def test_the_receipt_names_the_archive_as_the_operator_does(
 ) -> None:
     """What is read may be a copy of what came through a pipe or over the socket."""
     report = restore(archive, node.local(), RestoreOptions(archive_name="/mnt/usb/snap.tar.gz"))
-    assert report.receipt["archive"] == shown_plan(report.plan)["archive"] == "/mnt/usb/snap.tar.gz"
+    assert (
+        report.receipt["archive"]
+        == serialize_plan(report.plan)["archive"]
+        == "/mnt/usb/snap.tar.gz"
+    )
 
 
 def test_damaged_receipt(node: StoppedNode, archive: Path) -> None:
@@ -248,7 +254,7 @@ def test_expired_tokens_do_not_count_as_revived(node: StoppedNode, tmp_path: Pat
     """A token that has expired by the clock is not valid again."""
     node.write(token("short", expires_ms=T0 + 1000))
     archive = node.save(tmp_path / "snap.tar.gz")
-    local = Local(tmp_path / "new", [KEY])
+    local = LocalSettings(tmp_path / "new", [KEY])
     assert planned(archive, local).revived_tokens == 2
 
 
@@ -256,10 +262,10 @@ def test_keyring_is_wrapped_by_the_nodes_own_key(
     node: StoppedNode, archive: Path, tmp_path: Path
 ) -> None:
     """secrets.key_file wraps the restored keyring; an embedded node's own key does too."""
-    local = Local(tmp_path / "a", [KEY], wrapping=OTHER_KEY)
+    local = LocalSettings(tmp_path / "a", [KEY], wrapping=OTHER_KEY)
     restore(archive, local)
     assert opened_secret(StoppedNode(local.data_dir).view(), OTHER_KEY) == b"hunter2"
-    own = Local(tmp_path / "b", [KEY])
+    own = LocalSettings(tmp_path / "b", [KEY])
     DataDirectory.open(own.data_dir, node_name="node-1", cluster_name=CLUSTER).close()
     generate_key_file(own.data_dir / "cluster.key")
     restore(archive, own)

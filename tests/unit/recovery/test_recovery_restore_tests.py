@@ -53,7 +53,7 @@ def test_a_node_that_stops_does_not_wait_for_the_staging_cluster(tmp_path: Path)
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
         cluster = NamedCluster(f"127.0.0.1:{listener.getsockname()[1]}", token)
         staging = StagingCluster("staging", cluster, [KEY])
-        testing = pool.submit(staging.test, prepared_backup(tmp_path, small_state()))
+        testing = pool.submit(staging.test_archive, prepared_backup(tmp_path, small_state()))
         taken, _ = listener.accept()
         with taken:
             assert taken.recv(1) == b"P"

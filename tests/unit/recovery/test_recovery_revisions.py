@@ -15,7 +15,7 @@ from heroctl_core.backup.names import build_segment_name
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Storage
-from heroctl_core.node.offline import Local
+from heroctl_core.node.offline import LocalSettings
 from heroctl_core.recovery.plan import RestorePlan
 from heroctl_core.recovery.revisions import ORIGIN_MS
 from heroctl_core.recovery.stored_ends import find_stored_ends
@@ -47,7 +47,8 @@ def plan_new_directory(archive: Path, *storages: Storage) -> RestorePlan:
     node = Node(data_dir=archive.with_name("new"))
     config = Config(cluster=Cluster(CLUSTER), node=node, backup=Backup(storage=storages))
     return planned(
-        archive, Local(node.data_dir, [KEY], find_ends=lambda: find_stored_ends(config, [KEY]))
+        archive,
+        LocalSettings(node.data_dir, [KEY], find_ends=lambda: find_stored_ends(config, [KEY])),
     )
 
 

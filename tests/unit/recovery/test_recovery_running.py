@@ -19,7 +19,7 @@ from heroctl_core.errors import Busy, CommandRejected, LogFull, OutcomeUnknown, 
 from heroctl_core.node import lifecycle, probing
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.runtime import Runtime
-from heroctl_core.recovery.facts import Peer, RestoreOptions
+from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
 
 WAIT_S = 30.0
 
@@ -30,7 +30,7 @@ def test_two_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     archive, config = _lonely(tmp_path)
     planning, go_on = Event(), Event()
 
-    def slow(_addresses: Sequence[str], *_more: object) -> list[Peer]:
+    def slow(_addresses: Sequence[str], *_more: object) -> list[ProbedPeer]:
         planning.set()
         assert go_on.wait(WAIT_S)
         return []
@@ -70,7 +70,7 @@ def test_what_was_shown_is_what_is_done(tmp_path: Path, monkeypatch: pytest.Monk
             plane._runtime.call(lambda: plane._data_dir.read_marker("frozen")).result(WAIT_S)
             is None
         )
-        serving = Peer("127.0.0.1:1", "node-2", shown["cluster_id"], has_quorum=True)
+        serving = ProbedPeer("127.0.0.1:1", "node-2", shown["cluster_id"], has_quorum=True)
         plane.lifecycle._pending_plans["now"] = plan
         with monkeypatch.context() as patch, pytest.raises(RecoveryError, match="running with a"):
             patch.setattr(probing, "probe_peers", lambda *_: [serving])

@@ -19,7 +19,7 @@ from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import CommandRejected
 from heroctl_core.node import offline
 from heroctl_core.recovery.facts import RestoreOptions
-from heroctl_core.recovery.online_target import RunningCluster
+from heroctl_core.recovery.online_target import RunningClusterTarget
 from heroctl_core.recovery.plan import RestorePlan
 
 WAIT_S = 30.0
@@ -64,14 +64,14 @@ def test_into_a_running_cluster(
     node: StoppedNode, archive: Path, saved: Rows, key_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While the rows of the first lie beside the present ones, the second is refused."""
-    sent, go_on, publish = Event(), Event(), RunningCluster.publish
+    sent, go_on, publish = Event(), Event(), RunningClusterTarget.publish
 
-    def slow(target: RunningCluster, plan: RestorePlan) -> None:
+    def slow(target: RunningClusterTarget, plan: RestorePlan) -> None:
         publish(target, plan)
         sent.set()
         assert go_on.wait(WAIT_S)
 
-    monkeypatch.setattr(RunningCluster, "publish", slow)
+    monkeypatch.setattr(RunningClusterTarget, "publish", slow)
     options = RestoreOptions(confirm_cluster=node.cluster_id, by="root")
     data_dir = key_file.with_name("running")
     with (

@@ -19,9 +19,9 @@ from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import RecoveryError
 from heroctl_core.node import offline
 from heroctl_core.raft.datadir.identity import read_json
-from heroctl_core.recovery.facts import Present, RestoreOptions
+from heroctl_core.recovery.facts import RestoreOptions, TargetFacts
 from heroctl_core.recovery.plan_json import RestoreReport
-from heroctl_core.recovery.restore import former_of
+from heroctl_core.recovery.restore import find_replaced_generation
 
 
 @pytest.fixture
@@ -110,7 +110,7 @@ def test_what_was_restored_online_since_is_not_jumped_over(
 
 
 RECEIPT = {"generation": 2, "restore_id": "b", "restored_at": "then", "former": "1-a"}
-PRESENT = Present("node-1", "m", "prod", "c", lineage=((1, "a"), (2, "b")), receipt=RECEIPT)
+PRESENT = TargetFacts("node-1", "m", "prod", "c", lineage=((1, "a"), (2, "b")), receipt=RECEIPT)
 
 
 @pytest.mark.parametrize(
@@ -124,6 +124,6 @@ PRESENT = Present("node-1", "m", "prod", "c", lineage=((1, "a"), (2, "b")), rece
 )
 def test_nothing_to_undo(receipt: Mapping[str, Any], words: str) -> None:
     """The newest restore must be that of the present generation, and have replaced something."""
-    assert former_of(PRESENT) == "1-a"
+    assert find_replaced_generation(PRESENT) == "1-a"
     with pytest.raises(RecoveryError, match=words):
-        former_of(replace(PRESENT, receipt=receipt))
+        find_replaced_generation(replace(PRESENT, receipt=receipt))
