@@ -51,7 +51,7 @@ DUMP_CHUNK_BYTES: Final = 128 * KIB  # heartbeats queue behind the few chunks in
 LEADER_TIME_SLACK_MS: Final = 60_000
 LOG_QUEUE_BYTES: Final = MIB  # log lines that wait for a slow reader of stderr
 LOG_REPEATS_PER_MINUTE: Final = 60  # warnings and errors from one logging statement
-RESERVED_FILES: Final = 200  # descriptors kept for the log, dumps, peers and the unix socket
+RESERVED_FILES: Final = 200  # descriptors for the log, Raft snapshots, peers and the Unix socket
 
 TOKEN_RULES: Final = 1000  # across all policies of one token
 API_BODY_BYTES: Final = MIB

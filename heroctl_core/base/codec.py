@@ -27,13 +27,13 @@ class NotCanonical(ValueError):
 
 
 def canonicalize(
-    value: object, *, place: str = "value", depth: int = 0, binary: bool = True
+    value: object, *, label: str = "value", depth: int = 0, binary: bool = True
 ) -> Any:
     """Return a copy of `value` with its map keys in canonical order.
 
     Raises:
         NotCanonical: Part of the value has no canonical form, or is bytes while `binary` is False.
-            The message gives its path, starting with `place`.
+            The message gives its path, starting with `label`.
     """
     # The path is joined only on error. Otherwise a long key above a long list would cost the
     # product of their lengths.
@@ -42,7 +42,7 @@ def canonicalize(
         return _canonicalize_value(value, steps, depth, binary=binary)
     except NotCanonical as error:
         path = "".join([f"[{step}]" if isinstance(step, int) else f".{step}" for step in steps])
-        raise NotCanonical(f"{place}{path} {error}") from None
+        raise NotCanonical(f"{label}{path} {error}") from None
 
 
 def _canonicalize_value(value: object, steps: list[str | int], depth: int, *, binary: bool) -> Any:

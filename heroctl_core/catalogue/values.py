@@ -70,7 +70,7 @@ def encode_json_map(field: str, value: object) -> bytes:
 def encode_json(field: str, value: object) -> bytes:
     """Encode a JSON-compatible value canonically, enforcing the row size limit."""
     try:
-        data = pack(canonicalize(value, place=field, binary=False))
+        data = pack(canonicalize(value, label=field, binary=False))
     except NotCanonical as error:
         raise invalid_input(str(error)) from error
     if len(data) > limits.ROW_BYTES:

@@ -62,7 +62,7 @@ def serialize_part(part: object) -> dict[str, Any]:
 def to_plain_json(field: str, value: object) -> Any:
     """Return `value` as plain JSON data, or raise a CommandRejected that names `field`."""
     try:
-        return canonicalize(value, place=field, binary=False)
+        return canonicalize(value, label=field, binary=False)
     except NotCanonical as error:
         raise CommandRejected("invalid", str(error)) from error
 

@@ -190,7 +190,7 @@ def parse_documents(text: str, *, has_secrets: bool = False) -> Iterator[ParsedD
     is set, no problem quotes a value.
 
     Raises:
-        Unreadable: The text is not valid YAML.
+        TextParseError: The text is not valid YAML.
     """
     lines = LINE_BREAK.split(text)
     if match := _FORBIDDEN_CHARACTER.search(text):

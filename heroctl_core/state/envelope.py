@@ -45,7 +45,7 @@ def new_request_id(time_ms: int, random: bytes) -> bytes:
 
 
 def request_stamp_ms(request_id: bytes, now_ms: int) -> int:
-    """Return the timestamp in a request id, or `now_ms` if the id is purely random."""
+    """Return the timestamp in a request id, or `now_ms` if the id carries no recent time."""
     stamp_ms = int.from_bytes(request_id[:_STAMP_BYTES])
     return stamp_ms if abs(stamp_ms - now_ms) <= _STAMP_RANGE_MS else now_ms
 

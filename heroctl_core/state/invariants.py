@@ -90,7 +90,7 @@ def _find_row_violations(view: View, kind: str, key: str, row: bytes) -> Iterato
     except ValueError as error:
         yield f"the row cannot be read: {error}"
         return
-    if not _is_canonical(fields, row, unsigned=_UNSIGNED.get(kind)):
+    if not _is_canonical_encoding(fields, row, unsigned=_UNSIGNED.get(kind)):
         yield "the row is not canonical"
     row_type = key.partition("/")[0] if kind == "acl" else kind
     required = _FIELDS.get(row_type, set())
@@ -113,7 +113,7 @@ def has_required_fields(kind: str, key: str, row: bytes) -> bool:
     return required is not None and type(fields) is dict and fields.keys() >= required
 
 
-def _is_canonical(value: object, data: bytes, unsigned: str | None = None) -> bool:
+def _is_canonical_encoding(value: object, data: bytes, unsigned: str | None = None) -> bool:
     """Check whether `data`, from which `value` was decoded, is in canonical form.
 
     This is three times faster than building the canonical encoding, which matters during a restore.
@@ -155,7 +155,7 @@ def _find_history_violations(fields: Fields) -> Iterator[str]:
     """Yield a message for each problem in a row's version history."""
     try:
         history = [unpack(data) for data in fields.get("history", [])]
-        if not all(map(_is_canonical, history, fields.get("history", []))):
+        if not all(map(_is_canonical_encoding, history, fields.get("history", []))):
             yield "an earlier version is not canonical"
         numbers = [version["version"] for version in history] + [fields["version"]]
         if numbers != sorted(set(numbers)):
@@ -169,7 +169,7 @@ def _find_document_violations(_view: View, key: str, fields: Fields) -> Iterator
     yield from _find_history_violations(fields)
     for part in ("spec", "status", "value", "record"):
         try:
-            if part in fields and not _is_canonical(unpack(fields[part]), fields[part]):
+            if part in fields and not _is_canonical_encoding(unpack(fields[part]), fields[part]):
                 yield f"the {part} is not canonical"
         except (TypeError, ValueError) as error:
             yield f"the {part} cannot be read: {error}"

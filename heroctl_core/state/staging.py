@@ -55,7 +55,7 @@ def stage_rows(rows: StateRows, body: list[Any]) -> None:
 
 
 def stage_empty_rows(rows: StateRows, body: list[Any]) -> None:
-    """Stage rows of an extension that have no bytes: [restore, kind, [key, ...]]."""
+    """Stage extension rows that have no bytes. The body is [restore, kind, [key, ...]]."""
     restore, kind, keys = body
     _check_restore_active(rows, restore)
     if type(kind) is not str or not is_application_table(kind) or type(keys) is not list:

@@ -39,7 +39,7 @@ def test_checking_a_value_does_not_copy_its_keys_for_every_item() -> None:
     key = "k" * 1_000_000
     assert measure_peak_bytes(partial(canonicalize, {key: [0, 0]})) < len(key) / 2
     with pytest.raises(NotCanonical, match=r"^spec\.b\[1\]\.c is nan"):
-        canonicalize({"a": [[1]], "b": [0, {"c": float("nan")}]}, place="spec")
+        canonicalize({"a": [[1]], "b": [0, {"c": float("nan")}]}, label="spec")
 
 
 def test_each_json_document_of_a_file_does_not_scan_the_whole_file() -> None:
