@@ -110,7 +110,7 @@ class AdminExecutor:
         if task.operation is AdminOperation.MEMBERS:
             if task.member == SYNC_TIME:
                 self._node.leadership.sync_time()
-            return self._node.members()
+            return self._node.list_members()
         if task.operation is AdminOperation.HEARTBEAT:
             return self._handle_heartbeat(task.member)
         if task.operation is AdminOperation.REMOVE:
@@ -270,4 +270,4 @@ class AdminExecutor:
         return member_id
 
     def _get_member_status(self, member_id: str) -> tuple[Member, ...]:
-        return tuple(m for m in self._node.members() if m.member_id == member_id)
+        return tuple(m for m in self._node.list_members() if m.member_id == member_id)

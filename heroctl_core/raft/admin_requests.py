@@ -193,7 +193,7 @@ class AdminRequests:
             previous_leader = request.sent_to[0] if request.sent_to else leader
             done = request.operation is AdminOperation.TRANSFER and previous_leader != leader
         if done:
-            members = self._node.members()
+            members = self._node.list_members()
             request.future.set_result(tuple(m for m in members if m.member_id == leader))
         return done
 

@@ -177,7 +177,7 @@ class RaftNode:
             )
         return warnings
 
-    def members(self) -> tuple[Member, ...]:
+    def list_members(self) -> tuple[Member, ...]:
         """Return the members of the latest configuration, as seen by this node."""
         return roster.list_members(self)
 

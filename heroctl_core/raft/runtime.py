@@ -207,7 +207,7 @@ class Runtime:
 
     def status(self) -> RaftStatus:
         """Return the last published status without waiting for the engine."""
-        return self._observed.status(self._clock)
+        return self._observed.get_current_status(self._clock)
 
     def close(self) -> None:
         """Transfer leadership if needed, stop the thread, and close the log and sockets.

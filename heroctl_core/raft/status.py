@@ -29,7 +29,7 @@ class StatusSample:
                            0.0, math.inf, "starting")  # fmt: skip
         return cls(clock.monotonic_s(), value)
 
-    def status(self, clock: Clock) -> RaftStatus:
+    def get_current_status(self, clock: Clock) -> RaftStatus:
         """Return the status with its ages updated to the current time."""
         age_s = clock.monotonic_s() - self.at_s
         value = self.value
@@ -94,7 +94,7 @@ def _collect_node_status(node: RaftNode, empty: StatusSample) -> RaftStatus:
         first_index=node.log.entries[0][1],
         last_index=node.log.entries[-1][1],
         last_contact_s=compute_staleness_s(node, empty.at_s),
-        members=node.members(),
+        members=node.list_members(),
         diverged=node.divergence.warning,
         leader_changes=node.leader_changes,
         failed_installs=node.compaction.failed_installs,

@@ -176,7 +176,7 @@ def test_a_live_majority_contests_until_an_operator_gives_the_restore_up(
         plane.lifecycle.resume(others_destroyed=True)
     with pytest.raises(RecoveryError, match="'wrong' was confirmed"):
         plane.lifecycle.yield_to("n1", confirm_cluster="wrong")
-    with pytest.raises(RecoveryError, match="known as 'nobody'"):
+    with pytest.raises(RecoveryError, match="another generation match 'nobody'"):
         plane.lifecycle.yield_to("nobody", confirm_cluster="test")
     assert "quarantine" in plane.lifecycle.yield_to("n1", confirm_cluster="test")
     three.wait_for_generation(1)
@@ -298,7 +298,7 @@ def test_lost_disks_are_declared_lost(three: Fenced) -> None:
     three.start("n0")
     three.wait_ready()
     assert three.raft("n0").fencing == "serving"
-    with pytest.raises(RecoveryError, match="known as 'n1'"):
+    with pytest.raises(RecoveryError, match="another generation match 'n1'"):
         three.nodes["n0"].lifecycle.yield_to("n1", confirm_cluster="test")
 
 

@@ -179,7 +179,7 @@ def machine_in(data_dir: Path, revision: int | None = None) -> StateMachine:
             path, header = folder.generation_directory, folder.header
             return read_stored_state(path, header, include_uncommitted=True).machine
         machine = StateMachine()
-        for data, index, _ in scan_log(folder.generation_directory / "log").replay.entries():
+        for data, index, _ in scan_log(folder.generation_directory / "log").replay.list_entries():
             if data[:1] != bytes([guard.REGULAR]):
                 continue
             time_ms, commands = unpack(memoryview(data)[1:])

@@ -40,7 +40,7 @@ class Fencing:
 def _judge_cluster_only(mine: Hello, theirs: Hello) -> PeerClassification:
     """Whoever is of the same cluster is a peer, as it is with pysyncobj alone."""
     judgement = classify_peer(mine, theirs)
-    related = (Relation.NEWER, Relation.OLDER, Relation.FORK, Relation.ASIDE)
+    related = (Relation.NEWER, Relation.OLDER, Relation.FORK, Relation.SUSPENDED_PEER)
     return PeerClassification(Relation.PEER) if judgement.relation in related else judgement
 
 

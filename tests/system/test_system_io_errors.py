@@ -19,9 +19,9 @@ PROGRAM = """
 import sys
 from heroctl_core.errors import FileFault, LogFault
 from heroctl_core.base.files import write_atomic
-from heroctl_core.raft.log.entry_log import Log
+from heroctl_core.raft.log.entry_log import RaftLog
 
-log = Log.create(sys.argv[1])
+log = RaftLog.create(sys.argv[1])
 index = 1
 for line in sys.stdin:
     try:

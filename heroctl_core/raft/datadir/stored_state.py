@@ -88,7 +88,7 @@ def read_state_until_failure(
         LogFault, Damaged: The log or the Raft snapshot cannot be read.
     """
     replay = scan_log(directory / "log").replay
-    entries = replay.entries()
+    entries = replay.list_entries()
     first_index, (last_index, last_term) = entries[0][1], entries[-1][1:]
     applied = first_index if replay.dump is None else replay.dump.index
     pending = entries[applied + 1 - first_index :]

@@ -162,7 +162,7 @@ class GenerationActions:
             return judgement
         if remote.left:
             self.directory.record_departures(remote.left)
-        same_generation = judgement.relation in (Relation.PEER, Relation.ASIDE)
+        same_generation = judgement.relation in (Relation.PEER, Relation.SUSPENDED_PEER)
         if same_generation and self.host.node is not None:
             self.host.node.last_contact_s[remote.member_id] = now_s
         if same_generation and remote.confirmed and not self.confirmed:
@@ -333,7 +333,7 @@ class GenerationActions:
 
     def _execute_step(self, step: GenerationStep, now_s: float) -> None:
         match step, self.host.node:
-            case GenerationStep(StepKind.FOUND), None:
+            case GenerationStep(StepKind.BOOTSTRAP), None:
                 self.bootstrap_cluster(step.others)
                 self.host.reopen()
             case GenerationStep(StepKind.ADOPT, Hello() as peer), None:
@@ -344,7 +344,7 @@ class GenerationActions:
                 self._start_voting(node)
             case GenerationStep(StepKind.SUSPEND, Hello() as peer), RaftNode() as node:
                 self._suspend_node(node, peer, now_s)
-            case GenerationStep(StepKind.TAKE_PART), _:
+            case GenerationStep(StepKind.RESUME), _:
                 log.warning("the newer generation is no longer active: this node is resuming")
                 self.host.reopen()
                 self._quorum_s = now_s  # Allow time to hear from the leader.

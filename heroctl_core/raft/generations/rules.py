@@ -36,11 +36,11 @@ class StepKind(Enum):
     """The action that a node should take next."""
 
     WAIT = "wait"
-    FOUND = "found"  # Create the cluster id and the first configuration.
+    BOOTSTRAP = "found"  # Create the cluster id and the first configuration.
     ADOPT = "adopt"  # Adopt the header of `peer`.
     VOTE = "vote"  # The startup check of the peers is complete.
     SUSPEND = "suspend"  # `peer` has a newer generation or is contested.
-    TAKE_PART = "take_part"  # The reason for the suspension is gone.
+    RESUME = "take_part"  # The reason for the suspension is gone.
     LEAVE = "leave"  # Quarantine the old generation and join `peer`.
     CONTEST = "contest"  # `peer` belongs to a live parent generation or to a fork.
     REMOVED = "removed"  # `peer` reports that this node is no longer a member.
@@ -125,7 +125,7 @@ def decide_next_step(situation: RuleInputs) -> GenerationStep:
             _saw_newer_generation_recently(situation)
             and not _has_quorum_without_this_node(situation)
         )
-        return WAIT if stays_suspended else GenerationStep(StepKind.TAKE_PART)
+        return WAIT if stays_suspended else GenerationStep(StepKind.RESUME)
     if contested:
         return GenerationStep(StepKind.SUSPEND, contested)
     if not situation.voting and _is_peer_check_complete(situation):
@@ -216,7 +216,9 @@ def _decide_bootstrap(situation: RuleInputs) -> GenerationStep:
         and all(h.expect == local.expect and local.member_id < h.member_id for h in rivals)
     )
     return (
-        GenerationStep(StepKind.FOUND, others=() if alone else tuple(empty)) if is_allowed else WAIT
+        GenerationStep(StepKind.BOOTSTRAP, others=() if alone else tuple(empty))
+        if is_allowed
+        else WAIT
     )
 
 
@@ -246,7 +248,7 @@ def _find_contested_peer(situation: RuleInputs) -> Hello | None:
     return next((h for h in _get_recent_hellos(situation, *_SAME_GENERATION) if h.contested), None)
 
 
-_SAME_GENERATION: Final = (Relation.PEER, Relation.ASIDE)
+_SAME_GENERATION: Final = (Relation.PEER, Relation.SUSPENDED_PEER)
 
 
 def _decide_leaving(situation: RuleInputs, newer: Hello) -> GenerationStep:

@@ -50,7 +50,7 @@ class RaftLog(LogState):
     def __init__(
         self, directory: Path, scan: LogScan, fd: int, *, segment_bytes: int, disk: Disk
     ) -> None:
-        super().__init__(scan.replay.build_checkpoint(), scan.replay.entries())
+        super().__init__(scan.replay.build_checkpoint(), scan.replay.list_entries())
         self._directory = directory
         self._disk = disk
         self._segment_bytes = segment_bytes

@@ -39,7 +39,7 @@ class LogReplay:
         first_needed = self.anchor[0] + 1
         return first_needed if first_needed < self.first_known else None
 
-    def entries(self) -> list[Entry]:
+    def list_entries(self) -> list[Entry]:
         """Return the anchor and all entries after it. Valid only if none is missing."""
         skip = self.anchor[0] + 1 - self.first_known
         return [(ANCHOR_DATA, *self.anchor), *self.known[max(skip, 0) :]]

@@ -45,7 +45,7 @@ def scan_log(directory: Path) -> LogScan:
         run, leftovers = _find_latest_contiguous_segments(directory, names)
         reader = _SegmentScanner()
         for segment in run:
-            reader.read(segment, is_last=segment is run[-1])
+            reader.read_segment(segment, is_last=segment is run[-1])
     except OSError as error:
         text = (error.strerror or str(error)).lower()
         raise LogFault(
@@ -94,7 +94,7 @@ class _SegmentScanner:
         self._torn_bytes = 0
         self._segments: list[Segment] = []
 
-    def read(self, segment: Segment, *, is_last: bool) -> None:
+    def read_segment(self, segment: Segment, *, is_last: bool) -> None:
         data = segment.path.read_bytes()
         log_id, number = segments.decode_preamble(segment.path, data)
         if number != segment.number or (self._segments and log_id != self._log_id):

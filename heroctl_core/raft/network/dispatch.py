@@ -41,7 +41,7 @@ class TransportDispatcher:
             reachability.on_incoming_opened(remote.member_id)
         if judgement.relation is Relation.PEER and self._runtime.node is not None:
             self._runtime.node.clocks.record_protocol(remote.member_id, remote.protocol)
-        if judgement.relation not in (Relation.PEER, Relation.ASIDE, Relation.REFUSED):
+        if judgement.relation not in (Relation.PEER, Relation.SUSPENDED_PEER, Relation.REFUSED):
             self._runtime.schedule_generation_check()
         return judgement
 

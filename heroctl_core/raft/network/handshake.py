@@ -161,7 +161,7 @@ class Relation(Enum):
     """The relation of another node to this one."""
 
     PEER = "peer"  # Same cluster and lineage, so Raft messages are exchanged.
-    ASIDE = "aside"  # Same cluster and lineage, but one of the two is suspended.
+    SUSPENDED_PEER = "aside"  # Same cluster and lineage, but one of the two is suspended.
     BOTH_EMPTY = "both_empty"  # The two may bootstrap a cluster together.
     JOINER = "joiner"  # The other node is empty, and this one has a cluster.
     HOST = "host"  # This node is empty, and the other one has a cluster.
@@ -199,7 +199,7 @@ def classify_peer(local: Hello, remote: Hello) -> PeerClassification:
         if local.member_id in dict(remote.removed):
             return PeerClassification(Relation.REMOVED)
         is_suspended = local.suspended or remote.suspended
-        return PeerClassification(Relation.ASIDE if is_suspended else Relation.PEER)
+        return PeerClassification(Relation.SUSPENDED_PEER if is_suspended else Relation.PEER)
     if extends_lineage(remote.lineage, local.lineage):
         return PeerClassification(Relation.NEWER)
     if extends_lineage(local.lineage, remote.lineage):

@@ -109,7 +109,7 @@ def test_a_node_that_takes_part_again_has_a_moment_to_hear_its_leader(
             again.start_peer_check(7.0)
 
     def decide(_: RuleInputs) -> GenerationStep:
-        return GenerationStep(StepKind.TAKE_PART)
+        return GenerationStep(StepKind.RESUME)
 
     again = GenerationActions(
         Opening(), generations.directory, generations.settings, "n4:1", decide
@@ -125,7 +125,7 @@ def test_an_empty_node_with_another_key_stops(tmp_path: Path) -> None:
     empty = GenerationActions(NoNode(), folder, settings, "n4:1")
     theirs = Greeting("prod", "n1", "other", bytes(32), has_cluster=True)
     empty.handle_key_mismatch(replace(theirs, has_cluster=False))
-    with pytest.raises(WrongKey, match="uses the secrets key other, this node has key"):
+    with pytest.raises(WrongKey, match="uses the secrets key other, but this node has key"):
         empty.handle_key_mismatch(theirs)
     meet(empty, cluster_id="c" * 32, lineage=((1, "first"),))
     empty.handle_key_mismatch(theirs)
@@ -173,7 +173,7 @@ def test_whoever_came_in_by_a_revoked_certificate_is_hung_up_on(
     class Serving(NoNode):
         node = bench.cluster("abcd")
 
-        def drop(self, member_id: str) -> None:
+        def disconnect_member(self, member_id: str) -> None:
             dropped.append(member_id)
 
     generations.host = Serving()

@@ -281,7 +281,7 @@ def test_a_node_tells_of_members_what_it_knows_itself() -> None:
     node = bench.nodes["b"]
     node.candidates = {"a": Candidate("node-a", "a:1", "0.0.1")}
     node.set_connected("c", connected=False)
-    told = {member.member_id: member for member in node.members()}
+    told = {member.member_id: member for member in node.list_members()}
     assert [told[m].match_index for m in "abc"] == [None, None, None]
     assert [told[m].version for m in "abc"] == ["0.0.1", __version__, ""]
     assert [told[m].connected for m in "abc"] == [True, True, False]

@@ -70,7 +70,7 @@ def test_a_leader_whose_clock_is_wrong_counts_by_the_others(ahead_ms: int) -> No
     for node in bench.nodes.values():
         assert abs(node.machine.time_ms - bench.clock.time_ms()) < 1000
         assert abs(node.clocks.get_real_time_ms() - bench.clock.time_ms()) < 1000
-        told = {member.name: member.clock_ahead_s for member in node.members()}
+        told = {member.name: member.clock_ahead_s for member in node.list_members()}
         assert told["node-a"] == pytest.approx(ahead_ms / 1000, abs=1)
         assert told["node-b"] == told["node-c"] == pytest.approx(0, abs=1)
 
@@ -81,12 +81,14 @@ def test_a_clock_that_is_put_right_is_heard_of() -> None:
     bench.cluster()
     bench.nodes["c"].clock = Ahead(bench.clock)
     bench.run(11)
-    assert [m.clock_ahead_s for m in bench.nodes["a"].members()][2] == pytest.approx(YEAR_MS / 1000)
+    assert [m.clock_ahead_s for m in bench.nodes["a"].list_members()][2] == pytest.approx(
+        YEAR_MS / 1000
+    )
     bench.nodes["c"].clock = bench.clock
     bench.run(11)
-    assert [m.clock_ahead_s for m in bench.nodes["a"].members()][2] == pytest.approx(0, abs=1)
+    assert [m.clock_ahead_s for m in bench.nodes["a"].list_members()][2] == pytest.approx(0, abs=1)
     bench.stop("c")
-    assert bench.nodes["a"].members()[2].clock_ahead_s is None
+    assert bench.nodes["a"].list_members()[2].clock_ahead_s is None
 
 
 def test_a_node_of_an_older_release_is_told_no_clock() -> None:

@@ -101,7 +101,7 @@ def test_what_is_inside_a_command_counts(command: Command, is_new: bool) -> None
     """A node of schema 7 would refuse it where ours apply it, so it must not meet it."""
     envelope = encode(Envelope(REQUEST_ID, 1, "a", "b", command))
     refusal = find_compatibility_error(envelope, ABC, {"a": 8, "b": 7, "c": 8}, {})
-    words = "this write needs command schema 8, node node-b supports only schema 7"
+    words = "this write needs command schema 8, but node node-b supports only schema 7"
     assert (refusal and refusal.message) == (words if is_new else None)
 
 
@@ -112,7 +112,7 @@ def test_only_empty_rows_make_a_restore_wait_for_schema_9() -> None:
         find_compatibility_error(each, ABC, {"a": 9, "b": 8, "c": 9}, {}) for each in envelopes
     )
     assert filled is None
-    assert str(empty) == "this write needs command schema 9, node node-b supports only schema 8"
+    assert str(empty) == "this write needs command schema 9, but node node-b supports only schema 8"
 
 
 CALL = encode(Envelope(REQUEST_ID, 1_700_000_000_000, "a", "b", CallExtension("flags", 2, b"x")))
@@ -134,7 +134,7 @@ def test_every_voter_must_have_the_extension(
     """In that version or a newer one; the refusal names the node and says what to do."""
     schemas = dict.fromkeys("abcd", envelope.SCHEMA)
     refusal = find_compatibility_error(CALL, ABC, schemas, extensions)
-    expected = words and f"this write needs extension flags version 2, {words}"
+    expected = words and f"this write needs extension flags version 2, but {words}"
     assert (refusal and refusal.message) == expected
     assert refusal is None or "with that extension" in str(refusal.hint)
 
@@ -151,7 +151,7 @@ def test_no_voter_may_get_rows_that_it_misreads(
     restore = encode(Envelope(REQUEST_ID, 1_700_000_000_000, "a", "b", command))
     schemas, others = dict.fromkeys("abcd", envelope.SCHEMA), {"a": HAS, "c": {}, "d": {"flags": 1}}
     refusal = find_compatibility_error(restore, ABC, schemas, {**others, "b": registered})
-    words = "this write needs extension flags version 2, node node-b has version 1"
+    words = "this write needs extension flags version 2, but node node-b has version 1"
     assert (refusal and refusal.message) == (words if is_refused else None)
 
 

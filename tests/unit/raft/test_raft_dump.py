@@ -283,7 +283,9 @@ def test_newer_format(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A dump of a newer release is refused with both numbers."""
     with monkeypatch.context() as newer:
         newer.setattr(dump_format, "_pack_header", lambda header: {"format": 3})
-        with pytest.raises(UnsupportedVersion, match="dump format 3, this release reads up to 2"):
+        with pytest.raises(
+            UnsupportedVersion, match="Raft snapshot format 3, this release reads up to 2"
+        ):
             written(tmp_path, machine_with(1))
 
 

@@ -104,9 +104,13 @@ def test_a_hello_must_say_what_the_greeting_said(word: str) -> None:
 
 REFUSED: dict[str, tuple[Hello, Certificate | None, str]] = {
     "another cluster": (replace(ME, cluster_name="dev"), None, "belongs to cluster 'dev'"),
-    "another key": (replace(ME, key_id="k9"), None, "its secrets key is k9, ours key"),
-    "a certificate of another cluster": (ME, Certificate("dev", "node-1"), "of cluster 'dev'"),
-    "a certificate of another node": (ME, Certificate("shop", "node-3"), "of node 'node-3'"),
+    "another key": (
+        replace(ME, key_id="k9"),
+        None,
+        "its secrets key is k9, but this node's is key",
+    ),
+    "a certificate of another cluster": (ME, Certificate("dev", "node-1"), "for cluster 'dev'"),
+    "a certificate of another node": (ME, Certificate("shop", "node-3"), "for node 'node-3'"),
 }
 
 

@@ -65,7 +65,7 @@ def test_a_removed_member_is_refused_and_told() -> None:
     ("theirs", "words"),
     [
         (replace(OTHER, cluster_name="drill"), "belongs to cluster 'drill', not 'shop'"),
-        (replace(OTHER, key_id="k9"), "its secrets key is k9, ours key"),
+        (replace(OTHER, key_id="k9"), "its secrets key is k9, but this node's is key"),
         (replace(OTHER, lineage=((1, "r1"), (2, "x"))), "fork: node-2 has restore x"),
         (replace(OTHER, member_id="m1"), "a data directory was copied"),
     ],

@@ -240,7 +240,7 @@ def test_log_is_not_made_over_another(tmp_path: Path) -> None:
     log, _ = make(tmp_path)
     fill(log, 3)
     log.sync()
-    with pytest.raises(UsageError, match="log is not empty"):
+    with pytest.raises(UsageError, match="log: the directory is not empty"):
         RaftLog.create(tmp_path / "log")
     assert reopened(tmp_path).last_index == 4
 

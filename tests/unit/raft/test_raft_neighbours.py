@@ -149,7 +149,7 @@ def test_what_was_said_last_counts_and_has_an_age() -> None:
     known = PeerTracker()
     known.record_hello(None, hello("b"), PEER, 0.0)
     known.record_hello(
-        None, replace(hello("b"), suspended=True), PeerClassification(Relation.ASIDE), 5.0
+        None, replace(hello("b"), suspended=True), PeerClassification(Relation.SUSPENDED_PEER), 5.0
     )
     met = known.list_observations(7.0)[0]
     assert met.hello.suspended

@@ -13,7 +13,7 @@ from tests.harness.replicator import InMemoryReplicator
 
 def connected(bench: RaftBench, letter: str) -> set[str]:
     """The members that a node calls connected."""
-    return {member.member_id for member in bench.nodes[letter].members() if member.connected}
+    return {member.member_id for member in bench.nodes[letter].list_members() if member.connected}
 
 
 @pytest.mark.parametrize("frozen", ["c", "a"])
@@ -28,7 +28,7 @@ def test_a_frozen_member_is_not_connected_although_its_connections_are_open(froz
     for letter in others:
         assert frozen in bench.nodes[letter].connected  # the connection itself
         assert connected(bench, letter) == others
-        status = replace(InMemoryReplicator().status(), members=bench.nodes[letter].members())
+        status = replace(InMemoryReplicator().status(), members=bench.nodes[letter].list_members())
         [(name, silent_s)] = status.silent_s(0).items()  # what alerts and backups go by
         assert name == f"node-{frozen}" and silent_s >= 2.9
     bench.run(3.0)

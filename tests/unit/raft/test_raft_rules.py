@@ -19,30 +19,30 @@ from heroctl_core.raft.network.handshake import Hello
 A, B, C = hello("a"), hello("b"), hello("c")
 
 FOUNDING = {
-    "all three are empty and ours is the lowest id": (situation(A, B, C), StepKind.FOUND),
+    "all three are empty and ours is the lowest id": (situation(A, B, C), StepKind.BOOTSTRAP),
     "another one has the lowest id": (situation(B, A, C), StepKind.WAIT),
     "one is missing": (situation(A, B), StepKind.WAIT),
     "a fourth is there": (situation(A, B, C, hello("d")), StepKind.WAIT),
     "one expects another number": (situation(A, B, hello("c", expect=5)), StepKind.WAIT),
     "one that was there is silent since": (situation(A, B, C, age_s=3.1), StepKind.WAIT),
-    "what was said is just fresh enough": (situation(A, B, C, age_s=3.0), StepKind.FOUND),
+    "what was said is just fresh enough": (situation(A, B, C, age_s=3.0), StepKind.BOOTSTRAP),
     "we never found": (situation(hello("a", expect=0)), StepKind.WAIT),
-    "alone, as expected": (situation(hello("a", expect=1)), StepKind.FOUND),
+    "alone, as expected": (situation(hello("a", expect=1)), StepKind.BOOTSTRAP),
     "enough are there, and one that may hold data was just asked": (
         situation(hello("a", expect=1), has_unanswered_queries=True, since_queried_s=4.9),
         StepKind.WAIT,
     ),
     "it did not answer in time": (
         situation(hello("a", expect=1), has_unanswered_queries=True, since_queried_s=5.0),
-        StepKind.FOUND,
+        StepKind.BOOTSTRAP,
     ),
     "alone, as expected, beside some that wait for more": (
         situation(hello("b", expect=1), A, C),
-        StepKind.FOUND,
+        StepKind.BOOTSTRAP,
     ),
     "two that would be alone, and ours is the lowest id": (
         situation(hello("a", expect=1), hello("b", expect=1), C),
-        StepKind.FOUND,
+        StepKind.BOOTSTRAP,
     ),
     "two that would be alone, and the other one has the lowest id": (
         situation(hello("b", expect=1), hello("a", expect=1), C),
@@ -251,17 +251,17 @@ def test_a_node_that_stands_aside_leaves(name: str) -> None:
 SERVES = hello("b", G1, has_quorum=True)
 
 BACK = {
-    "nobody newer is there": (situation(OLD_ASIDE), StepKind.TAKE_PART),
+    "nobody newer is there": (situation(OLD_ASIDE), StepKind.RESUME),
     "the newer one is silent for half a minute": (
         situation(OLD_ASIDE, NEWER, age_s=30.1),
-        StepKind.TAKE_PART,
+        StepKind.RESUME,
     ),
     "the newer one is silent for less": (situation(OLD_ASIDE, NEWER, age_s=30.0), StepKind.WAIT),
     "the newer one is contested": (
         situation(OLD_ASIDE, replace(NEWER, suspended=True, contested=True)),
-        StepKind.TAKE_PART,
+        StepKind.RESUME,
     ),
-    "our generation serves without us": (situation(OLD_ASIDE, NEWER, SERVES), StepKind.TAKE_PART),
+    "our generation serves without us": (situation(OLD_ASIDE, NEWER, SERVES), StepKind.RESUME),
     "it said so too long ago": (with_age(3.1, OLD_ASIDE, SERVES, NEWER), StepKind.LEAVE),
     "it stands aside too": (
         situation(OLD_ASIDE, NEWER, replace(SERVES, suspended=True)),
@@ -277,7 +277,7 @@ BACK = {
     ),
     "one of ours was contested": (
         situation(hello("a", G2, suspended=True), hello("b", G2), confirmed=False),
-        StepKind.TAKE_PART,
+        StepKind.RESUME,
     ),
     "we are contested": (situation(replace(OLD_ASIDE, contested=True)), StepKind.WAIT),
 }

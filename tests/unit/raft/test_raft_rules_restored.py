@@ -198,7 +198,7 @@ REMOVED = {
             hello("b", G1, has_quorum=True),
             hello("d", G2, removed=((OLD.member_id, 0),)),
         ),
-        StepKind.TAKE_PART,
+        StepKind.RESUME,
     ),
 }
 

@@ -67,7 +67,7 @@ def test_a_python_without_the_name_of_an_option(monkeypatch: pytest.MonkeyPatch)
     channel = module_from_spec(spec)
     spec.loader.exec_module(channel)
     with socket.socket() as sock:
-        channel.Stream(sock)
+        channel.SocketStream(sock)
         assert sock.getsockopt(socket.IPPROTO_TCP, 25) == 128 * 1024
 
 
@@ -139,7 +139,11 @@ def test_a_frame_for_nobody_is_dropped(pair: tuple[End, End]) -> None:
         (hello("a", ()), hello("b", ()), (Relation.BOTH_EMPTY, Relation.BOTH_EMPTY)),
         (hello("a"), hello("b", ()), (Relation.JOINER, Relation.HOST)),
         (hello("a"), hello("b", (*LINEAGE, (2, "x"))), (Relation.NEWER, Relation.OLDER)),
-        (hello("a"), other(hello("b"), suspended=True), (Relation.ASIDE, Relation.ASIDE)),
+        (
+            hello("a"),
+            other(hello("b"), suspended=True),
+            (Relation.SUSPENDED_PEER, Relation.SUSPENDED_PEER),
+        ),
     ],
     ids=["both empty", "joiner", "newer", "aside"],
 )
