@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from collections import Counter
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,9 @@ import pytest
 from tests.harness.simulate import FENCING, main, run_generations, run_seeds
 from tests.harness.simulated_generations import Generations
 from tests.harness.simulated_member import Member
+
+# A seed always gives the same run, so the tests of this module share their runs.
+run_once = cache(run_generations)
 
 SEEDS = 10
 # What each once showed:
@@ -29,7 +33,7 @@ RECORDED = {
 def test_generations_keep_every_promise(seed: int) -> None:
     """No parent commits after its child is confirmed, nothing acknowledged is lost, and all come
     together, with an operator where the nodes say that they need one."""
-    run = run_generations(seed)
+    run = run_once(seed)
     assert run.violation is None, run.command()
 
 
@@ -59,7 +63,7 @@ def test_a_scratch_restore_leaves_leader_and_term_of_a_healthy_cluster(tmp_path:
 def test_what_is_to_be_survived_really_happens() -> None:
     """Seeds in which nobody restores would prove nothing."""
     stats: Counter[str] = Counter()
-    for run in run_seeds(range(6), world="generations"):
+    for run in map(run_once, range(6)):
         stats.update(run.stats)
     least = {
         "acknowledged": 300,

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from functools import cache
 
 import pytest
 
@@ -13,9 +14,12 @@ from heroctl_core.state.envelope import SCHEMA, Envelope, encode
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.rows import LOCKS
 from tests.harness.raft_bench import RaftBench
-from tests.harness.simulate import run_locks, run_seeds
+from tests.harness.simulate import run_locks
 from tests.harness.simulated_locks import TTL_S
 from tests.harness.weakened_locks import LOCKS_WITHOUT, Rules
+
+# A seed always gives the same run, so the tests of this module share their runs.
+run_once = cache(run_locks)
 
 NOW_MS = 1_700_000_000_000
 LEASE = b"1" * 16
@@ -98,7 +102,7 @@ MET_BY_SEEDS = {
 @pytest.mark.parametrize("first", range(0, 40, 10))
 def test_never_do_two_have_the_lock(first: int) -> None:
     """Fencing tokens rise, and a dead holder's lock is free one ttl after the last election."""
-    for run in run_seeds(range(first, first + 10), world="locks"):
+    for run in map(run_once, range(first, first + 10)):
         assert run.violation is None, run.command()
 
 
@@ -114,7 +118,7 @@ def test_a_seed_fails_without_a_rule(rule: str) -> None:
     """With the rule the same seed does not."""
     seed, what = MET_BY_SEEDS[rule]
     assert what in (run_locks(seed, rule).violation or "")
-    assert run_locks(seed).violation is None
+    assert run_once(seed).violation is None
 
 
 def test_every_rule_is_tried() -> None:
@@ -125,7 +129,7 @@ def test_every_rule_is_tried() -> None:
 def test_locks_change_hands() -> None:
     """Seeds in which nobody gets the lock would prove nothing."""
     stats: Counter[str] = Counter()
-    for run in run_seeds(range(20), world="locks"):
+    for run in map(run_once, range(20)):
         stats.update(run.stats)
     least = {"granted": 40, "renewed": 80, "released": 10, "died": 3, "told to try": 10}
     least |= {"restored": 5, "restored online": 10, "suspended": 10}

@@ -7,11 +7,15 @@ import os
 import subprocess
 import sys
 from collections import Counter
+from functools import cache
 from pathlib import Path
 
 import pytest
 
 from tests.harness.simulate import Run, main, run_seed, run_seeds
+
+# A seed always gives the same run, so the tests of this module share their runs.
+run_once = cache(run_seed)
 
 SEEDS = 40
 RECORDED = [
@@ -24,21 +28,21 @@ RECORDED = [
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_a_seed_keeps_every_promise(seed: int) -> None:
     """One, three or five nodes in turn, 20 seconds of faults; each fifth seed on real files."""
-    run = run_seed(seed)
+    run = run_once(seed)
     assert run.violation is None, run.command()
 
 
 @pytest.mark.parametrize("seed", RECORDED)
 def test_a_seed_that_once_failed_does_not_fail_again(seed: int) -> None:
     """Whatever it showed then is cured."""
-    run = run_seed(seed)
+    run = run_once(seed)
     assert run.violation is None, run.command()
 
 
 def test_the_faults_really_happen() -> None:
     """Seeds in which nothing happened would prove nothing."""
     stats: Counter[str] = Counter()
-    for run in run_seeds(range(25)):
+    for run in map(run_once, range(25)):
         stats.update(run.stats)
     least = {
         "crashes": 100,
@@ -94,7 +98,7 @@ def test_a_seed_is_one_history_in_every_process(seed: int) -> None:
 
 def test_another_seed_is_another_history() -> None:
     """Or the digest would say nothing."""
-    assert run_seed(0).digest != run_seed(3).digest
+    assert run_once(0).digest != run_once(3).digest
 
 
 def test_the_command_prints_what_repeats_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
@@ -110,6 +114,6 @@ def test_the_command_prints_what_repeats_a_failure(capsys: pytest.CaptureFixture
 
 def test_seeds_in_processes_of_their_own_are_the_same() -> None:
     """--jobs changes the time that it takes, nothing else."""
-    alone = {run.seed: run for run in run_seeds(range(4))}
+    alone = {run.seed: run for run in map(run_once, range(4))}
     assert {run.seed: run for run in run_seeds(range(4), jobs=2)} == alone
     assert isinstance(alone[0], Run)
