@@ -1,4 +1,4 @@
-# The image of a node: Python, HeroCtl and no shell. How to run it: docs/install.md, In containers.
+# The image of a node: Python, HeroCtl and no shell. How to run it: docs/how-to/install.md, In containers.
 #   podman build --format docker -t heroctl .        docker build -t heroctl -f Containerfile .
 # Podman's default format has no HEALTHCHECK.
 # Both stages have the same Python, since the second one gets what was compiled for the first.

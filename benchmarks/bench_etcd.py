@@ -58,7 +58,7 @@ def main(as_json: bool) -> int:
     """Prints the figures of both sides; medians of TURNS turns with ROUNDS rounds each."""
     figures = medians([_both() for _ in range(TURNS)])
     figures |= prefixed("failover", bench_failover.measured())
-    notes = ["our leader's process keeps to one core: docs/embedding.md, busy threads"]
+    notes = ["our leader's process keeps to one core: docs/how-to/embedding.md, busy threads"]
     if etcd.program() is None:
         notes.append(etcd.MISSING)
     else:

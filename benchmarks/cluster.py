@@ -216,7 +216,7 @@ def _fill(nodes: list[tuple[str, Path, str]], key_file: Path, rows: int) -> None
 
 
 def _node(config: Config, workload: Workload, results: Any, done: Any) -> None:
-    let_threads_alternate()  # as `heroctl server` does, and as docs/embedding.md says
+    let_threads_alternate()  # as `heroctl server` does, and as docs/how-to/embedding.md says
     with ControlPlane.open(config) as plane:
         wait_until_ready(plane)
         freeze_gc()
@@ -230,7 +230,8 @@ def _node(config: Config, workload: Workload, results: Any, done: Any) -> None:
 
 
 def keep_to_one_core() -> None:
-    """All threads of this process run on one core from now on, as docs/embedding.md advises."""
+    """All threads of this process run on one core from now on, as docs/how-to/embedding.md
+    advises."""
     core = {min(os.sched_getaffinity(0))}
     for thread in Path("/proc/self/task").iterdir():
         with suppress(ProcessLookupError):  # it has just ended

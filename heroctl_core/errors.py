@@ -189,7 +189,7 @@ class FileLost(NodeFault):
     reason = "file_lost"
     default_hint = (
         "save the state before you stop this node: heroctl snapshot save FILE "
-        "(docs/runbooks.md, Files of a running node are gone)"
+        "(docs/how-to/runbooks.md, Files of a running node are gone)"
     )
 
 

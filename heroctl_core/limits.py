@@ -1,4 +1,5 @@
-"""All size and count limits. Each has an error that names it; docs/limits.md lists them."""
+"""All size and count limits. Each has an error that names it; docs/reference/limits.md lists
+them."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 Three real nodes back themselves up to a real S3 server over TLS, each change within seconds. While
 people write, all that they had is deleted, and three new machines with other names and addresses
-follow the steps of docs/runbooks.md.
+follow the steps of docs/how-to/runbooks.md.
 """
 
 from __future__ import annotations

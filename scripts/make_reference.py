@@ -66,7 +66,7 @@ API_HEAD: Final = f"""\
 # Requests of the API
 {MADE}
 
-How to call it, tokens and errors: [api.md](../api.md). Every node serves the whole description,
+How to call it, tokens and errors: [http.md](http.md). Every node serves the whole description,
 with all shapes, in OpenAPI 3.1 at `/v1/openapi.json`. A request with ○ needs no token.
 """
 
@@ -74,7 +74,7 @@ COMMANDS_HEAD: Final = f"""\
 # Commands
 {MADE}
 
-What `--help` says of every command. [Exit codes](../errors.md#exit-codes) have a table.
+What `--help` says of every command. [Exit codes](errors.md#exit-codes) have a table.
 """
 
 

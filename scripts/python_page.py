@@ -48,8 +48,8 @@ INTERNAL: Final = {
 }
 HEAD: Final = f"""\
 What `heroctl_core` exports, and what a control plane, here `cp`, carries. `help(cp.jobs.put)` says
-the same. Examples that run: [embedding.md](../embedding.md). What later releases keep:
-[stability.md](../stability.md).
+the same. Examples that run: [embedding.md](../how-to/embedding.md). What later releases keep:
+[stability.md](stability.md).
 
 | Argument | Meaning |
 |---|---|

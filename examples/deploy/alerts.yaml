@@ -1,5 +1,5 @@
 # Rules for Prometheus: what is worth an alarm, and what to do then. What the names mean:
-# docs/monitoring.md. One Prometheus may watch several clusters: each has its label `cluster`.
+# docs/how-to/monitoring.md. One Prometheus may watch several clusters: each has its label `cluster`.
 groups:
   - name: heroctl
     rules:
@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The cluster, or the node {{ $labels.instance }}, takes no writes
-          description: Bring the missing nodes back; lost for good, see docs/runbooks.md
+          description: Bring the missing nodes back; lost for good, see docs/how-to/runbooks.md
       - alert: HeroCtlNodeMissing
         expr: up{job="heroctl"} == 0
         for: 5m
@@ -37,7 +37,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Tokens expire early, because a clock was wrong
-          description: docs/errors.md has the way back, under "A clock was wrong"
+          description: docs/reference/errors.md has the way back, under "A clock was wrong"
       - alert: HeroCtlCertificateExpires
         expr: heroctl_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
@@ -83,7 +83,7 @@ groups:
           summary: No restore test passed for two months, so nobody knows what the backups are worth
           description: heroctl backup test --run makes one now; its checks say what is wrong
 
-  # What HeroCtl tells over its own channels too: docs/monitoring.md says what to do about each.
+  # What HeroCtl tells over its own channels too: docs/how-to/monitoring.md says what to do about each.
   - name: heroctl-own
     rules:
       - alert: HeroCtlAlert  # with the severity that HeroCtl gives it

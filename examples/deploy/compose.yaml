@@ -1,5 +1,5 @@
 # Three nodes in containers of one machine, to see how a cluster goes. In earnest each node has a machine of its own, or
-# what holds for one disk holds for all. The secrets are made as docs/install.md says, In containers.
+# what holds for one disk holds for all. The secrets are made as docs/how-to/install.md says, In containers.
 name: heroctl
 
 x-node: &node

@@ -1,4 +1,4 @@
-# Three nodes as a StatefulSet. The Secret `heroctl` and the image: docs/install.md, In containers.
+# Three nodes as a StatefulSet. The Secret `heroctl` and the image: docs/how-to/install.md, In containers.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: heroctl, labels: {app: heroctl}}

@@ -87,7 +87,7 @@ _START_WITH_SYSTEMD: Final = "systemctl start heroctl-server"
 _START_MANUALLY: Final = "heroctl server --config FILE"
 _DOCTOR: Final = "heroctl backup doctor"
 
-# docs/monitoring.md has a row for each rule, and a test compares the two.
+# docs/how-to/monitoring.md has a row for each rule, and a test compares the two.
 RULES: Final = (
     AlertRule(
         "backup_overdue",
@@ -250,7 +250,7 @@ RULES: Final = (
         "time_ahead",
         _WARNING,
         nodes.check_state_time_ahead,
-        "reset the state's time as described in docs/errors.md, A clock was wrong",
+        "reset the state's time as described in docs/reference/errors.md, A clock was wrong",
     ),
     AlertRule(
         "time_behind",
@@ -270,7 +270,7 @@ RULES: Final = (
         "contested",
         _CRITICAL,
         nodes.check_split_brain,
-        "decide which generation should continue (see docs/generations.md)",
+        "decide which generation should continue (see docs/explanation/generations.md)",
         ("heroctl cluster resume", "heroctl cluster yield"),
         is_local=True,
     ),

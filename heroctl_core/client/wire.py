@@ -1,6 +1,7 @@
 """Build the client's requests and parse its responses and events. This module does no I/O.
 
-docs/api.md describes the protocol. This module also decides which requests are safe to retry.
+docs/reference/http.md describes the protocol. This module also decides which requests are safe to
+retry.
 """
 
 from __future__ import annotations

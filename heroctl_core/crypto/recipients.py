@@ -1,10 +1,10 @@
 """Public-key wrapping with X25519, for machines that do not hold the backup key.
 
-The format is specified in docs/archive-format.md, "Keys". It follows age's X25519 recipients
-(age-encryption.org/v1): an ephemeral key, and HKDF over the shared secret with both public keys as
-the salt. It differs in two ways. First, it uses AES key wrap, as a backup key does. Second, the
-ephemeral key is derived from the wrapped secret (Encrypt-with-Hash: Bellare, Boldyreva, O'Neill,
-CRYPTO 2007), which is safe because that secret is a random key. Wrapping is therefore
+The format is specified in docs/reference/archive-format.md, "Keys". It follows age's X25519
+recipients (age-encryption.org/v1): an ephemeral key, and HKDF over the shared secret with both
+public keys as the salt. It differs in two ways. First, it uses AES key wrap, as a backup key does.
+Second, the ephemeral key is derived from the wrapped secret (Encrypt-with-Hash: Bellare, Boldyreva,
+O'Neill, CRYPTO 2007), which is safe because that secret is a random key. Wrapping is therefore
 deterministic, and copies at several destinations stay identical when each is rewrapped.
 """
 

@@ -7,5 +7,5 @@ Terms used in this package:
 - Engine thread: the thread that runs the event loop of one node.
 - Generation: one Raft history. Every offline restore or forced bootstrap starts a new one.
 - Lineage: the list of generations that led to the current one.
-- Row N: a numbered pysyncobj defect and its workaround in docs/pysyncobj.md.
+- Row N: a numbered pysyncobj defect and its workaround in docs/explanation/pysyncobj.md.
 """

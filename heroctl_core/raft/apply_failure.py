@@ -9,7 +9,7 @@ from ..errors import StateDefect
 
 RECOVERY_HINT: Final = (
     "if no node can apply this entry, stop all nodes and run heroctl snapshot save FILE, then "
-    "heroctl snapshot restore FILE (docs/runbooks.md, A log entry cannot be applied)"
+    "heroctl snapshot restore FILE (docs/how-to/runbooks.md, A log entry cannot be applied)"
 )
 
 

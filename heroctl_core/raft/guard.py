@@ -1,11 +1,11 @@
 """Validate AppendEntries messages before pysyncobj sees them. This module is pure.
 
 pysyncobj 0.3.17 truncates a follower's log on every AppendEntries, commits unverified entries and
-mistakes late responses for new ones (rows 0, 3, 7 and 13 of docs/pysyncobj.md). The guard therefore
-decides what is forwarded to pysyncobj and what is answered directly.
+mistakes late responses for new ones (rows 0, 3, 7 and 13 of docs/explanation/pysyncobj.md). The
+guard therefore decides what is forwarded to pysyncobj and what is answered directly.
 
-Case numbers refer to docs/engine.md, "The guard". There, `c` is the highest index known to be
-committed locally, `F` and `L` are the first and last log index, and a message covers `p`
+Case numbers refer to docs/explanation/raft.md, "The guard". There, `c` is the highest index known
+to be committed locally, `F` and `L` are the first and last log index, and a message covers `p`
 (prev_index) to `n`.
 """
 
@@ -181,7 +181,7 @@ def _make_direct_response(
 ) -> AppendVerdict:
     """Respond directly, and pass only the term and a verified commit index to pysyncobj.
 
-    docs/engine.md writes this as H(commit_index).
+    docs/explanation/raft.md writes this as H(commit_index).
     """
     return AppendVerdict(
         AppendEntries(message.term, None, 0, (), commit_index), AppendResponse(next_index, success)

@@ -104,7 +104,7 @@ class Leadership:
     def batch_proposals(self) -> None:
         """Batch pending proposals into one entry, unless more are expected soon.
 
-        See docs/engine.md, step 4.
+        See docs/explanation/raft.md, step 4.
         """
         node, now = self._node, self._node.clock.monotonic_s()
         if callers := node.proposals.undelivered_count:

@@ -10,7 +10,8 @@ cores. The core's own clock never matters, because:
 - Its fallback timeout never fires; the node steps down through `stop_leading`.
 
 tests/contract/test_contract_pysyncobj_*.py verify these assumptions. References such as "row 8" in
-this package point to the numbered pysyncobj defects and workarounds in docs/pysyncobj.md.
+this package point to the numbered pysyncobj defects and workarounds in
+docs/explanation/pysyncobj.md.
 """
 
 from __future__ import annotations
@@ -218,7 +219,7 @@ class RaftCore(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftElectionDeadline = 0.0
 
     def step_down(self, term: int, sender: str) -> None:
-        """Become a follower in `term` without voting (docs/engine.md, "The guard")."""
+        """Become a follower in `term` without voting (docs/explanation/raft.md, "The guard")."""
         message = {
             "type": "request_vote",
             "term": term,

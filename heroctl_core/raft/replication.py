@@ -1,8 +1,8 @@
 """Replicate the log from the leader and track each follower's progress.
 
 pysyncobj keeps nextIndex and matchIndex. This module adds what it lacks (rows 24 to 28 of
-docs/pysyncobj.md): a bounded in-flight window per follower, one probe at a time after a rejection,
-filtering of responses by term, and sequence numbers that match responses to requests.
+docs/explanation/pysyncobj.md): a bounded in-flight window per follower, one probe at a time after a
+rejection, filtering of responses by term, and sequence numbers that match responses to requests.
 """
 
 from __future__ import annotations

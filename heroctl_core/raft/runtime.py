@@ -230,7 +230,7 @@ class Runtime:
             self._has_ended = True
             self._transport.reset_after_fork()
 
-    # -- Forced bootstrap of a running node (docs/generations.md). Engine thread only.
+    # -- Forced bootstrap of a running node (docs/explanation/generations.md). Engine thread only.
 
     def freeze(self, reason: str) -> None:
         """Durably suspend this node's participation in the current generation.

@@ -1,7 +1,7 @@
 """A node's own metrics in the Prometheus text format.
 
 The format is simple enough to write without a library. The metric names are documented in
-docs/monitoring.md. The only I/O is reading process statistics from Linux.
+docs/how-to/monitoring.md. The only I/O is reading process statistics from Linux.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The interface for writing, inspecting and opening snapshot archives.
 
-The format is specified in docs/archive-format.md. The implementation is in `writer`, `reader`,
-`container`, `sections` and `file_keys`.
+The format is specified in docs/reference/archive-format.md. The implementation is in `writer`,
+`reader`, `container`, `sections` and `file_keys`.
 """
 
 from __future__ import annotations

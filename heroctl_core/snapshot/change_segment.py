@@ -1,8 +1,8 @@
 """The change segment format: the changes between two revisions in one small encrypted file.
 
-The format is specified in docs/archive-format.md. Only the header, which identifies the cluster and
-the revision range, is unencrypted. This module must not know where segments are stored or how they
-are replayed.
+The format is specified in docs/reference/archive-format.md. Only the header, which identifies the
+cluster and the revision range, is unencrypted. This module must not know where segments are stored
+or how they are replayed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The catalog commands that the Raft log can carry, each as a frozen dataclass.
 
 The body of a command is the list of its fields in order, so new fields must be added at the end
-(docs/architecture.md lists the steps). `expect` is the revision that the row must have, 0 if the
-row must not exist, or None for no check.
+(docs/explanation/architecture.md lists the steps). `expect` is the revision that the row must have,
+0 if the row must not exist, or None for no check.
 """
 
 from __future__ import annotations

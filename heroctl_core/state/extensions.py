@@ -121,7 +121,7 @@ class Extension:
     until all voters have that version of the extension or a newer one, so an ordinary call of the
     new version can migrate the rows to a new format.
 
-    The hooks run on this node's threads and concern only this node. See docs/embedding.md.
+    The hooks run on this node's threads and concern only this node. See docs/how-to/embedding.md.
 
     Attributes:
         name: The name of the extension. Its table is called ext-NAME.

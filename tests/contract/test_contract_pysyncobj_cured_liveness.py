@@ -1,6 +1,6 @@
 """What our engine does where stock pysyncobj stalls, forgets callers or trusts the wire.
 
-Stories for rows 21 to 30 of docs/pysyncobj.md; the stock side is in
+Stories for rows 21 to 30 of docs/explanation/pysyncobj.md; the stock side is in
 test_contract_pysyncobj_stock_liveness.py.
 """
 

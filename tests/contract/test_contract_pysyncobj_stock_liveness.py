@@ -1,4 +1,5 @@
-"""What stock pysyncobj does wrong besides losing writes: rows 21 to 30 of docs/pysyncobj.md.
+"""What stock pysyncobj does wrong besides losing writes: rows 21 to 30 of
+docs/explanation/pysyncobj.md.
 
 As in test_contract_pysyncobj_stock.py: when a new version fails one of them, read the row, then
 decide whether its cure may go.

@@ -1,5 +1,5 @@
-"""A program as docs/clients.md teaches it: it writes, reads and follows rows until its input ends,
-and catches no error."""
+"""A program as docs/how-to/clients.md teaches it: it writes, reads and follows rows until its input
+ends, and catches no error."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ from tests.harness.s3_server import S3Server, s3_server
 
 # Of the schedule: half a day away, so that no run begins by itself while tests count them.
 HOUR = (datetime.now(UTC).hour + 12) % 24
-PAGE = Path(__file__).parents[2] / "docs/backups.md"
+PAGE = Path(__file__).parents[2] / "docs/how-to/backups.md"
 
 
 def guides_block() -> dict[str, Any]:

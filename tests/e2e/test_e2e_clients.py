@@ -1,5 +1,5 @@
-"""Programs beside a cluster: those of docs/clients.md and of the examples, also while every node is
-restarted."""
+"""Programs beside a cluster: those of docs/how-to/clients.md and of the examples, also while every
+node is restarted."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.harness.polling import wait
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"
-PAGE = (ROOT / "docs" / "clients.md").read_text("utf-8")
+PAGE = (ROOT / "docs/how-to/clients.md").read_text("utf-8")
 PROGRAMS = re.findall(r'^```python title="(.+?)"\n(.*?)^```', PAGE, re.DOTALL | re.MULTILINE)
 DEADLINE_S = 60.0
 

@@ -1,4 +1,4 @@
-"""The services of docs/coordination.md, as they stand there. What is marked `run` is in
+"""The services of docs/how-to/coordination.md, as they stand there. What is marked `run` is in
 tests/unit/test_docs_snippets.py."""
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-PAGE = (Path(__file__).parents[2] / "docs" / "coordination.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[2] / "docs/how-to/coordination.md").read_text("utf-8")
 BLOCKS = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 # What gunicorn does with its configuration: workers are forked, and each one calls the hook.
 ARBITER = """

@@ -1,5 +1,5 @@
-"""Restore tests in a staging cluster, as docs/backups.md describes them: two clusters that only
-know each other's API."""
+"""Restore tests in a staging cluster, as docs/how-to/backups.md describes them: two clusters that
+only know each other's API."""
 
 from __future__ import annotations
 

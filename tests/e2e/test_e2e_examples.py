@@ -149,8 +149,8 @@ def test_a_fastapi_service_has_a_node(tmp_path: Path) -> None:
 
 
 def test_an_embedded_node_is_reached_over_http(tmp_path: Path) -> None:
-    """The configuration, the service and the call of docs/embedding.md, on another port."""
-    page = (ROOT / "docs" / "embedding.md").read_text()
+    """The configuration, the service and the call of docs/how-to/embedding.md, on another port."""
+    page = (ROOT / "docs/how-to/embedding.md").read_text()
     port, raft = free_ports(2)
     section = page.split("\n## Over HTTP\n")[1].split("\n## ")[0].replace("7100", str(port))
     config, service, call = re.findall(r"^```\w+\n(.*?)^```", section, re.DOTALL | re.MULTILINE)

@@ -153,14 +153,14 @@ def test_the_page_of_the_package_renders(built: dict[str, Path]) -> None:
         (None, "see limits and [it](https://a.b)"),
         (
             "https://a.b/c/",
-            "see [limits](https://a.b/c/blob/HEAD/docs/limits.md#x) and [it](https://a.b)",
+            "see [limits](https://a.b/c/blob/HEAD/docs/reference/limits.md#x) and [it](https://a.b)",
         ),
     ],
 )
 def test_links_lead_to_the_repository(source: str | None, shown: str) -> None:
     """As soon as the project names a public one as `Source`; until then they are plain words. A
     picture of the repository is left out."""
-    text = "![a](docs/a.png)\n\nsee [limits](docs/limits.md#x) and [it](https://a.b)"
+    text = "![a](docs/a.png)\n\nsee [limits](docs/reference/limits.md#x) and [it](https://a.b)"
     assert in_a_build(f"print(hatch_build.page({text!r}, {source!r}))") == shown
 
 

@@ -1,6 +1,7 @@
 """Draw a random history of one production cluster, its recoveries and its rivals.
 
-docs/testing.md lists the situations that are never drawn, because no stored object can decide them.
+docs/explanation/testing.md lists the situations that are never drawn, because no stored object can
+decide them.
 """
 
 from __future__ import annotations

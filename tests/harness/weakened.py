@@ -39,7 +39,7 @@ class Unguarded(RaftNode):
 
 class TermBlind(RaftNode):
     """Takes every acknowledgement and vote for one of its own term, as messages without a term
-    would be taken (row 13 of docs/pysyncobj.md)."""
+    would be taken (row 13 of docs/explanation/pysyncobj.md)."""
 
     def receive(self, sender: str, frame: list[Any]) -> str | None:
         if frame[0] in ("next", "vote"):

@@ -26,7 +26,7 @@ Told = Callable[[CacheContents[int]], None]
 
 
 class Cluster:
-    """What was written, and the stream that a node makes of it; see docs/api.md."""
+    """What was written, and the stream that a node makes of it; see docs/reference/http.md."""
 
     def __init__(self) -> None:
         self.epoch, self.revision = 1, 0

@@ -1,4 +1,4 @@
-"""Commands of docs/install.md, so that tests run what the manual says."""
+"""Commands of docs/how-to/install.md, so that tests run what the manual says."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 def read_commands(marker: str) -> list[str]:
     """Return the commands of the only console block that contains `marker`."""
-    page = (ROOT / "docs" / "install.md").read_text(encoding="utf-8").replace("\\\n", "")
+    page = (ROOT / "docs/how-to/install.md").read_text(encoding="utf-8").replace("\\\n", "")
     (block,) = (text for text in re.findall(r"(?s)```console\n(.*?)```", page) if marker in text)
     return [line[2:] for line in block.splitlines() if line.startswith("$ ")]
 

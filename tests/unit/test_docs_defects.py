@@ -1,4 +1,4 @@
-"""docs/pysyncobj.md names two tests for every defect of stock pysyncobj."""
+"""docs/explanation/pysyncobj.md names two tests for every defect of stock pysyncobj."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-TEXT = (ROOT / "docs" / "pysyncobj.md").read_text("utf-8")
+TEXT = (ROOT / "docs/explanation/pysyncobj.md").read_text("utf-8")
 DEFECTS, TESTS = TEXT.split("## Two tests for each row")
 ROWS = [*range(14), *range(21, 31)]
 

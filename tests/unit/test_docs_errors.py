@@ -1,4 +1,4 @@
-"""docs/errors.md against the code: exit codes and reasons."""
+"""docs/reference/errors.md against the code: exit codes and reasons."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from heroctl_core.errors import REJECT_REASONS, CommandRejected, HeroctlError
 
-PAGE = (Path(__file__).parents[2] / "docs" / "errors.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs/reference/errors.md").read_text(encoding="utf-8")
 ROW = re.compile(r"^\| (\d+) \| `([a-z_]+)` (\d{3}) \| (.+) \|$", re.MULTILINE)
 
 

@@ -23,7 +23,7 @@ PAGES = [
     ROOT / "README.md",
     ROOT / "CONTRIBUTING.md",
     ROOT / "benchmarks" / "README.md",
-    *sorted((ROOT / "docs").glob("*.md")),
+    *sorted((ROOT / "docs").rglob("*.md")),
 ]
 # These look like configuration keys, but are file names or fields of an archive's manifest.
 NOT_KEYS = {
@@ -72,7 +72,7 @@ def test_named_source_files_exist(page: Path) -> None:
 
 
 def test_engine_page_lists_exactly_the_overrides() -> None:
-    section = read_page("engine.md").partition("## Overrides")[2].partition("\n## ")[0]
+    section = read_page("explanation/raft.md").partition("## Overrides")[2].partition("\n## ")[0]
     listed = re.findall(r"^\| `(\w+)` \|", section, re.MULTILINE)
     overrides = [name for name in vars(pysyncobj_adapter.RaftCore) if hasattr(SyncObj, name)]
     assert sorted(listed) == sorted(
@@ -81,7 +81,9 @@ def test_engine_page_lists_exactly_the_overrides() -> None:
 
 
 def test_cures_name_only_private_names_that_the_engine_uses() -> None:
-    rows = re.findall(r"^\| \d+ \|.*\| (.*) \|$", read_page("pysyncobj.md"), re.MULTILINE)
+    rows = re.findall(
+        r"^\| \d+ \|.*\| (.*) \|$", read_page("explanation/pysyncobj.md"), re.MULTILINE
+    )
     names = re.findall(r"(?<!\w)_\w+", " ".join(rows))
     source = Path(pysyncobj_adapter.__file__).read_text(encoding="utf-8")
     assert names and [name for name in names if name not in source] == []
@@ -110,7 +112,7 @@ def test_reference_lists_exactly_the_keys_that_need_a_restart() -> None:
 
 def test_runbook_configuration_has_no_warning(tmp_path: Path) -> None:
     """It is the manual's example for several machines."""
-    blocks = re.findall(r"(?s)```yaml\n(.*?)```", read_page("runbooks.md"))
+    blocks = re.findall(r"(?s)```yaml\n(.*?)```", read_page("how-to/runbooks.md"))
     (block,) = (block for block in blocks if "peers:" in block)
     path = tmp_path / "server.yaml"
     path.write_text(textwrap.dedent(block), encoding="utf-8")

@@ -1,4 +1,4 @@
-"""docs/limits.md against the code: every limit is there, with its value."""
+"""docs/reference/limits.md against the code: every limit is there, with its value."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from heroctl_core import limits
 
-PAGE = Path(__file__).parents[2] / "docs" / "limits.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/limits.md"
 ROW = re.compile(
     r"^\| `([A-Za-z_.]+)` \| ([0-9 ]+?) ?(B|KiB|MiB|ms|s|min|h|days)? \|", re.MULTILINE
 )

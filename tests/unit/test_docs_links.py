@@ -89,4 +89,4 @@ def test_every_page_is_reached_from_the_readme() -> None:
 @pytest.mark.parametrize("link", ["nowhere.md", "limits.md#no-such-heading", "#neither"])
 def test_a_broken_link_is_found(link: str) -> None:
     """The check can fail."""
-    assert broken(ROOT / "docs" / "limits.md", f"see [this]({link})") == [link]
+    assert broken(ROOT / "docs/reference/limits.md", f"see [this]({link})") == [link]

@@ -1,5 +1,5 @@
-"""Each message with which a restore can end has an entry in docs/runbooks.md or
-docs/errors.md. The messages are read from the code."""
+"""Each message with which a restore can end has an entry in docs/how-to/runbooks.md or
+docs/reference/errors.md. The messages are read from the code."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ CODE = [
     ROOT / "heroctl_cli/backups/restores.py",
     *(CLI / "backups" / name for name in ("archives.py", "online_restore.py", "running.py")),
 ]
-RUNBOOKS = (ROOT / "docs" / "runbooks.md").read_text("utf-8")
-BY_REASON = re.sub(r"\s+", " ", (ROOT / "docs" / "errors.md").read_text("utf-8"))
+RUNBOOKS = (ROOT / "docs/how-to/runbooks.md").read_text("utf-8")
+BY_REASON = re.sub(r"\s+", " ", (ROOT / "docs/reference/errors.md").read_text("utf-8"))
 GAP = "\0"  # what is only known when it is said
 # What neither a file, an option nor a neighbour can cause: the pages are for operators, who could
 # only report it.

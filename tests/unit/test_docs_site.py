@@ -11,9 +11,14 @@ SCRIPT = Path(__file__).parents[2] / "scripts/lib/site.py"
 
 
 def test_a_key_beside_the_examples_is_no_page(tmp_path: Path) -> None:
-    """docs/install.md has it made there; only what is committed is public."""
+    """docs/how-to/install.md has it made there; only what is committed is public."""
     git = ["git", "-C", tmp_path]
-    names = ["README.md", "docs/limits.md", "examples/deploy/compose.yaml", "tests/notes.md"]
+    names = [
+        "README.md",
+        "docs/reference/limits.md",
+        "examples/deploy/compose.yaml",
+        "tests/notes.md",
+    ]
     for name in (*names, "examples/deploy/secrets/backup.key"):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).touch()

@@ -2,7 +2,7 @@
 
 A good one is named good-WHAT.tar.gz. A damaged one is named STAGE-WHAT.ERROR.tar.gz after the
 stage of reading that must refuse it and the error that must say so; every stage before that one is
-right, seal included. The stages, in order, are those of docs/archive-format.md.
+right, seal included. The stages, in order, are those of docs/reference/archive-format.md.
 The older ones have rows that are no state. Those in damaged/ have the same damage and rows that a
 restore takes, so nothing but the damage can stop it.
 An archive that has been committed stays: it is what readers of every later release must get right.

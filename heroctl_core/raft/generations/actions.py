@@ -1,7 +1,8 @@
 """Carry out a node's decisions about generations: bootstrap, join, suspend or leave.
 
 raft/generations/rules.py makes the decisions, and this module applies them to the data directory
-and the Raft node. Use it only from the engine thread. The rules are in docs/generations.md.
+and the Raft node. Use it only from the engine thread. The rules are in
+docs/explanation/generations.md.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 One pure function covers bootstrapping a cluster, joining one, querying peers before voting,
 suspending for a newer generation and resuming, leaving an old generation, and split-brain conflicts
-("contested") after a restore. The rules are in docs/generations.md and under "First start" in
-docs/guarantees.md.
+("contested") after a restore. The rules are in docs/explanation/generations.md and under "First
+start" in docs/explanation/guarantees.md.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """A node's durable Raft log: append-only segments with one frame and one fdatasync per sync.
 
 Only the engine thread uses it. It knows nothing about pysyncobj, snapshot files or the data
-directory. docs/engine.md explains why no database is used: a flipped bit could silently lose the
-entries after it.
+directory. docs/explanation/raft.md explains why no database is used: a flipped bit could silently
+lose the entries after it.
 """
 
 from __future__ import annotations

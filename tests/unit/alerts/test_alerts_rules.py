@@ -261,7 +261,7 @@ def test_a_wrong_clock_is_told_with_what_follows() -> None:
     assert n2.text == "the clock of n2 is 365 days ahead of the others"
     assert n3.text == "the clock of n3 is 2 hours behind the others"
     assert "365 days ahead of the clocks: tokens expire early" in ahead.text
-    assert "docs/errors.md" in ahead.action
+    assert "docs/reference/errors.md" in ahead.action
 
 
 def test_an_alert_says_what_why_since_when_and_what_to_type() -> None:
@@ -301,7 +301,7 @@ def test_no_backup_for_too_long_says_who_refused_it() -> None:
 
 def test_the_page_has_every_rule() -> None:
     """With its severity, in the same order. Names are what people write filters by."""
-    page = (Path(__file__).parents[3] / "docs" / "monitoring.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[3] / "docs/how-to/monitoring.md").read_text(encoding="utf-8")
     rows = re.findall(r"^\| `(\w+)` \| (critical|warning) \|", page, re.MULTILINE)
     assert rows == [(rule.name, str(rule.severity)) for rule in RULES]
     assert all(rule.advice for rule in RULES) and len(dict(rows)) == len(rows)

@@ -125,7 +125,7 @@ CASES: dict[str, tuple[AppendEntries, AppendVerdict]] = {
 
 @pytest.mark.parametrize("case", CASES)
 def test_the_table(case: str) -> None:
-    """Every case of docs/engine.md, at its edges."""
+    """Every case of docs/explanation/raft.md, at its edges."""
     given_message, verdict = CASES[case]
     assert evaluate_append_entries("a", given_message, FACTS) == verdict
 

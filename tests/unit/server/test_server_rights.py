@@ -1,4 +1,5 @@
-"""docs/access.md against a running server: which right a call needs, and what its examples say."""
+"""docs/how-to/access-control.md against a running server: which right a call needs, and what its
+examples say."""
 
 from __future__ import annotations
 
@@ -19,7 +20,7 @@ from heroctl_core.server.routes import ROUTES
 from heroctl_core.state.permissions import ACTIONS, RESOURCES
 from tests.harness.memory_node import ServedNode, serve
 
-PAGE = (Path(__file__).parents[3] / "docs" / "access.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[3] / "docs/how-to/access-control.md").read_text("utf-8")
 CALLS = re.findall(r"^\| `(GET|PUT|POST|DELETE) (/\S*)` \| (.+) \|$", PAGE, re.MULTILINE)
 # The rows about KIND stand for each of these, with its resource.
 KINDS = {"jobs": "job", "secrets": "secret", "settings": "setting"}

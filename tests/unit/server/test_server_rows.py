@@ -39,7 +39,7 @@ class Copy:
         self._next: dict[str, Any] | None = None  # until they are whole
 
     def take(self, stream: Iterator[ServerSentEvent], until: Callable[[], bool]) -> None:
-        """Events, as docs/api.md says, until `until` is true at a bookmark."""
+        """Events, as docs/reference/http.md says, until `until` is true at a bookmark."""
         for event in stream:
             if event.name == "rows":
                 self._next, self.count_of_reads = {}, self.count_of_reads + 1

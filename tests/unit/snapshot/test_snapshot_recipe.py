@@ -1,4 +1,5 @@
-"""The recipe of docs/archive-format.md opens an archive without HeroCtl, as it stands there."""
+"""The recipe of docs/reference/archive-format.md opens an archive without HeroCtl, as it stands
+there."""
 
 from __future__ import annotations
 
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 RELEASES = Path(__file__).parents[2] / "vectors" / "releases"
 # Steps, a rise that is expected, a fall that ends that, and what no decimals hold.
 VALUES = (0.0, 5.0, 11.0, 17.0, 23.25, 300.0, 7.0, 8.0, -2.5, 1 / 3, 1e300, 4.0)
-DOCUMENT = Path(__file__).parents[3] / "docs" / "archive-format.md"
+DOCUMENT = Path(__file__).parents[3] / "docs/reference/archive-format.md"
 
 
 @pytest.fixture
