@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import click
 
+from heroctl_core.base.formatting import counted
 from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import ReadOnly
 
@@ -13,18 +14,9 @@ from ..cluster import connection
 from ..terminal import output
 from . import alert
 
-_FACTS = (
-    "cluster",
-    "node",
-    "mode",
-    "role",
-    "leader",
-    "term",
-    "generation",
-    "fencing",
-    "revision",
-    "epoch",
-)
+_FIELDS: Final = ("cluster", "node", "mode", "role", "leader", "fencing", "revision")
+_VERBOSE_FIELDS: Final = ("term", "generation", "epoch")
+_LABEL_WIDTH: Final = len("recovery point")
 
 
 @click.command(
@@ -33,8 +25,9 @@ _FACTS = (
 @click.option(
     "--exit-code", is_flag=True, help="Exit with code 4 if the node does not accept writes."
 )
+@click.option("--verbose", is_flag=True, help="Also show the Raft term, generation and epoch.")
 @connection.online
-def command(addr: str | None, *, exit_code: bool) -> int:
+def command(addr: str | None, *, exit_code: bool, verbose: bool) -> int:
     with connection.connect(addr) as client:
         status = client.get(build_path("status")).body
     # Print these first, because they may explain a missing quorum, as a full disk does.
@@ -47,26 +40,59 @@ def command(addr: str | None, *, exit_code: bool) -> int:
             f"{reason}: mode is {status['mode']} since {status['mode_since']};"
             f" showing the local state of {status['node']}{age}"
         )
-    output.emit(status, text=lambda: _print_status(status))
+    output.emit(status, text=lambda: _print_status(status, verbose=verbose))
     return ReadOnly.exit_code if exit_code and not status["is_ready"] else 0
 
 
-def _print_status(status: dict[str, Any]) -> None:
-    width = max(len(fact) for fact in _FACTS)
-    for fact in _FACTS:
-        output.line(f"{fact:<{width}}  {output.cell(status[fact])}")
+def _describe_health(status: dict[str, Any]) -> str:
+    """Summarize whether the node accepts writes, and count its alerts and warnings."""
+    counts = {"alert": len(status.get("alerts", ())), "warning": len(status["warnings"])}
+    problems = " and ".join(counted(count, noun) for noun, count in counts.items() if count)
+    if status["mode"] == "STARTING":
+        health = "starting"
+    elif not status["has_quorum"]:
+        health = "read-only (no quorum)"
+    elif not status["is_ready"]:
+        health = "not accepting writes"
+    elif status["mode"] == "DEGRADED":
+        health = "degraded (a voter is missing)"
+    else:
+        health = "accepting writes" if problems else "healthy"
+    return f"{health}, with {problems}" if problems else health
+
+
+def _describe_members(members: list[dict[str, Any]]) -> str:
+    """Count the connected members, and name those that are not connected."""
+    missing = [member["name"] for member in members if not member["is_connected"]]
+    summary = f"{len(members) - len(missing)} of {len(members)} connected"
+    return f"{summary} (missing: {', '.join(missing)})" if missing else summary
+
+
+def _print_fields(fields: dict[str, Any]) -> None:
+    for label, value in fields.items():
+        output.line(f"{label:<{_LABEL_WIDTH}}  {output.cell(value)}")
     output.line()
-    # Older nodes may send neither.
-    if recovery_point := status.get("exposure") or status.get("recovery_point"):
-        output.line(f"{recovery_point['text']}\n")
-    members(status)
+
+
+def _print_status(status: dict[str, Any], *, verbose: bool) -> None:
+    # Older nodes may send neither field.
+    recovery_point = status.get("exposure") or status.get("recovery_point")
+    _print_fields(
+        {
+            "health": _describe_health(status),
+            "members": _describe_members(status["members"]) if status["members"] else None,
+            "recovery point": recovery_point["text"] if recovery_point else "unknown",
+        }
+    )
+    names = _FIELDS + _VERBOSE_FIELDS if verbose else _FIELDS
+    _print_fields({name: status[name] for name in names})
+    _print_members(status)
     if status.get("alerts"):  # Older nodes do not send this field.
         output.line()
     alert.tell(status.get("alerts", []))
 
 
-def members(status: dict[str, Any]) -> None:
-    """Print the table of cluster members."""
+def _print_members(status: dict[str, Any]) -> None:
     output.table(
         ["MEMBER", "ADDRESS", "ROLE", "CONNECTED", "ID"],
         [

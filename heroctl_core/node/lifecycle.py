@@ -142,7 +142,7 @@ class Lifecycle:
             if not self._restore_lock.acquire(blocking=False):
                 raise Busy(
                     "another restore into this node is in progress",
-                    hint="wait until it is done: heroctl status shows the generation",
+                    hint="wait until it is done: heroctl status --verbose shows the generation",
                 )
             try:
                 return self._restore_while_frozen(

@@ -175,7 +175,8 @@ class RunningClusterTarget:
             )
         except OutcomeUnknown as error:
             error.hint = (
-                f"the restore is complete if heroctl status shows epoch {plan.present.epoch + 1}; "
+                "the restore is complete if heroctl status --verbose shows epoch "
+                f"{plan.present.epoch + 1}; "
                 "otherwise run it again"
             )
             raise

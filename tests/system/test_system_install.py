@@ -92,7 +92,7 @@ def _a_restore_test(machine: Machine) -> None:
     own = "/run/systemd/system/heroctl-server.service.d"
     machine.must(f"mkdir {own}; printf '[Service]\nSystemCallFilter=~@resources' > {own}/own.conf")
     machine.must("systemctl daemon-reload; systemctl restart heroctl-server")
-    machine.wait_for("mode        NORMAL", "heroctl status")
+    machine.wait_for("mode            NORMAL", "heroctl status")
     assert "restore test: passed" in machine.must("heroctl backup test --run")
     machine.must(f"rm -r {own}; systemctl daemon-reload")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable
 from dataclasses import replace
@@ -10,6 +11,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.backup.continuous.lag import DestinationLag, LagSummary
+from heroctl_core.raft.interface import Mode
 from tests.harness.memory_node import ServedNode
 
 Cli = Callable[..., Any]
@@ -39,7 +41,7 @@ def test_what_would_be_lost_now_is_said_everywhere(cli: Cli, served: ServedNode)
     near = DestinationLag("near", None, 42, NOW_MS, "the disk is full")
     exposures = near, DestinationLag("far", NOW_MS - 7_250, 40, NOW_MS)
     served.node.outlook = LagSummary(exposures, {"far"}, NOW_MS, leads=True, has_leader=True)
-    assert f"\n{lost}\n" in cli("status").out
+    assert f"\nrecovery point  {lost}\n" in cli("status").out
     done = cli("backup", "status")
     assert "warning: continuous backup to near: the disk is full\n" in done.err
     overview = done.out
@@ -51,7 +53,64 @@ def test_what_would_be_lost_now_is_said_everywhere(cli: Cli, served: ServedNode)
     )
 
 
-def test_the_epoch_is_shown(cli: Cli, served: ServedNode) -> None:
-    """By it one sees whether an online restore came through, as the hint of its error says."""
-    epoch = served.node.replicator.machine.epoch
-    assert f"epoch       {epoch}\n" in cli("status").out
+def parse_fields(text: str) -> dict[str, str]:
+    """Return the labeled lines that precede the table of members."""
+    return dict(re.findall(r"^(\S.*?)  +(.*)$", text.partition("\nMEMBER")[0], re.MULTILINE))
+
+
+def test_status_leads_with_health_members_and_recovery_point(cli: Cli, served: ServedNode) -> None:
+    fields = parse_fields(cli("status").out)
+    assert list(fields)[:3] == ["health", "members", "recovery point"]
+    assert fields["health"] == "healthy"
+    assert fields["members"] == "1 of 1 connected"
+    assert fields["mode"] == "NORMAL"
+    assert not {"term", "generation", "epoch"} & fields.keys()
+
+
+def test_verbose_adds_term_generation_and_epoch(cli: Cli, served: ServedNode) -> None:
+    """The epoch shows whether an online restore completed, as the hint of its error says."""
+    status = served.client().get("/v1/status").body
+    details = {name: str(status[name]) for name in ("term", "generation", "epoch")}
+    assert details["epoch"] == str(served.node.replicator.machine.epoch)
+    assert parse_fields(cli("status", "--verbose").out) == parse_fields(cli("status").out) | details
+
+
+@pytest.mark.parametrize("flags", [(), ("--verbose",)])
+def test_json_output_is_the_api_response(
+    cli: Cli, served: ServedNode, flags: tuple[str, ...]
+) -> None:
+    printed = json.loads(cli("status", *flags, "-o", "json").out)
+    assert printed.keys() == served.client().get("/v1/status").body.keys()
+    assert {"term", "generation", "epoch"} <= printed.keys()
+
+
+@pytest.mark.parametrize(
+    ("changes", "health"),
+    [
+        ({"mode": Mode.STARTING}, "starting"),
+        ({"mode": Mode.READ_ONLY}, "read-only (no quorum)"),
+        ({"leader_id": None}, "not accepting writes"),
+        ({"mode": Mode.DEGRADED}, "degraded (a voter is missing)"),
+        ({"warnings": ("the disk is slow",)}, "accepting writes, with 1 warning"),
+    ],
+)
+def test_health_names_the_problem(
+    cli: Cli,
+    served: ServedNode,
+    monkeypatch: pytest.MonkeyPatch,
+    changes: dict[str, Any],
+    health: str,
+) -> None:
+    status = replace(served.node.replicator.status(), **changes)
+    monkeypatch.setattr(served.node.replicator, "status", lambda: status)
+    assert parse_fields(cli("status").out)["health"] == health
+
+
+def test_disconnected_members_are_named(
+    cli: Cli, served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    status = served.node.replicator.status()
+    missing = replace(status.members[0], name="n2", member_id="b" * 32, connected=False)
+    status = replace(status, members=(*status.members, missing))
+    monkeypatch.setattr(served.node.replicator, "status", lambda: status)
+    assert parse_fields(cli("status").out)["members"] == "1 of 2 connected (missing: n2)"
