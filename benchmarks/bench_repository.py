@@ -108,7 +108,7 @@ def _measure_loss(directory: Path, bucket: S3Server) -> float:
     with LocalCluster(directory / "old", name=CLUSTER, blocks={"backup": backup}) as cluster:
         shutil.copy(cluster.key_file, directory / "key")
         cluster.start(bootstrap=True)
-        cluster.wait_whole()
+        cluster.wait_for_all_voters()
         snapshots = open_storage(bucket.storage())
         cluster.wait(lambda: list(snapshots.list()), "the first snapshot is stored")
         socket = cluster.nodes[cluster.wait_leader()].socket
@@ -120,7 +120,7 @@ def _measure_loss(directory: Path, bucket: S3Server) -> float:
         killed_s = time.monotonic()
         cluster.kill()
         writer.join()
-    shutil.rmtree(cluster.folder)
+    shutil.rmtree(cluster.directory)
     _run_command(_write_config(directory, bucket), *RESTORE, "--yes", "--confirm-cluster", CLUSTER)
     with ControlPlane.open(directory / "server.yaml") as plane:
         restored = {job.name for job in plane.jobs.list()}

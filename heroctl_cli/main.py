@@ -110,9 +110,9 @@ class LazyGroup(click.Group):
         from click.shell_completion import CompletionItem
 
         if _OPTION_AWAITING_VALUE in ctx.meta:
-            from .cluster.connection import online
+            from .cluster.connection import add_connection_options
 
-            options = click.command()(online(lambda: None)).params
+            options = click.command()(add_connection_options(lambda: None)).params
             [option] = [
                 candidate
                 for candidate in options
@@ -165,15 +165,15 @@ def heroctl() -> None:
 
 def main(arguments: list[str] | None = None) -> None:
     """Run the command line and exit the process with its exit code."""
-    streams.prepare()
+    streams.prepare_standard_streams()
     sys.exit(run(sys.argv[1:] if arguments is None else arguments))
 
 
 def run(arguments: list[str]) -> int:
     """Run one command line and return its exit code. Errors are printed to stderr."""
-    settings = output.Settings()
+    settings = output.CliSettings()
     try:
-        settings.choose(output.asked_for(arguments))
+        settings.set_output_format(output.detect_output_format(arguments))
         if sys.stdout is None:
             raise UsageError("stdout is closed", hint="redirect it to a file or to /dev/null")
         result: Any = heroctl.main(
@@ -182,19 +182,19 @@ def run(arguments: list[str]) -> int:
         sys.stdout.flush()
         return result if isinstance(result, int) else 0
     except HeroctlError as error:
-        return output.fail(error, settings)
+        return output.print_error(error, settings)
     except click.ClickException as error:
-        return output.fail(told_mistake(error), settings)
+        return output.print_error(convert_click_error(error), settings)
     except (click.Abort, KeyboardInterrupt):
-        return output.fail(Interrupted("interrupted"), settings)
+        return output.print_error(Interrupted("interrupted"), settings)
     except OSError as error:
         # File and socket errors are normally translated where they occur. This is the fallback.
         location = f"{error.filename}: " if error.filename else ""
         reason = (error.strerror or str(error)).lower()
-        return output.fail(HeroctlError(location + reason), settings)
+        return output.print_error(HeroctlError(location + reason), settings)
 
 
-def told_mistake(error: click.ClickException) -> UsageError:
+def convert_click_error(error: click.ClickException) -> UsageError:
     """Convert a click error to a UsageError that lists allowed values and has a hint."""
     context: click.Context | None = getattr(error, "ctx", None)
     message = error.format_message()

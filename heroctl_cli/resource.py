@@ -34,17 +34,22 @@ from heroctl_core.errors import (
 )
 
 from .cluster import connection
-from .cluster.names import name_argument
-from .cluster.pages import pages
+from .cluster.names import add_name_argument
+from .cluster.pages import fetch_pages
 from .documents import reading
-from .documents.checks import put_all, write_one
-from .documents.plan import step_for
-from .documents.single import Put, add_options, keep_metadata, single
+from .documents.checks import put_documents, write_document
+from .documents.plan import plan_step
+from .documents.single import (
+    PutCommand,
+    add_inline_value_options,
+    build_inline_document,
+    preserve_secret_metadata,
+)
 from .terminal import output
 
 # Maps a column heading to a dotted field path, or to a function that computes the cell.
 Columns = Mapping[str, str | Callable[[dict[str, Any]], object]]
-PATIENCE_S: Final = 60.0  # A watch fails if no node responds for this long.
+RECONNECT_TIMEOUT_S: Final = 60.0  # A watch fails if no node responds for this long.
 _RECONNECT_DELAY_S: Final = 0.5
 _EXAMPLE_TIME_OFFSETS_S: Final = {"AN_HOUR_AGO": -3600, "IN_A_YEAR": 365 * 86_400}
 _EXAMPLE_DOCUMENTS: Final = {
@@ -91,7 +96,7 @@ values: [1.0, 2.5]""",
 }
 
 
-def group(kind: str, summary: str, columns: Columns) -> click.Group:
+def build_resource_group(kind: str, summary: str, columns: Columns) -> click.Group:
     """Build the command group for resources of `kind`.
 
     The group has list, get, put, edit, delete and watch, plus history and revert if the kind is
@@ -103,10 +108,10 @@ def group(kind: str, summary: str, columns: Columns) -> click.Group:
         _build_put_command,
         _build_edit_command,
         _build_delete_command,
-        watch,
+        build_watch_command,
     )
     commands = [_build_list_command(kind, columns), *(build(kind) for build in builders)]
-    if kind in reading.VERSIONED:
+    if kind in reading.VERSIONED_KINDS:
         commands += [_build_history_command(kind, columns), _build_revert_command(kind)]
     return click.Group(name=kind, help=summary, commands=commands)
 
@@ -114,17 +119,19 @@ def group(kind: str, summary: str, columns: Columns) -> click.Group:
 def _build_list_command(kind: str, columns: Columns) -> click.Command:
     @click.command("list", help=f"List {reading.PLURALS[kind]}, sorted by name.")
     @click.option("--prefix", default="", help="List only names with this prefix.")
-    @connection.online
+    @connection.add_connection_options
     def run_list(addr: str | None, prefix: str, selector: str = "", **options: str) -> None:
         filters = {key: value for key, value in options.items() if value}
         with connection.connect(addr) as client:
-            item_pages = pages(
+            item_pages = fetch_pages(
                 client, kind, prefix=prefix, query={**_build_selector_query(selector), **filters}
             )
-            empty_message = none(kind, is_filtered=bool(prefix or selector or filters))
+            empty_message = describe_empty_list(
+                kind, is_filtered=bool(prefix or selector or filters)
+            )
             _print_resource_pages(item_pages, {"NAME": "name", **columns}, empty_message)
 
-    if kind in reading.LABELLED:
+    if kind in reading.LABELED_KINDS:
         help_text = "Filter by labels, for example 'team=shop,tier!=db,env in (a, b),!old'."
         run_list.params.append(
             click.Option(["--selector"], default="", metavar="KEY=VALUE,...", help=help_text)
@@ -151,13 +158,13 @@ def _print_resource_pages(
         return column(item) if callable(column) else reduce(dict.get, column.split("."), item)
 
     def build_row(item: Any) -> list[object]:
-        output.warn_of_problem(item)
+        output.warn_if_incomplete(item)
         return [get_cell_value(item, column) for column in columns.values()]
 
-    output.emit_pages(pages, list(columns), build_row, empty_message=empty_message)
+    output.print_pages(pages, list(columns), build_row, empty_message=empty_message)
 
 
-def none(kind: str, *, is_filtered: bool) -> str:
+def describe_empty_list(kind: str, *, is_filtered: bool) -> str:
     """Return the message to print when a list of `kind` is empty."""
     if is_filtered:
         return f"no matching {reading.PLURALS[kind]}"
@@ -184,91 +191,95 @@ def _build_selector_query(selector: str) -> dict[str, str]:
 
 def _build_get_command(kind: str) -> click.Command:
     @click.command("get", help=f"Print one {kind} as a document that `put` accepts.")
-    @name_argument(kind)
-    @connection.online
+    @add_name_argument(kind)
+    @connection.add_connection_options
     def run_get(
         addr: str | None, name: str, version: int | None = None, *, only_value: bool = False
     ) -> None:
         with connection.connect(addr) as client:
-            path = reading.place(kind, name)
-            document = connection.read(client, path, {"version": version}).body
-        output.warn_of_problem(document)
+            path = reading.get_resource_path(kind, name)
+            document = connection.read_with_stale_fallback(client, path, {"version": version}).body
+        output.warn_if_incomplete(document)
         if only_value:
             value = document.get("value", "").encode() or b64decode(
                 document.get("value_base64", "")
             )
             if sys.stdout.isatty():  # Escape control characters, which a terminal would interpret.
-                output.line(value.decode(errors="backslashreplace"))
+                output.print_line(value.decode(errors="backslashreplace"))
             else:
                 click.echo(value, nl=False)
         else:
-            output.emit(document)
+            output.print_result(document)
 
     if kind == "secret":
         help_text = "Print only the raw value, for use in a pipe or file."
         run_get.params.append(click.Option(["--value", "only_value"], is_flag=True, help=help_text))
-    if kind in reading.VERSIONED:
-        run_get.params.append(version_option("Print version N instead of the current version."))
+    if kind in reading.VERSIONED_KINDS:
+        run_get.params.append(
+            build_version_option("Print version N instead of the current version.")
+        )
     return run_get
 
 
 def _build_put_command(kind: str) -> click.Command:
     help_text = f"Create or update {reading.PLURALS[kind]} from a file. Use - for stdin."
 
-    @click.command("put", cls=Put, help=help_text, epilog=epilog(kind))
-    @reading.source_option(metavar="FILE|-")
+    @click.command("put", cls=PutCommand, help=help_text, epilog=build_example_epilog(kind))
+    @reading.add_source_option(metavar="FILE|-")
     @click.option(
         "--expect",
         type=click.IntRange(min=0),
         help="Write only if this is the current revision; 0 means that it must not exist yet.",
     )
-    @connection.online
+    @connection.add_connection_options
     def run_put(
         addr: str | None, sources: tuple[str, ...], expect: int | None, **options: str | None
     ) -> None:
-        inline_document = single(kind, sources, options)
+        inline_document = build_inline_document(kind, sources, options)
         documents = (
-            [inline_document] if inline_document else reading.read(sources, kind=kind).documents
+            [inline_document]
+            if inline_document
+            else reading.load_documents(sources, kind=kind).documents
         )
         if expect is not None and len(documents) != 1:
             raise UsageError(f"--expect requires exactly one document, but got {len(documents)}")
         with connection.connect(addr) as client:
             if inline_document and kind == "secret":
-                keep_metadata(client, inline_document)
-            put_all(client, documents, _print_written_resources, expect=expect)
+                preserve_secret_metadata(client, inline_document)
+            put_documents(client, documents, _print_written_resources, expect=expect)
 
     if kind in ("secret", "setting"):
-        add_options(run_put, kind)
+        add_inline_value_options(run_put, kind)
     return run_put
 
 
 def _print_written_resources(written: list[dict[str, Any]]) -> None:
     def print_text() -> None:
         for item in written:
-            output.line(f"{item['kind']} {item['name']}: revision {item['revision']}")
+            output.print_line(f"{item['kind']} {item['name']}: revision {item['revision']}")
             if "token" in item:
-                output.line(f"token: {item['token']}")
-                output.say("save the token now: it will not be shown again")
+                output.print_line(f"token: {item['token']}")
+                output.print_notice("save the token now: it will not be shown again")
 
-    output.emit(written, text=print_text)
+    output.print_result(written, text=print_text)
 
 
 def _build_delete_command(kind: str) -> click.Command:
     @click.command("delete", help=f"Delete one {kind}.")
-    @name_argument(kind)
+    @add_name_argument(kind)
     @click.option(
         "--expect", type=click.IntRange(min=1), help="Delete only if this is the current revision."
     )
     @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-    @connection.online
+    @connection.add_connection_options
     def run_delete(addr: str | None, name: str, expect: int | None, *, yes: bool) -> None:
         if kind == "token":
             _warn_if_last_token(addr, name)
         output.confirm(f"delete {kind} {name}?", yes=yes)
         with connection.connect(addr) as client:
-            response = client.write("DELETE", reading.place(kind, name), expect=expect)
+            response = client.write("DELETE", reading.get_resource_path(kind, name), expect=expect)
         result = {"kind": kind, "name": name, **response.body}
-        output.emit(result, text=lambda: output.line(f"{kind} {name}: deleted"))
+        output.print_result(result, text=lambda: output.print_line(f"{kind} {name}: deleted"))
 
     return run_delete
 
@@ -276,7 +287,7 @@ def _build_delete_command(kind: str) -> click.Command:
 def _warn_if_last_token(addr: str | None, name: str) -> None:
     """Warn if `name` is the only token that the caller can see."""
     with connection.connect(addr) as client, suppress(CommandRejected):
-        page = client.get(reading.collection("token"), {"limit": 2}).body
+        page = client.get(reading.get_collection_path("token"), {"limit": 2}).body
         if [token["name"] for token in page["items"]] == [name]:
             output.warn(
                 f"{name} is the only token: without it no client can connect over TCP until you "
@@ -287,29 +298,31 @@ def _warn_if_last_token(addr: str | None, name: str) -> None:
 def _build_edit_command(kind: str) -> click.Command:
 
     @click.command("edit", help=f"Edit one {kind} in your editor. Uses $VISUAL, $EDITOR or vi.")
-    @name_argument(kind)
-    @connection.online
+    @add_name_argument(kind)
+    @connection.add_connection_options
     def run_edit(addr: str | None, name: str) -> None:
-        from .documents.editor import Text  # Imported here so that other commands start faster.
+        from .documents.editor import (
+            EditorDraft,  # Imported here so that other commands start faster.
+        )
 
         with connection.connect(addr) as client:
-            current = client.get(reading.place(kind, name)).body
+            current = client.get(reading.get_resource_path(kind, name)).body
             revision = current["meta"]["revision"]
-            with Text(current) as draft:
-                document = draft.edited()
-                is_same = step_for(document, current).action == "unchanged"
+            with EditorDraft(current) as draft:
+                document = draft.run_editor()
+                is_same = plan_step(document, current).action == "unchanged"
                 if not is_same:
-                    revision = write_one(client, document, expect=revision)["revision"]
+                    revision = write_document(client, document, expect=revision)["revision"]
         outcome = "unchanged" if is_same else f"revision {revision}"
-        output.emit(
+        output.print_result(
             {"kind": kind, "name": name, "revision": revision},
-            text=lambda: output.line(f"{kind} {name}: {outcome}"),
+            text=lambda: output.print_line(f"{kind} {name}: {outcome}"),
         )
 
     return run_edit
 
 
-def version_option(help_text: str, *, name: str = "--version") -> click.Option:
+def build_version_option(help_text: str, *, name: str = "--version") -> click.Option:
     """Build an option that selects a version by its number."""
     return click.Option([name, "version"], type=click.IntRange(min=1), metavar="N", help=help_text)
 
@@ -318,11 +331,13 @@ def _build_history_command(kind: str, columns: Columns) -> click.Command:
     """Build the `history` command, which shows the columns of `list` except the name."""
 
     @click.command("history", help=f"List the recent versions of a {kind}, newest first.")
-    @name_argument(kind)
-    @connection.online
+    @add_name_argument(kind)
+    @connection.add_connection_options
     def run_history(addr: str | None, name: str) -> None:
         with connection.connect(addr) as client:
-            items = connection.read(client, build_path(f"{kind}-history", name)).body["items"]
+            items = connection.read_with_stale_fallback(
+                client, build_path(f"{kind}-history", name)
+            ).body["items"]
         version_columns = {
             "VERSION": "meta.version",
             "WRITTEN": "meta.modified_at",
@@ -346,37 +361,38 @@ def _build_revert_command(kind: str) -> click.Command:
     @click.command(
         "revert", help=f"Revert a {kind} to an earlier version. This creates a new version."
     )
-    @name_argument(kind)
+    @add_name_argument(kind)
     @click.option(
         "--expect", type=click.IntRange(min=1), help="Revert only if this is the current revision."
     )
-    @connection.online
+    @connection.add_connection_options
     def run_revert(addr: str | None, name: str, expect: int | None, version: int | None) -> None:
         with connection.connect(addr) as client:
             path, body = build_path(f"{kind}-revert", name), {"version": version}
             response = client.write("POST", path, body, expect=expect).body
         result = {"kind": kind, "name": name, **response}
-        output.emit(
-            result, text=lambda: output.line(f"{kind} {name}: revision {response['revision']}")
+        output.print_result(
+            result,
+            text=lambda: output.print_line(f"{kind} {name}: revision {response['revision']}"),
         )
 
     run_revert.params.append(
-        version_option("Version to revert to (default: the previous version).", name="--to")
+        build_version_option("Version to revert to (default: the previous version).", name="--to")
     )
     return run_revert
 
 
-def watch(kind: str) -> click.Command:
+def build_watch_command(kind: str) -> click.Command:
     """Build the `watch` command for resources of `kind`."""
 
     @click.command("watch", help=f"Stream changes to {reading.PLURALS[kind]} as they happen.")
-    @name_argument(kind, "prefix", default="")
+    @add_name_argument(kind, "prefix", default="")
     @click.option("--since", metavar="CURSOR", help="Resume from this cursor (default: start now).")
-    @connection.online
+    @connection.add_connection_options
     def run_watch(addr: str | None, prefix: str, since: str | None) -> None:
-        for event in _stream_events(addr, f"{reading.watched(kind)}/{prefix}", since):
+        for event in _stream_events(addr, f"{reading.get_watch_name(kind)}/{prefix}", since):
             if event.name != "bookmark":
-                output.emit_one(event.body, text=_format_change)
+                output.print_stream_item(event.body, text=_format_change)
 
     return run_watch
 
@@ -410,7 +426,7 @@ def _stream_events(addr: str | None, prefix: str, cursor: str | None) -> Iterato
 
 def _wait_before_reconnect(error: HeroctlError, disconnected_at_s: float, cursor: str) -> None:
     """Pause before reconnecting, or raise `error` if the reconnect timeout has expired."""
-    if time.monotonic() - disconnected_at_s >= PATIENCE_S:
+    if time.monotonic() - disconnected_at_s >= RECONNECT_TIMEOUT_S:
         error.hint = f"resume with --since {shell_quote(cursor)}"
         raise error
     time.sleep(_RECONNECT_DELAY_S)
@@ -420,7 +436,7 @@ def _format_change(change: dict[str, Any]) -> str:
     return f"{change['action']} {change['kind']} {change['name']}: revision {change['revision']}"
 
 
-def epilog(kind: str) -> str:
+def build_example_epilog(kind: str) -> str:
     """Return an example document of `kind`, formatted as a help epilog."""
     text = _EXAMPLE_DOCUMENTS[kind]
     for placeholder, offset_s in _EXAMPLE_TIME_OFFSETS_S.items():

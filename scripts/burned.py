@@ -83,7 +83,7 @@ class Burned:
                 SECRETS,
             )
             cluster.start()
-            cluster.wait_whole()
+            cluster.wait_for_all_voters()
             heroctl(cluster, "apply", "-f", CATALOGUE, last_line_only=True)
 
     def live(self) -> tuple[Picture, LastWrites]:
@@ -91,7 +91,7 @@ class Burned:
         title("Backups are switched on, and the first one is due at once")
         with LocalCluster(self.datacenter, name=CLUSTER, tls=True, blocks=self.backup) as cluster:
             cluster.start()
-            cluster.wait_whole()
+            cluster.wait_for_all_voters()
             with cluster.nodes["node-1"].client() as client:
                 before = picture.take(client)
                 say(f"in it now: {picture.counts(before)}")
@@ -112,7 +112,7 @@ class Burned:
                     with cluster.nodes[first].client() as client:
                         client.write("PUT", "/v1/jobs/first", {"spec": {}})
             cluster.start(*others)
-            cluster.wait_whole()
+            cluster.wait_for_all_voters()
         with cluster.nodes[first].client() as client:
             client.write("DELETE", "/v1/jobs/first")
 

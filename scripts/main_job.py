@@ -38,7 +38,7 @@ class MainJob:
 
     def __init__(self, cluster: LocalCluster) -> None:
         self.cluster = cluster
-        self.archive = cluster.folder / "backups" / "snap.tar.gz"
+        self.archive = cluster.directory / "backups" / "snap.tar.gz"
         self.watch = Stopwatch()
 
     def tell(self) -> None:
@@ -65,7 +65,7 @@ class MainJob:
         title("Three nodes, from empty folders")
         with self.watch.step("three nodes from nothing to a cluster"):
             self.up("node-1", "node-2", "node-3")
-            self.cluster.wait_whole()
+            self.cluster.wait_for_all_voters()
 
     def fill(self) -> None:
         """The example catalogue and seven days of metrics, through the command line."""
@@ -142,7 +142,7 @@ class MainJob:
             self.cluster.wait_ready(first)
         with self.watch.step(f"{name}: the other two joined, three voters"):
             self.up(*others)
-            self.cluster.wait_whole()
+            self.cluster.wait_for_all_voters()
 
     def compare(self, before: Picture) -> None:
         """Every row of every kind, on every node."""
@@ -175,7 +175,7 @@ class MainJob:
     def back_up_continuously(self) -> None:
         """What the nodes do by themselves once their configuration says so."""
         title("Third act: from now on every change is stored elsewhere")
-        elsewhere = self.cluster.folder / "elsewhere"
+        elsewhere = self.cluster.directory / "elsewhere"
         elsewhere.mkdir()
         backup = {
             "enabled": True,
@@ -271,7 +271,7 @@ def tell(folder: Path, *, once: bool) -> None:
             try:
                 job.tell()
             except HeroctlError as error:
-                logs = "\n".join(f"{n}: {cluster.log_tail(n)}" for n in cluster.nodes)
+                logs = "\n".join(f"{n}: {cluster.read_log_tail(n)}" for n in cluster.nodes)
                 raise StoryFailed(f"{error}\n{logs}") from error
             if not once:
                 job.stay()

@@ -91,7 +91,7 @@ def _live(cluster: LocalCluster, clocks: SkewedClocks) -> None:
         cluster.stop()
         clocks.set("nodes", time_s - now_s)
         cluster.start()
-        cluster.wait_whole()
+        cluster.wait_for_all_voters()
 
     restart(night_s - 5.5 * DAY_S)
     os.environ["HEROCTL_ADDR"] = cluster.nodes["node-1"].api

@@ -23,11 +23,11 @@ from ..terminal import output
 if TYPE_CHECKING:
     from heroctl_core.backup.storage.sources import ObjectLocation
 
-FILE: Final = "FILE is a path, DESTINATION/OBJECT, s3://BUCKET/KEY, or - for stdin."
+FILE_HELP: Final = "FILE is a path, DESTINATION/OBJECT, s3://BUCKET/KEY, or - for stdin."
 _NAME_MAX: Final = 500  # The name is also sent in an HTTP request line.
 
 
-def refuse_data_folder(file: str) -> None:
+def reject_path_in_data_directory(file: str) -> None:
     """Raise UsageError if `file` is in a data directory, other than under backups/.
 
     This protects every node on this machine, not only the one that the command connects to.
@@ -49,7 +49,7 @@ def _find_source(file: str) -> ObjectLocation | None:
         return None
     from heroctl_core.backup.storage import sources
 
-    machine = local.resolve(None)
+    machine = local.resolve_local_machine(None)
     if machine.config is None:
         return sources.resolve_location(file, ())
     local_storage = sources.local_backup_destination(machine.config.node.name, machine.data_dir)
@@ -57,11 +57,11 @@ def _find_source(file: str) -> ObjectLocation | None:
 
 
 def _is_destination(name: str) -> bool:
-    config = local.resolve(None).config
+    config = local.resolve_local_machine(None).config
     return config is not None and name in {storage.name for storage in config.backup.storage}
 
 
-def name_of(file: str) -> str:
+def get_archive_name(file: str) -> str:
     """Return the archive's name for restore reports, as valid Unicode of limited length."""
     if file == "-":
         return "stdin"
@@ -71,7 +71,7 @@ def name_of(file: str) -> str:
 
 
 @contextmanager
-def as_file(file: str) -> Iterator[Path]:
+def provide_archive_file(file: str) -> Iterator[Path]:
     """Yield the path of a local file that contains the archive.
 
     An archive from stdin or from a destination is copied to a temporary file for the duration of
@@ -114,7 +114,7 @@ def as_file(file: str) -> Iterator[Path]:
             yield path
 
 
-def shown(outline: Outline, keys: Sequence[BackupKey]) -> dict[str, Any]:
+def serialize_outline(outline: Outline, keys: Sequence[BackupKey]) -> dict[str, Any]:
     """Serialize an archive's outline, including the files of the `keys` that can open it.
 
     The JSON field names are a stable interface.
@@ -144,7 +144,7 @@ def _format_key(metadata: dict[str, Any], key_id: str) -> str:
     return f"{key_id} ({metadata['key_files'].get(key_id, 'no local key file')})"
 
 
-def tell(metadata: dict[str, Any]) -> None:
+def print_archive_metadata(metadata: dict[str, Any]) -> None:
     """Print an archive's metadata and its table of sections."""
     lines = {
         "cluster": f"{metadata['cluster']} ({metadata['cluster_id']})",
@@ -160,6 +160,6 @@ def tell(metadata: dict[str, Any]) -> None:
         "sha256": metadata["sha256"],
     }
     for name, value in lines.items():
-        output.line(f"{name:<9} {value}")
-    output.line()
-    output.table(["SECTION", "RECORDS"], list(metadata["sections"].items()))
+        output.print_line(f"{name:<9} {value}")
+    output.print_line()
+    output.print_table(["SECTION", "RECORDS"], list(metadata["sections"].items()))

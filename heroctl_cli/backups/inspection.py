@@ -33,8 +33,8 @@ _EXIT_CODES: Final = {  # The first of these kinds that occurs determines the ex
 @click.command("timeline", help="Show which times and revisions can be restored.")
 @dest_option
 @local.key_file_option
-@connection.online
-def timeline(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> int:
+@connection.add_connection_options
+def show_timelines(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> int:
     """Show the restorable timelines. Exit with code 10 if the report is incomplete."""
     if (repository := _open_repository(addr, key_files)) is not None:
         report = repository.describe_timelines(dest).to_json()
@@ -42,16 +42,16 @@ def timeline(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> int:
         report = _request_report(addr, "GET", "timeline", dest, TRANSFER_TIMEOUT_S)
     for warning in report["warnings"]:
         output.warn(warning)
-    output.emit(report, text=lambda: _print_timelines(report))
+    output.print_result(report, text=lambda: _print_timelines(report))
     return StorageError.exit_code if report["warnings"] else 0
 
 
 @click.command("verify", help="Verify every stored backup object and check for gaps.")
 @dest_option
 @local.key_file_option
-@progress.option
-@connection.online
-def verify(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> int:
+@progress.add_progress_option
+@connection.add_connection_options
+def verify_backups(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> int:
     """Verify the stored backups.
 
     Exit with code 7 for damage or a gap, 8 for a missing key, and 10 if a read failed.
@@ -62,7 +62,7 @@ def verify(addr: str | None, dest: str, key_files: tuple[Path, ...]) -> int:
         report = repository.verify(dest, TerminalReporter()).to_json()
     else:
         report = _request_report(addr, "POST", "verify", dest, _VERIFY_TIMEOUT_S)
-    output.emit(report, text=lambda: _print_verification(report["destinations"]))
+    output.print_result(report, text=lambda: _print_verification(report["destinations"]))
     kinds = {
         problem["kind"]
         for destination in report["destinations"]
@@ -84,7 +84,9 @@ def _open_repository(addr: str | None, key_files: tuple[Path, ...]) -> BackupRep
         return None
     from heroctl_core.recovery.repository import BackupRepository  # This import is slow.
 
-    return BackupRepository.open(machine.config, keys=machine.keys(), data_dir=machine.data_dir)
+    return BackupRepository.open(
+        machine.config, keys=machine.load_keys(), data_dir=machine.data_dir
+    )
 
 
 def _request_report(addr: str | None, method: str, name: str, dest: str, timeout_s: float) -> Any:
@@ -106,20 +108,22 @@ def _request_report(addr: str | None, method: str, name: str, dest: str, timeout
 
 def _print_timelines(report: Mapping[str, Any]) -> None:
     if not report["timelines"]:
-        output.line("no backup was found")
+        output.print_line("no backup was found")
     for number, entry in enumerate(report["timelines"]):
         if number:
-            output.line()
-        output.line(f"timeline {entry['id']} ({entry['state']})")
+            output.print_line()
+        output.print_line(f"timeline {entry['id']} ({entry['state']})")
         if entry["ranges"]:
             columns = ["FROM", "TO", "REVISIONS", "SNAPSHOTS", "SEGMENTS", "KEYS"]
-            output.table(columns, [_format_range(time_range) for time_range in entry["ranges"]])
+            output.print_table(
+                columns, [_format_range(time_range) for time_range in entry["ranges"]]
+            )
         for gap in entry["gaps"]:
-            output.line(f"gap: {gap['text']}")
+            output.print_line(f"gap: {gap['text']}")
     if report["missing_keys"]:
-        output.line(f"missing keys: {_format_keys(report['missing_keys'])}")
+        output.print_line(f"missing keys: {_format_keys(report['missing_keys'])}")
     if report["conflict"]:
-        output.line(f"conflict: {report['conflict']}")
+        output.print_line(f"conflict: {report['conflict']}")
 
 
 def _format_range(time_range: Mapping[str, Any]) -> list[Any]:
@@ -148,13 +152,15 @@ def _print_verification(destinations: Sequence[Mapping[str, Any]]) -> None:
         reach = (
             "" if destination["revision"] is None else f", up to revision {destination['revision']}"
         )
-        output.line(
+        output.print_line(
             f"{destination['name']}: {result}; {snapshots} and "
             f"{format_count(destination['segments'], 'change segment')} are intact{reach}"
         )
         for problem in problems[:_MAX_PROBLEMS_SHOWN]:
             name, text = problem["name"], problem["text"]
             subject = "" if name is None or name in text else f"{name}: "
-            output.line(f"  {problem['kind']}: {subject}{text}")
+            output.print_line(f"  {problem['kind']}: {subject}{text}")
         if len(problems) > _MAX_PROBLEMS_SHOWN:
-            output.line(f"  and {len(problems) - _MAX_PROBLEMS_SHOWN} more; -o json lists all")
+            output.print_line(
+                f"  and {len(problems) - _MAX_PROBLEMS_SHOWN} more; -o json lists all"
+            )

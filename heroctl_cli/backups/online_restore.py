@@ -18,17 +18,22 @@ if TYPE_CHECKING:
     from heroctl_core.recovery.plan_json import PlanJson
 
 # Sends a restore request with the given query and returns the node's response.
-Ask = Callable[[Mapping[str, object]], "PlanJson"]
+RestoreRequester = Callable[[Mapping[str, object]], "PlanJson"]
 
 
-def uploading(client: Client, archive: Path, key_headers: dict[str, str], *, online: bool) -> Ask:
+def build_upload_requester(
+    client: Client, archive: Path, key_headers: dict[str, str], *, online: bool
+) -> RestoreRequester:
     """Return a request function that uploads `archive` along with its file key, if any."""
 
     def send_upload_request(query: Mapping[str, object]) -> PlanJson:
         with wrap_os_errors(archive), archive.open("rb") as source:
             size = archive.stat().st_size
-            with progress.shown("upload", size) as bar:
-                path, stream = build_path("snapshot" if online else "restore"), bar.counted(source)
+            with progress.track_progress("upload", size) as bar:
+                path, stream = (
+                    build_path("snapshot" if online else "restore"),
+                    bar.wrap_stream(source),
+                )
                 try:
                     body: PlanJson = client.upload(path, query, stream, size, key_headers).body
                 except WrongKey as error:
@@ -49,7 +54,7 @@ def _add_key_hint(error: WrongKey, *, has_key: bool) -> WrongKey:
     return WrongKey(error.message, hint=hint)
 
 
-def fetching(client: Client, name: str) -> Ask:
+def build_fetch_requester(client: Client, name: str) -> RestoreRequester:
     """Return a request function that makes the node fetch the stored backup `name`."""
 
     def send_fetch_request(query: Mapping[str, object]) -> PlanJson:
@@ -60,8 +65,13 @@ def fetching(client: Client, name: str) -> Ask:
     return send_fetch_request
 
 
-def restore(
-    client: Client, send_request: Ask, options: RestoreOptions, *, dry_run: bool, yes: bool
+def restore_through_node(
+    client: Client,
+    send_request: RestoreRequester,
+    options: RestoreOptions,
+    *,
+    dry_run: bool,
+    yes: bool,
 ) -> PlanJson:
     """Plan, confirm and run an online restore or a forced bootstrap on a running node.
 
@@ -78,9 +88,9 @@ def restore(
         "dry_run": None,
     }
     if restores.is_verbose():
-        output.say(f"the running node at {client.target} will perform the restore")
+        output.print_notice(f"the running node at {client.target} will perform the restore")
     plan = send_request({**query, "dry_run": True})
-    restores.decide(plan, options, dry_run=dry_run, yes=yes)
+    restores.review_plan(plan, options, dry_run=dry_run, yes=yes)
     if dry_run:
         return plan
     # An operator who passed --yes without seeing the plan accepts losing writes made since then.

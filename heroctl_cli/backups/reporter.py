@@ -18,9 +18,9 @@ class TerminalReporter(Reporter):
         output.warn(text)
 
     def note(self, text: str) -> None:
-        output.say(text)
+        output.print_notice(text)
 
     def track(
         self, label: str, total_bytes: int | None = None
     ) -> AbstractContextManager[ProgressCallback]:
-        return progress.shown(label, total_bytes)
+        return progress.track_progress(label, total_bytes)

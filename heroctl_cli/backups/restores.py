@@ -64,7 +64,7 @@ def is_verbose() -> bool:
     return context is not None and bool(context.meta.get(_VERBOSE))
 
 
-def report_option(function: F) -> F:
+def add_report_option(function: F) -> F:
     """Add the `--report FILE` option. The file must not exist yet."""
 
     def validate_report_path(
@@ -100,7 +100,7 @@ def write_report(path: Path | None, evidence: dict[str, Any]) -> None:
         write_atomic(path, text.encode(errors="backslashreplace"), overwrite=False)
 
 
-def decide(plan: PlanJson, options: RestoreOptions, *, dry_run: bool, yes: bool) -> None:
+def review_plan(plan: PlanJson, options: RestoreOptions, *, dry_run: bool, yes: bool) -> None:
     """Print the plan's warnings and, unless this is a dry run, ask for confirmation.
 
     Raise an error if the restore is refused or is not confirmed.
@@ -108,13 +108,13 @@ def decide(plan: PlanJson, options: RestoreOptions, *, dry_run: bool, yes: bool)
     for warning in plan["warnings"]:
         output.warn(warning)
     if plan["refusals"] and dry_run:
-        tell_plan(plan, err=True)
-    refuse(plan)
+        print_plan(plan, err=True)
+    raise_if_refused(plan)
     if not dry_run:
-        confirm(plan, yes=yes, confirm_cluster=options.confirm_cluster)
+        confirm_restore(plan, yes=yes, confirm_cluster=options.confirm_cluster)
 
 
-def confirm(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -> None:
+def confirm_restore(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -> None:
     """Require the operator to confirm the target cluster. Raise UsageError otherwise."""
     from heroctl_core.recovery.preflight import (  # This import is slow.
         ID_CHARACTERS_MIN,
@@ -131,9 +131,9 @@ def confirm(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -> None:
     def show_plan() -> None:
         # If there is no prompt, the report follows immediately and has the same information.
         if is_verbose() or not yes or confirm_cluster is None:
-            tell_plan(plan, err=True, brief=not is_verbose())
+            print_plan(plan, err=True, brief=not is_verbose())
 
-    entered = typed_name(
+    entered = read_confirmation(
         f"this replaces the entire state of cluster {name}: type {description} to restore",
         expected,
         yes=yes,
@@ -144,7 +144,7 @@ def confirm(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -> None:
         raise UsageError(f"{entered!r} does not match {expected}: nothing was changed")
 
 
-def typed_name(
+def read_confirmation(
     question: str,
     expected: str,
     *,
@@ -165,40 +165,42 @@ def typed_name(
     show_details()
     if yes and confirm_cluster is not None:
         return confirm_cluster
-    return output.answer(lambda: str(click.prompt(question, err=True))).strip()
+    return output.run_prompt(lambda: str(click.prompt(question, err=True))).strip()
 
 
-def refuse(plan: PlanJson) -> None:
+def raise_if_refused(plan: PlanJson) -> None:
     """Raise RecoveryError for the plan's first refusal, if any, and print the others."""
     for refusal in plan["refusals"][1:]:
-        output.say(f"also refused: {refusal['message']}")
+        output.print_notice(f"also refused: {refusal['message']}")
     for refusal in plan["refusals"][:1]:
         raise RecoveryError(refusal["message"], hint=refusal["hint"])
 
 
-def emit(result: PlanJson, report: Path | None, *, dry_run: bool, yes: bool) -> None:
+def print_restore_result(
+    result: PlanJson, report: Path | None, *, dry_run: bool, yes: bool
+) -> None:
     """Print the result, or the plan of a dry run, and write the file of `--report`."""
     if dry_run:
-        output.emit(result, text=lambda: tell_plan(result))
-        output.say("dry run: nothing was changed")
+        output.print_result(result, text=lambda: print_plan(result))
+        output.print_notice("dry run: nothing was changed")
         return
     restore_report = cast("RestoreReportJson", result)
     # Without --yes, the operator has confirmed exactly these losses on the same screen.
     is_on_screen = not yes and sys.stdout.isatty()
-    output.emit(
-        restore_report, text=lambda: tell_report(restore_report, with_losses=not is_on_screen)
+    output.print_result(
+        restore_report, text=lambda: print_report(restore_report, with_losses=not is_on_screen)
     )
     if not restore_report["report"]:
         output.warn(f"the node did not save a report: {restore_report['no_report']}")
     elif is_verbose():
-        output.say(
+        output.print_notice(
             f"report on {restore_report['evidence']['where']}: {restore_report['report']} (also as "
             ".txt and .html)"
         )
     write_report(report, restore_report["evidence"])
 
 
-def tell_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> None:
+def print_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> None:
     """Print what the restore would do; if `brief`, only what is needed to confirm it."""
     from heroctl_core.recovery.plan_json import format_archive_origin
 
@@ -212,7 +214,7 @@ def tell_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> None
         "generation": plan["generation"],
         "restore id": plan["restore_id"],
         "key": ", ".join(plan["keys"]) or "not required",
-        "restores": included(plan["counts"]),
+        "restores": format_resource_counts(plan["counts"]),
     }
     summarized_kinds = _INCLUDED | _INCLUDED_IF_ANY
     if other_counts := {
@@ -224,31 +226,31 @@ def tell_plan(plan: PlanJson, *, err: bool = False, brief: bool = False) -> None
     else:
         rows = [*facts.items(), *plan["nodes"].items()]
     for name, value in rows:
-        output.line(f"{name:<12} {value}", err=err)
+        output.print_line(f"{name:<12} {value}", err=err)
     if plan.get("rehearsal"):  # An older node does not send this key.
-        output.line(_REHEARSAL, err=err)
+        output.print_line(_REHEARSAL, err=err)
     for line in _describe_changes(plan, brief=brief):
-        output.line(line, err=err)
+        output.print_line(line, err=err)
 
 
-def tell_report(report: RestoreReportJson, *, with_losses: bool = True) -> None:
+def print_report(report: RestoreReportJson, *, with_losses: bool = True) -> None:
     """Print the result, what was lost, and the next commands."""
     verb, source = ("undone", "state") if report["undo"] else ("restored", "archive")
     outcome = f"already {verb} at {report['restored_at']}" if report["finished"] else verb
-    output.line(f"{outcome}: cluster {report['cluster']}, generation {report['generation']}")
-    output.line(f"included: {included(report['counts'])}")
+    output.print_line(f"{outcome}: cluster {report['cluster']}, generation {report['generation']}")
+    output.print_line(f"included: {format_resource_counts(report['counts'])}")
     if with_losses:
         if report.get("rehearsal"):
-            output.line(_REHEARSAL)
-        output.line(
+            output.print_line(_REHEARSAL)
+        output.print_line(
             f"the {source} is {format_age(report['age_s'])} old: {report['archive_created_at']}"
         )
         for line in _describe_changes(report, brief=not is_verbose()):
-            output.line(line)
+            output.print_line(line)
     _print_safety_copy(report)
-    output.line("next:")
+    output.print_line("next:")
     for step in _merge_steps(report["next_steps"]):
-        output.line(f"  {step}")
+        output.print_line(f"  {step}")
 
 
 def _print_safety_copy(report: RestoreReportJson) -> None:
@@ -256,15 +258,15 @@ def _print_safety_copy(report: RestoreReportJson) -> None:
 
     copy, omission_reason = report["safety_copy"], report["no_safety_copy"]
     if copy:
-        output.line(f"safety copy of the previous state: {copy}")
+        output.print_line(f"safety copy of the previous state: {copy}")
     if copy and is_verbose():
         command = f"heroctl snapshot restore-object {shell_quote(copy)} job/NAME"
-        output.line(
+        output.print_line(
             f"to restore one object from it, run on {report['evidence']['where']}: {command}"
         )
     if omission_reason and (omission_reason != WAS_EMPTY or is_verbose()):
         label = "not in the safety copy" if copy else "no safety copy of the previous state"
-        output.line(f"{label}: {omission_reason}")
+        output.print_line(f"{label}: {omission_reason}")
 
 
 def _merge_steps(steps: Sequence[str]) -> list[str]:
@@ -281,7 +283,7 @@ def _merge_steps(steps: Sequence[str]) -> list[str]:
     return merged
 
 
-def included(counts: Mapping[str, int]) -> str:
+def format_resource_counts(counts: Mapping[str, int]) -> str:
     """Summarize the number of resources of each kind in an archive, on one line."""
     standard = [f"{counts[kind]} {noun}" for kind, noun in _INCLUDED.items()]
     optional = [

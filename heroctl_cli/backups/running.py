@@ -39,7 +39,7 @@ def is_export_unsupported(error: UsageError) -> bool:
     return error.message == _NODE_TOO_OLD
 
 
-def locate(connect: Connect, flush: bool) -> ClusterPosition | None:
+def fetch_cluster_position(connect: Connect, flush: bool) -> ClusterPosition | None:
     """Return the position of the running cluster, or None if no node can report it."""
     from heroctl_core.backup.position import ClusterPosition
 
@@ -62,7 +62,7 @@ def locate(connect: Connect, flush: bool) -> ClusterPosition | None:
         return None
 
 
-def export(
+def download_state(
     client: Client, request: RecoveryRequest, file: Path, *, with_key: bool
 ) -> tuple[str, FileKeys | None]:
     """Download the requested state to `file`. Return its name and, if wanted, its file key."""
@@ -77,9 +77,13 @@ def export(
         "with_key": with_key or None,
     }
     try:
-        with wrap_os_errors(file), file.open("xb") as sink, progress.shown("download") as bar:
+        with (
+            wrap_os_errors(file),
+            file.open("xb") as sink,
+            progress.track_progress("download") as bar,
+        ):
             path = build_path("backup", "export")
-            summary = client.download(path, query, bar.counted(sink), bar.expect).summary
+            summary = client.download(path, query, bar.wrap_stream(sink), bar.set_total).summary
     except CommandRejected as error:
         if error.reason != "not_found":
             raise
@@ -88,7 +92,7 @@ def export(
     for warning in summary["warnings"]:
         output.warn(warning)
     for note in summary["notes"]:
-        output.say(note)
+        output.print_notice(note)
     key = summary["file_key"]
     return summary["name"], None if key is None else FileKeys.from_file_key(b64decode(key))
 
@@ -112,7 +116,7 @@ def find_snapshot_on_old_node(client: Client, request: RecoveryRequest) -> str:
         )
         is_early = at_ms is None or snapshot["created_at"] <= rfc3339(at_ms)
         if "ok" in states and is_early and (before is None or snapshot["revision"] < before):
-            output.say(f"the newest backup before the target is {snapshot['name']}")
+            output.print_notice(f"the newest backup before the target is {snapshot['name']}")
             return str(snapshot["name"])
     raise ObjectMissing(
         "no verified snapshot matches the request", hint="see heroctl backup status"

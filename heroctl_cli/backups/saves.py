@@ -33,7 +33,7 @@ _START_TIMEOUT_S: Final = 30.0  # A new leader may have to be elected first.
 _STALL_TIMEOUT_S: Final = 60.0  # After half of this time, the leader starts another backup.
 
 
-def save(
+def save_snapshot(
     addr: str | None,
     file: str,
     data_dir: Path | None,
@@ -52,14 +52,14 @@ def save(
     try:
         client = connection.connect(addr, data_dir=data_dir)
     except Unreachable:
-        machine = local.resolve(data_dir, key_files)
-        if connection.is_elsewhere(addr) or upload or not machine.has_node:
+        machine = local.resolve_local_machine(data_dir, key_files)
+        if connection.is_cluster_specified(addr) or upload or not machine.has_node:
             raise
-        output.say(
+        output.print_notice(
             f"no node is reachable: saving offline from the data directory {machine.data_dir}"
         )
         summary: Mapping[str, Any] = _save_offline(
-            machine.stopped(),
+            machine.describe_stopped_node(),
             file,
             overwrite=overwrite,
             encrypted=not unencrypted,
@@ -85,7 +85,11 @@ def _wait_for_uploads(client: Client, summary: Mapping[str, Any]) -> Mapping[str
     """Wait for the uploads, and return `summary` with the copies instead of the run name."""
     fields = dict(summary)
     name = fields.pop("run", None)
-    run = ended(client, name) if name else {"copies": {}, "stalled": "there is no quorum"}
+    run = (
+        wait_for_backup_run(client, name)
+        if name
+        else {"copies": {}, "stalled": "there is no quorum"}
+    )
     return {**fields, "copies": run["copies"], "stalled": run["stalled"]}
 
 
@@ -96,8 +100,10 @@ def _save_online(
 
     def download_snapshot(sink: DownloadSink) -> Download:
         query = {"unencrypted": unencrypted or None, "upload": upload or None}
-        with progress.shown("save") as bar:
-            return client.download(build_path("snapshot"), query, bar.counted(sink), bar.expect)
+        with progress.track_progress("save") as bar:
+            return client.download(
+                build_path("snapshot"), query, bar.wrap_stream(sink), bar.set_total
+            )
 
     if file == "-":
         with wrap_os_errors(gettempdir()), TemporaryFile() as spool:
@@ -108,7 +114,7 @@ def _save_online(
             with _open_binary_stdout() as pipe:
                 shutil.copyfileobj(spool, pipe)
             return summary
-    archives.refuse_data_folder(file)
+    archives.reject_path_in_data_directory(file)
     with AtomicFile(file, overwrite=overwrite) as target:
         return _verify_and_summarize(download_snapshot(target), target.fd)
 
@@ -121,7 +127,7 @@ def _open_binary_stdout() -> Iterator[BinaryIO]:
 
 
 def _verify_and_summarize(received: Download, descriptor: int) -> dict[str, Any]:
-    check(received, descriptor)
+    verify_download(received, descriptor)
     return {**received.summary, "size_bytes": received.size_bytes, "sha256": received.sha256}
 
 
@@ -160,7 +166,7 @@ def _save_offline(
     return summary
 
 
-def check(received: Download, descriptor: int) -> None:
+def verify_download(received: Download, descriptor: int) -> None:
     """Raise Damaged unless the downloaded file's checksums match what the node sent."""
     actual = outline(descriptor)
     if actual.sha256 != received.sha256:
@@ -173,27 +179,27 @@ def check(received: Download, descriptor: int) -> None:
     is_flag=True,
     help="Run even if the newest backup is ahead of the cluster's state.",
 )
-@progress.option
-@connection.online
-def run(addr: str | None, *, accept_older: bool) -> None:
+@progress.add_progress_option
+@connection.add_connection_options
+def run_backup(addr: str | None, *, accept_older: bool) -> None:
     with connection.connect(addr) as client:
         try:
             started = client.write("POST", "/v1/backup/runs", {"accept_older": accept_older}).body
-            backup_run = ended(client, started["name"])
+            backup_run = wait_for_backup_run(client, started["name"])
         except KeyboardInterrupt as interrupt:
             hint = "a backup that has already started will continue: see heroctl backup status"
             raise Interrupted("interrupted", hint=hint) from interrupt
-    output.emit(backup_run, text=lambda: _print_backup_run(backup_run))
-    check_run(backup_run)
+    output.print_result(backup_run, text=lambda: _print_backup_run(backup_run))
+    check_all_copies_stored(backup_run)
 
 
-def ended(client: Client, name: str) -> dict[str, Any]:
+def wait_for_backup_run(client: Client, name: str) -> dict[str, Any]:
     """Wait until each destination has stored the backup or failed, and return the run."""
-    with progress.shown("backup") as bar:
+    with progress.track_progress("backup") as bar:
         return _poll_backup_run(client, name, bar)
 
 
-def check_run(backup_run: Mapping[str, Any]) -> None:
+def check_all_copies_stored(backup_run: Mapping[str, Any]) -> None:
     """Raise PartialCopy unless the backup run has copies and all of them are good.
 
     A run has no copies if there was no quorum.
@@ -210,7 +216,7 @@ def check_run(backup_run: Mapping[str, Any]) -> None:
         )
 
 
-def _poll_backup_run(client: Client, name: str, bar: progress.Progress) -> dict[str, Any]:
+def _poll_backup_run(client: Client, name: str, bar: progress.ProgressCounter) -> dict[str, Any]:
     """Poll a backup run until no more progress is expected soon, and return it."""
     last_active_s = (
         time.monotonic()
@@ -218,7 +224,7 @@ def _poll_backup_run(client: Client, name: str, bar: progress.Progress) -> dict[
     while True:
         backup_run: dict[str, Any] = client.get(build_path("backup", "runs", name)).body
         state = backup_run["state"]
-        measure(backup_run, bar)
+        update_upload_progress(backup_run, bar)
         if state == "failed":
             problem = {
                 "reason": backup_run["reason"],
@@ -251,7 +257,7 @@ def _build_stalled_run_error(backup_run: Mapping[str, Any]) -> NotApplied:
     )
 
 
-def measure(backup_run: Mapping[str, Any], bar: progress.Progress) -> None:
+def update_upload_progress(backup_run: Mapping[str, Any], bar: progress.ProgressCounter) -> None:
     """Advance the progress bar to the number of bytes uploaded, if that is known.
 
     Only the uploading node knows how far an upload in progress has got.
@@ -260,7 +266,7 @@ def measure(backup_run: Mapping[str, Any], bar: progress.Progress) -> None:
     copies = [copy for destination, copy in all_copies if not destination.startswith(LOCAL_PREFIX)]
     if size is None or any(_is_uploading(c) and c["sent_bytes"] is None for c in copies):
         return
-    bar.expect(size * len(copies))
+    bar.set_total(size * len(copies))
     stored = sum(size if copy["state"] == "ok" else copy["sent_bytes"] or 0 for copy in copies)
     bar(stored - bar.done)
 
@@ -270,17 +276,17 @@ def _is_uploading(copy: Mapping[str, Any]) -> bool:
 
 
 def _print_backup_run(backup_run: Mapping[str, Any]) -> None:
-    output.line(f"backup saved: {backup_run['archive']}")
-    tell_copies(backup_run["copies"])
+    output.print_line(f"backup saved: {backup_run['archive']}")
+    print_copies(backup_run["copies"])
 
 
-def tell_copies(copies: Mapping[str, Any]) -> None:
+def print_copies(copies: Mapping[str, Any]) -> None:
     """Print a table with the state of each copy of a backup."""
     rows = [
         [destination, _format_copy_state(copy), copy["error"]]
         for destination, copy in copies.items()
     ]
-    output.table(["COPY", "STATE", "ERROR"], rows)
+    output.print_table(["COPY", "STATE", "ERROR"], rows)
 
 
 def _format_copy_state(copy: Mapping[str, Any]) -> str:
@@ -290,16 +296,16 @@ def _format_copy_state(copy: Mapping[str, Any]) -> str:
 
 
 @click.command("schedule", help="Show the backup schedule and the next run times.")
-@connection.online
-def schedule(addr: str | None) -> None:
+@connection.add_connection_options
+def show_schedule(addr: str | None) -> None:
     with connection.connect(addr) as client:
         response = client.get("/v1/backup/schedule").body
     if not response["enabled"]:
         output.warn("backup.enabled is false on this node: no backups run while it is the leader")
-    output.emit(response, text=lambda: _print_schedule(response))
+    output.print_result(response, text=lambda: _print_schedule(response))
 
 
 def _print_schedule(response: dict[str, Any]) -> None:
-    output.line("\n".join([response["words"], *response["next_at"]]))
+    output.print_line("\n".join([response["words"], *response["next_at"]]))
     if response.get("next_test_at"):  # Older nodes do not send this field.
-        output.line(f"next restore test: {response['next_test_at']}")
+        output.print_line(f"next restore test: {response['next_test_at']}")

@@ -43,7 +43,7 @@ _OPTIONS: Final = (
     ),
     click.option(
         "--dest", metavar="NAME", help="Look for it at this destination only.",
-        shell_complete=stored_names.destinations,
+        shell_complete=stored_names.complete_destination_name,
     ),
     click.option(
         "--timeline", metavar="ID",
@@ -123,15 +123,15 @@ class Chosen:
     file_keys: FileKeys | None = None
 
 
-def resolve_reader(addr: str | None, key_files: tuple[Path, ...]) -> local.Here:
+def resolve_reader(addr: str | None, key_files: tuple[Path, ...]) -> local.LocalMachine:
     """Return this machine's settings. If a cluster was named, omit server.yaml, which may belong to
     another cluster: the node then reads the backups."""
-    here = local.resolve(None, key_files)
-    return replace(here, config=None) if connection.is_elsewhere(addr) else here
+    here = local.resolve_local_machine(None, key_files)
+    return replace(here, config=None) if connection.is_cluster_specified(addr) else here
 
 
 def build_request(
-    moment: Moment, here: local.Here, confirmed: str | None = None, *, pinned: bool = False
+    moment: Moment, here: local.LocalMachine, confirmed: str | None = None, *, pinned: bool = False
 ) -> RecoveryRequest:
     """Translate the options. `confirmed` is a cluster name or id, and `pinned` means that the
     operator gave the digest of a stored snapshot."""
@@ -143,14 +143,14 @@ def build_request(
     if moment.at is not None:
         until_ms = parse_target_time(moment.at, now_ms)
         if is_relative(moment.at):
-            output.say(f"{moment.at} is {format_time_ms(until_ms)}")
+            output.print_notice(f"{moment.at} is {format_time_ms(until_ms)}")
     if until_ms is not None and until_ms > now_ms + _SECOND_MS:
         output.warn(
             f"--at {rfc3339(until_ms)} is still to come, so this is the newest state; this "
             f"machine's clock shows {rfc3339(now_ms)}, and a time without a zone is of its zone"
         )
     # Without a server.yaml the cluster's name is unknown here, so the node tells it from an id.
-    is_name = confirmed is None or (here.config is not None and confirmed == here.cluster)
+    is_name = confirmed is None or (here.config is not None and confirmed == here.cluster_name)
     cluster_id = "" if is_name else str(confirmed)
     return RecoveryRequest(
         until_ms, moment.before, moment.timeline, cluster_id, moment.dest, pinned
@@ -161,7 +161,7 @@ def build_request(
 def as_file(
     file: str | None,
     moment: Moment,
-    here: local.Here,
+    here: local.LocalMachine,
     addr: str | None,
     data_dir: Path | None = None,
 ) -> Iterator[Chosen]:
@@ -176,7 +176,7 @@ def as_file(
 @contextmanager
 def choose(
     wanted: str | RecoveryRequest,
-    here: local.Here,
+    here: local.LocalMachine,
     connect: running.Connect | None,
     *,
     with_key: bool = False,
@@ -187,8 +187,8 @@ def choose(
     `connect` reaches. It is None for a restore into a node that has no quorum or is stopped.
     """
     if isinstance(wanted, str):
-        with archives.as_file(wanted) as path:
-            yield Chosen(archives.name_of(wanted), path)
+        with archives.provide_archive_file(wanted) as path:
+            yield Chosen(archives.get_archive_name(wanted), path)
     elif here.config is not None:
         from heroctl_core.recovery.repository import BackupRepository
 
@@ -196,9 +196,9 @@ def choose(
 
         repository = BackupRepository.open(
             here.config,
-            keys=here.keys(),
+            keys=here.load_keys(),
             data_dir=here.data_dir,
-            locate=None if connect is None else partial(running.locate, connect),
+            locate=None if connect is None else partial(running.fetch_cluster_position, connect),
         )
         with repository.recover(wanted, TerminalReporter()) as state:
             yield Chosen(state.name, state.path)
@@ -206,7 +206,7 @@ def choose(
         with TemporaryDirectory(prefix="heroctl-") as directory:
             path = Path(directory, "export")
             with connect_or_explain(connect) as client:
-                name, file_keys = running.export(client, wanted, path, with_key=with_key)
+                name, file_keys = running.download_state(client, wanted, path, with_key=with_key)
             with report_errors_as(name, path):
                 yield Chosen(name, path, file_keys)
 
@@ -219,6 +219,6 @@ def connect_or_explain(connect: running.Connect | None) -> Client:
     try:
         return connect()
     except Unreachable as unreachable:
-        if connection.is_elsewhere(click.get_current_context().params.get("addr")):
+        if connection.is_cluster_specified(click.get_current_context().params.get("addr")):
             raise
         raise error from unreachable

@@ -34,14 +34,14 @@ _ENDS_HOLD_WARNING: Final = (
 
 dest_option = click.option(
     "--dest", metavar="NAME|all", default="all", show_default=True,
-    help="Backup destination to use.", shell_complete=stored_names.destinations,
+    help="Backup destination to use.", shell_complete=stored_names.complete_destination_name,
 )  # fmt: skip
 
 
 @click.command("list", help="List stored backups, newest first.")
 @dest_option
-@connection.online
-def list_(addr: str | None, dest: str) -> int:
+@connection.add_connection_options
+def list_backups(addr: str | None, dest: str) -> int:
     """List stored backups. Exit with code 10 if a destination did not respond.
 
     If no node is reachable, read the destinations in the local server.yaml and the local node's
@@ -53,13 +53,15 @@ def list_(addr: str | None, dest: str) -> int:
                 build_path("backup", "archives"), _build_destination_query(dest)
             ).body
     except Unreachable:
-        config = local.resolve(None).config
-        if connection.is_elsewhere(addr) or config is None:
+        config = local.resolve_local_machine(None).config
+        if connection.is_cluster_specified(addr) or config is None:
             raise
         from heroctl_core.backup.catalog import filter_locations, open_locations
         from heroctl_core.node.destinations import list_archives
 
-        output.say("no node is reachable: reading the destinations in server.yaml directly")
+        output.print_notice(
+            "no node is reachable: reading the destinations in server.yaml directly"
+        )
         locations = filter_locations(open_locations(config), dest)
         listing = list_archives([location.snapshots for location in locations]).to_json()
     for warning in listing["warnings"]:
@@ -70,8 +72,9 @@ def list_(addr: str | None, dest: str) -> int:
     ]
     columns, is_complete = ["NAME", "CREATED", "SIZE", "COPIES"], not listing["warnings"]
     empty_message = _NO_BACKUPS if is_complete else "no backups at the destinations that responded"
-    output.emit(
-        listing["items"], text=lambda: output.table(columns, rows, empty_message=empty_message)
+    output.print_result(
+        listing["items"],
+        text=lambda: output.print_table(columns, rows, empty_message=empty_message),
     )
     return 0 if is_complete else StorageError.exit_code
 
@@ -88,8 +91,8 @@ def list_(addr: str | None, dest: str) -> int:
     help="Prune the old object versions that a versioned bucket keeps of deleted backups.",
 )
 @click.option("--yes", is_flag=True, help="Delete the backups instead of only showing the plan.")
-@connection.online
-def prune(addr: str | None, dest: str, *, versions: bool, yes: bool) -> int:
+@connection.add_connection_options
+def prune_backups(addr: str | None, dest: str, *, versions: bool, yes: bool) -> int:
     with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
         query = {**_build_destination_query(dest), "versions": versions or None}
         all_plans = client.get(build_path("backup", "retention"), query).body
@@ -106,14 +109,16 @@ def prune(addr: str | None, dest: str, *, versions: bool, yes: bool) -> int:
         code = 0 if plans == all_plans else StorageError.exit_code
         if not yes:
             empty_message = "no old object versions were found" if versions else _NO_BACKUPS
-            output.emit(all_plans, text=lambda: _print_retention_plans(plans, empty_message))
+            output.print_result(
+                all_plans, text=lambda: _print_retention_plans(plans, empty_message)
+            )
             return code
         results = {
             destination: _prune_snapshots(client, destination, plan)
             | _prune_change_segments(client, destination, plan.get("changes"), versions=versions)
             for destination, plan in plans.items()
         }
-    output.emit(results, text=lambda: _print_deletions(results))
+    output.print_result(results, text=lambda: _print_deletions(results))
     return _report_deletion_warnings(results) or code
 
 
@@ -121,7 +126,7 @@ def _print_retention_plans(plans: Mapping[str, Any], empty_message: str) -> None
     """Print the retention plan of each destination, and the number of objects to delete."""
     if not plans:
         return
-    output.table(
+    output.print_table(
         ["NAME", "DESTINATION", "ACTION", "REASON"],
         [
             [
@@ -138,10 +143,10 @@ def _print_retention_plans(plans: Mapping[str, Any], empty_message: str) -> None
     delete_count = sum(archive["delete"] for plan in plans.values() for archive in plan["archives"])
     for destination, plan in plans.items():
         if changes := plan.get("changes"):
-            output.line(f"{destination}: {_describe_segment_plan(changes)}")
+            output.print_line(f"{destination}: {_describe_segment_plan(changes)}")
             delete_count += changes["delete"]
     summary = f"{format_count(delete_count, 'object')} would be deleted; pass --yes to delete"
-    output.say(summary if delete_count else f"nothing to delete at {', '.join(plans)}")
+    output.print_notice(summary if delete_count else f"nothing to delete at {', '.join(plans)}")
 
 
 def _prune_snapshots(client: Client, destination: str, plan: Mapping[str, Any]) -> dict[str, Any]:
@@ -164,7 +169,7 @@ def _prune_snapshots(client: Client, destination: str, plan: Mapping[str, Any]) 
         batch, pending, started_s = pending[:count], pending[count:], time.monotonic()
         timeout_s = TRANSFER_TIMEOUT_S if batch[-1].get("instead") else None
         for archive in batch:
-            output.say(f"{destination}: delete {archive['name']}: {archive['reason']}")
+            output.print_notice(f"{destination}: delete {archive['name']}: {archive['reason']}")
         body = {"delete": [archive["name"] for archive in batch]}
         response = client.write("POST", path, body, timeout_s=timeout_s).body
         results["deleted"] += response["deleted"]
@@ -184,14 +189,14 @@ def _prune_change_segments(
     """Delete the change segments that a plan selects, and return the outcome, if any."""
     if not changes or not changes["delete"]:
         return {}
-    output.say(f"{destination}: {_describe_segment_plan(changes)}")
+    output.print_notice(f"{destination}: {_describe_segment_plan(changes)}")
     body, deleted = {"delete": [], "changes": changes["base"], "versions": versions}, 0
     while True:
         response = client.write("POST", build_path("backup", "retention", destination), body).body
         deleted += response["changes"]["deleted"]
         if response["warning"] or not response["changes"]["left"]:
             break
-        output.say(
+        output.print_notice(
             f"{destination}: {format_count(response['changes']['left'], 'change segment')} left to "
             "delete"
         )
@@ -211,36 +216,38 @@ def _describe_segment_plan(changes: Mapping[str, Any]) -> str:
 
 
 @click.command("delete", help="Delete the backup NAME from one or all destinations.")
-@click.argument("name", shell_complete=stored_names.archives)
+@click.argument("name", shell_complete=stored_names.complete_backup_name)
 @dest_option
 @click.option("--newest", is_flag=True, help="Allow deleting the newest verified backup.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@connection.online
-def delete(addr: str | None, name: str, dest: str, *, newest: bool, yes: bool) -> int:
+@connection.add_connection_options
+def delete_backup(addr: str | None, name: str, dest: str, *, newest: bool, yes: bool) -> int:
     target = "all destinations" if dest == "all" else dest
     output.confirm(f"delete backup {name} from {target}?", yes=yes)
     with connection.connect(addr, timeout_s=DESTINATIONS_TIMEOUT_S) as client:
         query = {**_build_destination_query(dest), "newest": newest}
         path = with_query(build_path("backup", "archives", name), query)
         results = client.write("DELETE", path, retry=False).body
-    output.emit(results, text=lambda: _print_deletions(results))
+    output.print_result(results, text=lambda: _print_deletions(results))
     was_skipped = any(response["skipped"] for response in results.values())
     return _report_deletion_warnings(results) or (PartialCopy.exit_code if was_skipped else 0)
 
 
 def _print_deletions(results: Mapping[str, Any]) -> None:
     for destination, response in results.items():
-        output.line(f"{destination}: {format_count(len(response['deleted']), 'backup')} deleted")
+        output.print_line(
+            f"{destination}: {format_count(len(response['deleted']), 'backup')} deleted"
+        )
         if response.get("changes", {}).get("deleted"):
             segments = format_count(response["changes"]["deleted"], "change segment")
-            output.line(f"{destination}: {segments} deleted")
+            output.print_line(f"{destination}: {segments} deleted")
         if response.get("keeps_versions"):
-            output.line(
+            output.print_line(
                 f"{destination} keeps old object versions, which use space; to delete them: "
                 f"{_format_prune_versions_command(destination)}"
             )
         for name, reason in response["skipped"].items():
-            output.line(
+            output.print_line(
                 f"{destination}: {name} was kept: {reason.removeprefix(f'{destination}: ')}"
             )
 
@@ -262,8 +269,8 @@ def _report_deletion_warnings(results: Mapping[str, Any]) -> int:
     help="Show each snapshot's copies and check the 3-2-1 rule. The rule requires 3 copies on 2 "
     "different media, with 1 copy offsite. Exits with code 10 if it is not met.",
 )
-@connection.online
-def status(addr: str | None) -> int:
+@connection.add_connection_options
+def show_backup_status(addr: str | None) -> int:
     """Show the backup status. Exit with code 10 if the 3-2-1 rule is not met."""
     with connection.connect(addr) as client:
         report = client.get(build_path("backup", "status")).body
@@ -279,7 +286,7 @@ def status(addr: str | None) -> int:
     ].items():
         if lag["problem"]:
             output.warn(f"continuous backup to {destination}: {lag['problem']}")
-    output.emit(report, text=lambda: _print_backup_status(report))
+    output.print_result(report, text=lambda: _print_backup_status(report))
     return 0 if report["holds"] else PartialCopy.exit_code
 
 
@@ -291,7 +298,7 @@ def _print_backup_status(report: Mapping[str, Any]) -> None:
         for name in snapshot["copies"]
         if not name.startswith(_LOCAL_PREFIX)
     )
-    output.table(
+    output.print_table(
         [
             "SNAPSHOT",
             "REVISION",
@@ -314,20 +321,20 @@ def _print_backup_status(report: Mapping[str, Any]) -> None:
         empty_message=_NO_BACKUPS,
     )
     if snapshots:
-        output.line()
+        output.print_line()
     if report.get("exposure"):  # Older nodes do not send this field.
         _print_backup_lag(report["exposure"])
     run = report["last_run"]
     if run is not None:
         detail = f": {run['error']}" if run["error"] else ""
-        output.line(f"last run: {run['started_at']} on {run['node']}, {run['state']}{detail}")
+        output.print_line(f"last run: {run['started_at']} on {run['node']}, {run['state']}{detail}")
     if report["next_run"] is not None:
-        output.line(f"next run: {report['next_run']}")
+        output.print_line(f"next run: {report['next_run']}")
     test = report["last_test"]
     if test is not None:
         detail = f": {test['error']}" if test["error"] else ""
-        output.line(f"last restore test: {test['started_at']}, {test['verdict']}{detail}")
-    output.line(f"3-2-1: {'; '.join(report['lacks']) or 'ok'}")
+        output.print_line(f"last restore test: {test['started_at']}, {test['verdict']}{detail}")
+    output.print_line(f"3-2-1: {'; '.join(report['lacks']) or 'ok'}")
 
 
 def _print_backup_lag(backup_lag: Mapping[str, Any]) -> None:
@@ -336,8 +343,8 @@ def _print_backup_lag(backup_lag: Mapping[str, Any]) -> None:
         [name, lag["stored_until"], lag["revision"], f"{lag['lacks_s']:g} s", lag["offsite"]]
         for name, lag in backup_lag["destinations"].items()
     ]
-    output.table(["DESTINATION", "STORED UNTIL", "REVISION", "LAG", "OFFSITE"], rows)
-    output.line(f"\n{backup_lag['text']}")
+    output.print_table(["DESTINATION", "STORED UNTIL", "REVISION", "LAG", "OFFSITE"], rows)
+    output.print_line(f"\n{backup_lag['text']}")
 
 
 def _format_copy_state(snapshot: Mapping[str, Any], destination: str) -> str | None:

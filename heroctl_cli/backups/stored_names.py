@@ -24,7 +24,7 @@ _LOCAL_PREFIX: Final = "local@"
 _READABLE_STATES: Final = ("ok", "unverified")
 
 
-class File(click.Path):
+class ArchiveParamType(click.Path):
     """A click parameter type for an archive, given as a path or as DESTINATION/OBJECT."""
 
     def shell_complete(
@@ -44,18 +44,18 @@ class File(click.Path):
         return super().shell_complete(ctx, param, incomplete)
 
 
-def is_stored(text: str) -> bool:
+def is_stored_backup_name(text: str) -> bool:
     """Check whether `text` is a backup name from `snapshot list` and not a local file."""
     return parse_archive_name(text) is not None and not os.path.lexists(text)
 
 
-def archives(context: click.Context, _: click.Parameter, prefix: str) -> list[str]:
+def complete_backup_name(context: click.Context, _: click.Parameter, prefix: str) -> list[str]:
     """Return the backup names that start with `prefix`, newest first."""
     with context.scope(cleanup=False):
         return [name for name in _fetch_copy_states() if name.startswith(prefix)]
 
 
-def destinations(context: click.Context, _: click.Parameter, prefix: str) -> list[str]:
+def complete_destination_name(context: click.Context, _: click.Parameter, prefix: str) -> list[str]:
     """Return the destination names, including `all`, that start with `prefix`.
 
     If the cluster reports none, use the destinations in the local server.yaml.
@@ -64,7 +64,7 @@ def destinations(context: click.Context, _: click.Parameter, prefix: str) -> lis
         candidates = list(chain.from_iterable(_fetch_copy_states().values()))
     if not candidates:
         with suppress(HeroctlError):
-            config = local.resolve(None).config
+            config = local.resolve_local_machine(None).config
             candidates = (
                 [] if config is None else [storage.name for storage in config.backup.storage]
             )
@@ -76,5 +76,5 @@ def destinations(context: click.Context, _: click.Parameter, prefix: str) -> lis
 
 def _fetch_copy_states() -> dict[str, dict[str, str]]:
     """Return the copy states by snapshot name, or nothing if no node responds in time."""
-    status = names.answer(build_path("backup", "status")) or {"snapshots": []}
+    status = names.fetch_with_short_timeout(build_path("backup", "status")) or {"snapshots": []}
     return {snapshot["name"]: snapshot["copies"] for snapshot in status["snapshots"]}

@@ -23,14 +23,14 @@ from heroctl_core.client.http_client import TIMEOUT_S, Client, connect_to_first_
 from heroctl_core.client.wire import Answer
 from heroctl_core.errors import ConfigError, NotApplied, UsageError
 
-from ..terminal.output import Settings, output_option, warn
+from ..terminal.output import CliSettings, add_output_option, warn
 
 F = TypeVar("F", bound=Callable[..., Any])
 # A key in the click context, so that a command that connects twice warns only once.
 _CONFLICT_CHECKED = "heroctl.connection.conflict_checked"
 
 
-def complete(_: click.Context, __: click.Parameter, prefix: str) -> list[str]:
+def complete_context_name(_: click.Context, __: click.Parameter, prefix: str) -> list[str]:
     """Return the context names that start with `prefix`, for shell completion."""
     try:
         return [
@@ -42,11 +42,11 @@ def complete(_: click.Context, __: click.Parameter, prefix: str) -> list[str]:
         return []
 
 
-def online(function: F) -> F:
+def add_connection_options(function: F) -> F:
     """Add --addr, --context and -o to a command that connects to a node."""
 
     def store_context_name(context: click.Context, _: click.Parameter, name: str | None) -> None:
-        context.find_object(Settings).context = name  # type: ignore[union-attr]
+        context.find_object(CliSettings).context = name  # type: ignore[union-attr]
 
     addr_option = click.option(
         "--addr",
@@ -59,10 +59,10 @@ def online(function: F) -> F:
         metavar="NAME",
         expose_value=False,
         callback=store_context_name,
-        shell_complete=complete,
+        shell_complete=complete_context_name,
         help="Cluster defined in ~/.config/heroctl/config.yaml (HEROCTL_CONTEXT).",
     )
-    return output_option(addr_option(context_option(function)))
+    return add_output_option(addr_option(context_option(function)))
 
 
 def connect(
@@ -94,10 +94,10 @@ def connect(
             tls=discovery.read_env_tls(),
             timeout_s=timeout_s,
         )
-    return connect_here(data_dir, timeout_s)
+    return connect_to_local_node(data_dir, timeout_s)
 
 
-def connects(addr: str | None, timeout_s: float = TIMEOUT_S) -> Callable[[], Client]:
+def build_client_factory(addr: str | None, timeout_s: float = TIMEOUT_S) -> Callable[[], Client]:
     """Return a function that connects to the selected node and works on any thread."""
     context = click.get_current_context()
 
@@ -108,23 +108,23 @@ def connects(addr: str | None, timeout_s: float = TIMEOUT_S) -> Callable[[], Cli
     return open_client
 
 
-def process_name() -> str:
+def get_process_name() -> str:
     """Return the name under which this process holds locks: user, host and pid."""
     return f"{getpass.getuser()}@{socket.gethostname()}, pid {os.getpid()}"
 
 
-def connect_here(data_dir: Path | None = None, timeout_s: float = TIMEOUT_S) -> Client:
+def connect_to_local_node(data_dir: Path | None = None, timeout_s: float = TIMEOUT_S) -> Client:
     """Return a client for the local node, ignoring any address in the environment."""
     addresses = [f"unix:{path}" for path in dict.fromkeys(discovery.find_socket_paths(data_dir))]
     return connect_to_first_reachable(addresses, timeout_s=timeout_s)
 
 
-def is_elsewhere(addr: str | None) -> bool:
+def is_cluster_specified(addr: str | None) -> bool:
     """Check whether an address or context was given, which rules out offline fallbacks."""
     return bool(addr) or _resolve_context(addr) is not None
 
 
-def refuse_typed_cluster(hint: str) -> None:
+def reject_cluster_options(hint: str) -> None:
     """Raise UsageError if --addr or --context was given for a local-only operation."""
     flags = ["--context"] if _get_context_option() else _find_explicit_flags("addr")
     if flags:
@@ -162,7 +162,7 @@ def _warn_if_environment_conflicts() -> None:
 
 
 def _get_context_option() -> str | None:
-    settings = click.get_current_context().find_object(Settings)
+    settings = click.get_current_context().find_object(CliSettings)
     return None if settings is None else settings.context
 
 
@@ -176,7 +176,9 @@ def _find_explicit_flags(*names: str) -> list[str]:
     ]
 
 
-def read(client: Client, path: str, query: Mapping[str, object] | None = None) -> Answer:
+def read_with_stale_fallback(
+    client: Client, path: str, query: Mapping[str, object] | None = None
+) -> Answer:
     """Perform a linearizable read, or a stale read with a warning if there is no quorum."""
     try:
         return client.get(path, query)

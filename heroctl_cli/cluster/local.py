@@ -43,7 +43,7 @@ unencrypted_option = click.option(
 
 
 @dataclass(frozen=True, slots=True)
-class Here:
+class LocalMachine:
     """The local node's data directory, key files and configuration.
 
     `config` is None if there is no configuration file.
@@ -59,31 +59,31 @@ class Here:
         return (self.data_dir / "node.json").exists()
 
     @property
-    def cluster(self) -> str:
+    def cluster_name(self) -> str:
         """The configured cluster name, or the default name if there is no configuration."""
         return (self.config or Config()).cluster.name
 
-    def keys(self) -> list[BackupKey]:
+    def load_keys(self) -> list[BackupKey]:
         """Load the backup keys. Raise NoKey if a key file is unusable."""
         return [load_key_file(path) for path in self.key_files]
 
-    def wrappers(self) -> list[KeyWrapper]:
+    def load_key_wrappers(self) -> list[KeyWrapper]:
         """Return the keys that new archives are encrypted for: the first key and recipients."""
-        return [*self.keys()[:1], *self.recipients()]
+        return [*self.load_keys()[:1], *self.parse_recipients()]
 
-    def recipients(self) -> list[Recipient]:
+    def parse_recipients(self) -> list[Recipient]:
         """Return the public-key recipients in the backup configuration."""
         backup = None if self.config is None else self.config.backup
         return [] if backup is None else [*map(Recipient.parse, backup.encryption_recipients)]
 
-    def stopped(self) -> LocalSettings:
+    def describe_stopped_node(self) -> LocalSettings:
         """Describe the stopped local node for offline operations, including its peers."""
         from heroctl_core.node.offline import LocalSettings  # This import is slow.
         from heroctl_core.recovery.stored_ends import find_stored_ends
 
         config = self.config
         if config is None:
-            return LocalSettings(self.data_dir, self.keys())
+            return LocalSettings(self.data_dir, self.load_keys())
         configured_keys = config.backup.encryption_key_file
         # Choose the wrapping key as node/keys.py does. A cluster.key in the data directory is used
         # only if neither of these is set, and a key given for an archive only if the node's own key
@@ -97,17 +97,17 @@ class Here:
         wrapping = config.secrets.key_file or node_key_file
         return LocalSettings(
             self.data_dir,
-            self.keys(),
-            self.recipients(),
+            self.load_keys(),
+            self.parse_recipients(),
             wrapping=None if wrapping is None else load_key_file(wrapping),
             node_name=config.node.name,
             cluster_name=config.cluster.name,
             address=config.raft.advertised,
             peers=config.raft.peers,
-            find_ends=lambda: find_stored_ends(config, self.keys()),
+            find_ends=lambda: find_stored_ends(config, self.load_keys()),
         )
 
-    def probe(self, stopped: LocalSettings) -> Probe:
+    def build_peer_probe(self, stopped: LocalSettings) -> Probe:
         """Return a function that probes peer addresses with the local node's credentials."""
         from heroctl_core.base.clock import SystemClock
         from heroctl_core.node.probing import probe_peers
@@ -116,9 +116,9 @@ class Here:
         return lambda peers: probe_peers(peers, name, keys, self.config, SystemClock())
 
 
-def resolve(
+def resolve_local_machine(
     data_dir: Path | None, key_files: tuple[Path, ...] = (), config_file: Path | None = None
-) -> Here:
+) -> LocalMachine:
     """Resolve the local node's data directory, key files and configuration."""
     config = _load_config(config_file)
     env_key_file = os.environ.get("HEROCTL_KEY_FILE")
@@ -128,16 +128,16 @@ def resolve(
         key_files = config.backup.encryption_key_file
     if data_dir is None:
         data_dir = config.node.data_dir if config is not None else DEFAULT_DATA_DIR
-    return Here(data_dir, key_files, config)
+    return LocalMachine(data_dir, key_files, config)
 
 
-def readable_keys(key_files: tuple[Path, ...]) -> list[BackupKey]:
+def load_readable_keys(key_files: tuple[Path, ...]) -> list[BackupKey]:
     """Load the usable backup keys, and warn about each key file that cannot be read.
 
     This is for commands that also work without a key.
     """
     try:
-        paths = resolve(None, key_files).key_files
+        paths = resolve_local_machine(None, key_files).key_files
     except ConfigError as error:
         output.warn(error.message)
         return []

@@ -30,8 +30,8 @@ from heroctl_core.errors import HeroctlError, NodeFault, UsageError
 
 T = TypeVar("T")
 
-READY_S: Final = 120.0  # A busy machine may need a minute to start three nodes.
-STOP_S: Final = 60.0
+READY_TIMEOUT_S: Final = 120.0  # A busy machine may need a minute to start three nodes.
+STOP_TIMEOUT_S: Final = 60.0
 _POLL_S: Final = 0.02
 # These ports are below the kernel's ephemeral range, so that a node that restarts later still finds
 # its ports free.
@@ -45,18 +45,18 @@ class LocalNode:
     """One node of a local cluster: its directory, its addresses and its process."""
 
     name: str
-    folder: Path
+    directory: Path
     api: str
     raft: str
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
     env: dict[str, str] = field(default_factory=dict)  # Added to this process's environment.
     # A command prefix, such as `ip netns exec NAME`.
-    inside: list[str] = field(default_factory=list)
+    command_prefix: list[str] = field(default_factory=list)
 
     @property
     def config_file(self) -> Path:
         """The path of the node's server.yaml."""
-        return self.folder / "server.yaml"
+        return self.directory / "server.yaml"
 
     def read_config(self) -> dict[str, Any]:
         """Parse and return the node's server.yaml."""
@@ -71,17 +71,17 @@ class LocalNode:
     @property
     def data_dir(self) -> Path:
         """The node's data directory. Deleting it simulates the loss of the disk."""
-        return self.folder / "data"
+        return self.directory / "data"
 
     @property
     def log_file(self) -> Path:
         """The file that collects the node's output across restarts."""
-        return self.folder / "server.log"
+        return self.directory / "server.log"
 
     @property
     def socket(self) -> Path:
         """The path of the node's Unix socket, which requires no token."""
-        return self.folder / "heroctl.sock"
+        return self.directory / "heroctl.sock"
 
     @property
     def is_running(self) -> bool:
@@ -127,21 +127,21 @@ class LocalCluster:
             blocks: Additional sections of server.yaml. If None, existing files are left unchanged,
                 which preserves manual edits.
         """
-        self.folder = directory.resolve()
+        self.directory = directory.resolve()
         self.name = name
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         if not self.key_file.exists():
             generate_key_file(self.key_file)
-        layout_file = self.folder / "cluster.json"
+        layout_file = self.directory / "cluster.json"
         if not layout_file.exists():
             nodes = _assign_addresses(node_prefix, size, ports)
             write_atomic(layout_file, json.dumps({"name": name, "nodes": nodes}, indent=2).encode())
         layout = json.loads(layout_file.read_bytes())
         if len(layout["nodes"]) != size:
-            raise UsageError(f"{self.folder} has {len(layout['nodes'])} nodes, not {size}")
+            raise UsageError(f"{self.directory} has {len(layout['nodes'])} nodes, not {size}")
         self.nodes = {
             node["name"]: LocalNode(
-                node["name"], self.folder / node["name"], node["api"], node["raft"]
+                node["name"], self.directory / node["name"], node["api"], node["raft"]
             )
             for node in layout["nodes"]
         }
@@ -159,17 +159,17 @@ class LocalCluster:
     @property
     def key_file(self) -> Path:
         """The key that encrypts the cluster's snapshots and wraps its keyring."""
-        return self.folder / "backup.key"
+        return self.directory / "backup.key"
 
     @property
     def tls_dir(self) -> Path:
         """The directory that holds the CA and the node certificates if TLS is enabled."""
-        return self.folder / "tls"
+        return self.directory / "tls"
 
     @property
     def token_file(self) -> Path:
         """The path of the operator token, which `make_token()` creates."""
-        return self.folder / "token"
+        return self.directory / "token"
 
     def start(self, *names: str, bootstrap: bool = False) -> None:
         """Start the named nodes (default: all) without waiting until they are ready."""
@@ -191,7 +191,7 @@ class LocalCluster:
         for node in self._select_nodes(names):
             node.process = None
 
-    def stop(self, *names: str, timeout_s: float = STOP_S) -> dict[str, int]:
+    def stop(self, *names: str, timeout_s: float = STOP_TIMEOUT_S) -> dict[str, int]:
         """Stop the named nodes (default: all) with SIGTERM and return their exit codes.
 
         Raises:
@@ -212,7 +212,7 @@ class LocalCluster:
             except subprocess.TimeoutExpired as error:
                 self.kill(*processes)
                 raise NodeFault(
-                    f"{name} did not stop within {timeout_s} s: {self.log_tail(name)}"
+                    f"{name} did not stop within {timeout_s} s: {self.read_log_tail(name)}"
                 ) from error
             self.nodes[name].process = None
         return codes
@@ -224,7 +224,7 @@ class LocalCluster:
             raise UsageError(f"{name} is running")
         shutil.rmtree(node.data_dir, ignore_errors=True)
 
-    def wait_ready(self, *names: str, timeout_s: float = READY_S) -> None:
+    def wait_ready(self, *names: str, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Wait until the named nodes (default: all) accept writes."""
         for node in self._select_nodes(names):
             self.wait(
@@ -233,7 +233,7 @@ class LocalCluster:
                 timeout_s=timeout_s,
             )
 
-    def wait_whole(self) -> None:
+    def wait_for_all_voters(self) -> None:
         """Wait until every node accepts writes and sees all nodes as connected voters."""
         self.wait_ready()
         for name in self.nodes:
@@ -253,7 +253,11 @@ class LocalCluster:
         return self.wait(find_agreed_leader, "all nodes agree on a leader")
 
     def wait(
-        self, condition: Callable[[], T | None], description: str, *, timeout_s: float = READY_S
+        self,
+        condition: Callable[[], T | None],
+        description: str,
+        *,
+        timeout_s: float = READY_TIMEOUT_S,
     ) -> T:
         """Poll `condition` until it returns a truthy value, and return that value.
 
@@ -288,7 +292,7 @@ class LocalCluster:
             write_atomic(self.token_file, token.encode() + b"\n")
         return self.token_file
 
-    def log_tail(self, name: str) -> str:
+    def read_log_tail(self, name: str) -> str:
         """Return the last lines of a node's log."""
         try:
             lines = self.nodes[name].log_file.read_text(errors="replace").splitlines()
@@ -311,11 +315,11 @@ class LocalCluster:
         command = [sys.executable, "-m", "heroctl_cli", *arguments]
         with node.log_file.open("ab") as log:
             return subprocess.Popen(
-                [*_build_parent_death_prefix(), *node.inside, *command],
+                [*_build_parent_death_prefix(), *node.command_prefix, *command],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                cwd=node.folder,
+                cwd=node.directory,
                 env=os.environ | node.env,
                 # Only this process receives Ctrl-C, so it can stop the nodes cleanly.
                 start_new_session=True,
@@ -329,7 +333,7 @@ class LocalCluster:
             if node.process is not None and node.process.poll() is not None:
                 raise NodeFault(
                     f"{node.name} exited with code {node.process.returncode}:\n"
-                    f"{self.log_tail(node.name)}"
+                    f"{self.read_log_tail(node.name)}"
                 )
 
     def _is_ready(self, node: LocalNode) -> bool:
@@ -344,7 +348,7 @@ class LocalCluster:
 
     def _write_node_config(self, node: LocalNode, election_timeout_ms: int) -> None:
         """Write the node's server.yaml."""
-        node.folder.mkdir(exist_ok=True, mode=0o700)
+        node.directory.mkdir(exist_ok=True, mode=0o700)
         config = {
             "cluster": {"name": self.name, "bootstrap_expect": len(self.nodes)},
             "node": {"name": node.name, "data_dir": str(node.data_dir)},
@@ -377,7 +381,7 @@ class LocalCluster:
         }
 
 
-def free_ports(count: int) -> list[int]:
+def find_free_ports(count: int) -> list[int]:
     """Return `count` unused ports on 127.0.0.1.
 
     No other process gets the same ports from this function while this one is alive, so a node can
@@ -429,7 +433,7 @@ def _assign_addresses(
         or not all(map(_is_port_free, chosen))
         or not _reserve_port_range(chosen[0])
     ):
-        chosen = free_ports(2 * size)
+        chosen = find_free_ports(2 * size)
     return [
         {"name": f"{node_prefix}-{i + 1}", "api": f"127.0.0.1:{api}", "raft": f"127.0.0.1:{raft}"}
         for i, (api, raft) in enumerate(zip(chosen[::2], chosen[1::2], strict=True))

@@ -35,7 +35,9 @@ _UNPAGINATED_KINDS: Final = (
 )  # The node always returns all items of these kinds.
 
 
-def name_argument(kind: str, argument: str = "name", **argument_options: Any) -> Callable[[F], F]:
+def add_name_argument(
+    kind: str, argument: str = "name", **argument_options: Any
+) -> Callable[[F], F]:
     """Add an argument that names a resource of `kind`.
 
     The argument supports shell completion. If the resource does not exist, the error suggests
@@ -98,12 +100,12 @@ def _fetch_names(kind: str, prefix: str) -> list[str]:
     query: dict[str, object] = {"consistency": "stale"}
     if kind not in _UNPAGINATED_KINDS:
         query |= {"prefix": prefix or None, "limit": _NAMES_MAX}
-    response = answer(reading.collection(kind), query) or {"items": []}
+    response = fetch_with_short_timeout(reading.get_collection_path(kind), query) or {"items": []}
     names = {item["series" if kind == "metrics" else "name"] for item in response["items"]}
     return sorted(name for name in names if name.startswith(prefix))
 
 
-def answer(path: str, query: Mapping[str, object] | None = None) -> Any:
+def fetch_with_short_timeout(path: str, query: Mapping[str, object] | None = None) -> Any:
     """Return the body of a GET request, or None if it fails or takes over a second."""
     context = click.get_current_context()
     try:

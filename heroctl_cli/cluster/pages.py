@@ -8,11 +8,11 @@ from typing import Any
 
 from heroctl_core.client.http_client import Client
 
-from ..documents.reading import collection
-from .connection import read
+from ..documents.reading import get_collection_path
+from .connection import read_with_stale_fallback
 
 
-def pages(
+def fetch_pages(
     client: Client, kind: str, *, prefix: str = "", query: Mapping[str, str] | None = None
 ) -> Iterator[list[dict[str, Any]]]:
     """Yield pages of the resources of `kind` that match the query, sorted by name.
@@ -21,7 +21,7 @@ def pages(
     """
     parameters = {"prefix": prefix or None, **(query or {})}
     while True:
-        response = read(client, collection(kind), parameters)
+        response = read_with_stale_fallback(client, get_collection_path(kind), parameters)
         yield response.body["items"]
         parameters["after"] = response.body["next"]
         if parameters["after"] is None:
@@ -30,8 +30,8 @@ def pages(
             parameters["consistency"] = "stale"
 
 
-def all_items(
+def fetch_all_items(
     client: Client, kind: str, *, prefix: str = "", query: Mapping[str, str] | None = None
 ) -> list[dict[str, Any]]:
     """Return all resources of `kind` that match the query, as a single list."""
-    return list(chain.from_iterable(pages(client, kind, prefix=prefix, query=query)))
+    return list(chain.from_iterable(fetch_pages(client, kind, prefix=prefix, query=query)))

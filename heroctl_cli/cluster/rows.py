@@ -9,19 +9,19 @@ from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.client.wire import parse_problem
 from heroctl_core.errors import CommandRejected, HeroctlError
 
-from ..documents.reading import place
+from ..documents.reading import get_resource_path
 
-Row = tuple[str, str]  # A resource's kind and name.
-Told = Callable[[int], None]  # Called with the number of newly completed resources.
+RowKey = tuple[str, str]  # A resource's kind and name.
+ProgressCallback = Callable[[int], None]  # Called with the number of newly completed resources.
 
 _BATCH_SIZE: Final = 1000
 
 
-def silent(_: int) -> None:
+def ignore_progress(_: int) -> None:
     """Ignore a progress update."""
 
 
-class Rows:
+class BatchReadResult:
     """The result of a batched read.
 
     Attributes:
@@ -30,19 +30,21 @@ class Rows:
     """
 
     def __init__(self) -> None:
-        self.documents: dict[Row, dict[str, Any]] = {}
-        self.denied: dict[Row, HeroctlError] = {}
+        self.documents: dict[RowKey, dict[str, Any]] = {}
+        self.denied: dict[RowKey, HeroctlError] = {}
 
-    def get(self, row: Row) -> dict[str, Any] | None:
+    def get(self, row: RowKey) -> dict[str, Any] | None:
         """Return a resource, or None if it does not exist. Raise its read error, if any."""
         if row in self.denied:
             raise self.denied[row]
         return self.documents.get(row)
 
 
-def read_rows(client: Client, keys: Sequence[Row], on_progress: Told = silent) -> Rows:
+def read_rows(
+    client: Client, keys: Sequence[RowKey], on_progress: ProgressCallback = ignore_progress
+) -> BatchReadResult:
     """Read the resources identified by `keys` at a committed revision."""
-    rows = Rows()
+    rows = BatchReadResult()
     offset, batch_size = 0, _BATCH_SIZE
     while offset < len(keys):
         batch = keys[offset : offset + batch_size]
@@ -62,7 +64,7 @@ def read_rows(client: Client, keys: Sequence[Row], on_progress: Told = silent) -
     return rows
 
 
-def _read_batch(client: Client, batch: Sequence[Row], rows: Rows) -> int:
+def _read_batch(client: Client, batch: Sequence[RowKey], rows: BatchReadResult) -> int:
     """Read a batch into `rows` and return how many of its keys were processed.
 
     The response has a size limit, so it may cover only the start of the batch.
@@ -76,10 +78,10 @@ def _read_batch(client: Client, batch: Sequence[Row], rows: Rows) -> int:
     return len(batch) if response["next"] is None else int(response["next"]) - 1
 
 
-def _read_individually(client: Client, batch: Sequence[Row], rows: Rows) -> int:
+def _read_individually(client: Client, batch: Sequence[RowKey], rows: BatchReadResult) -> int:
     for row in batch:
         try:
-            rows.documents[row] = client.get(place(*row)).body
+            rows.documents[row] = client.get(get_resource_path(*row)).body
         except CommandRejected as error:
             if error.reason != "not_found":
                 rows.denied[row] = error

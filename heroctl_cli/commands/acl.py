@@ -16,25 +16,25 @@ from heroctl_core.config.model import Api
 from heroctl_core.errors import REJECT_REASONS, NotApplied, Unreachable, UsageError
 
 from ..cluster import connection, local
-from ..cluster.names import name_argument
-from ..resource import group
+from ..cluster.names import add_name_argument
+from ..resource import build_resource_group
 from ..terminal import output
 
 _DENIED_EXIT_CODE: Final = REJECT_REASONS["denied"][0]
 _STARTUP_TIMEOUT_S: Final = 10.0  # Enough time for an election and for running peers to connect.
 ACTIONS: Final = ("delete", "list", "read", "restore", "save", "status", "write")
 
-_policy_group = group(
+_policy_group = build_resource_group(
     "policy",
     "Manage policies. A policy is a list of rules, and a deny rule overrides every allow rule.",
     {"RULES": lambda policy: len(policy["rules"])},
 )
-_role_group = group(
+_role_group = build_resource_group(
     "role",
     "Manage roles. A role is a list of policies that several tokens can share.",
     {"POLICIES": "policies"},
 )
-_token_group = group(
+_token_group = build_resource_group(
     "token",
     "Manage tokens, which authenticate clients over TCP. A token's secret is shown only once, when "
     "the token is created.",
@@ -46,7 +46,7 @@ _token_group = group(
     "bootstrap",
     help="Create and print the first token, which has all permissions. This works only once.",
 )
-@connection.online
+@connection.add_connection_options
 def _bootstrap_acl(addr: str | None) -> None:
     with connection.connect(addr) as client:
         _print_bootstrap_token(
@@ -59,16 +59,18 @@ def _bootstrap_acl(addr: str | None) -> None:
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @local.data_dir_option
-@connection.online
+@connection.add_connection_options
 def _reset_tokens(addr: str | None, data_dir: Path | None, *, yes: bool) -> None:
     output.confirm("revoke every token of the cluster?", yes=yes)
     try:
         client = connection.connect(addr, data_dir=data_dir)
     except Unreachable:
-        machine = local.resolve(data_dir)
-        if connection.is_elsewhere(addr) or not machine.has_node:
+        machine = local.resolve_local_machine(data_dir)
+        if connection.is_cluster_specified(addr) or not machine.has_node:
             raise
-        output.say(f"no node is reachable: temporarily starting the node in {machine.data_dir}")
+        output.print_notice(
+            f"no node is reachable: temporarily starting the node in {machine.data_dir}"
+        )
         _print_bootstrap_token(_reset_tokens_offline(machine))
     else:
         with client:
@@ -77,7 +79,7 @@ def _reset_tokens(addr: str | None, data_dir: Path | None, *, yes: bool) -> None
             )
 
 
-def _reset_tokens_offline(machine: local.Here) -> dict[str, Any]:
+def _reset_tokens_offline(machine: local.LocalMachine) -> dict[str, Any]:
     """Reset the tokens of a stopped node and return the new bootstrap token.
 
     This also works for an embedded node without a configuration file. The node runs for this one
@@ -110,9 +112,9 @@ def _reset_tokens_offline(machine: local.Here) -> dict[str, Any]:
 def _print_bootstrap_token(written: dict[str, Any]) -> None:
     def print_text() -> None:
         click.echo(written["token"])
-        output.say("save the token now: it will not be shown again")
+        output.print_notice("save the token now: it will not be shown again")
 
-    output.emit(written, text=print_text)
+    output.print_result(written, text=print_text)
 
 
 def _complete_action(_: click.Context, __: click.Parameter, prefix: str) -> list[str]:
@@ -125,19 +127,19 @@ def _complete_action(_: click.Context, __: click.Parameter, prefix: str) -> list
     help="Check whether a token is allowed to perform an action. TOKEN is the token's name. Prints "
     "the reason, and exits with code 5 if the action is denied.",
 )
-@name_argument("token", "token")
+@add_name_argument("token", "token")
 @click.argument("action", shell_complete=_complete_action)
 @click.argument("resource", metavar="KIND/NAME")
-@connection.online
+@connection.add_connection_options
 @click.pass_context
 def _check_permission(
     context: click.Context, addr: str | None, token: str, action: str, resource: str
 ) -> None:
     query = {"token": token, **_build_permission_query(action, resource)}
     with connection.connect(addr) as client:
-        decision = connection.read(client, build_path("acl", "can"), query).body
+        decision = connection.read_with_stale_fallback(client, build_path("acl", "can"), query).body
     verdict = "yes" if decision["allowed"] else "no"
-    output.emit(decision, text=lambda: output.line(f"{verdict}: {decision['why']}"))
+    output.print_result(decision, text=lambda: output.print_line(f"{verdict}: {decision['why']}"))
     if not decision["allowed"]:
         context.exit(_DENIED_EXIT_CODE)
 
@@ -152,17 +154,20 @@ def _build_permission_query(action: str, resource: str) -> dict[str, str]:
 @click.command("who", help="List the tokens that are allowed to perform an action.")
 @click.argument("action", shell_complete=_complete_action)
 @click.argument("resource", metavar="KIND/NAME")
-@connection.online
+@connection.add_connection_options
 def _list_authorized_tokens(addr: str | None, action: str, resource: str) -> None:
     with connection.connect(addr) as client:
         query = _build_permission_query(action, resource)
-        items = connection.read(client, build_path("acl", "who"), query).body["items"]
+        items = connection.read_with_stale_fallback(client, build_path("acl", "who"), query).body[
+            "items"
+        ]
     rows = [[item["token"], item["why"]] for item in items]
     empty_message = (
         "no token has this permission; root on a node's machine always has all permissions"
     )
-    output.emit(
-        items, text=lambda: output.table(["TOKEN", "REASON"], rows, empty_message=empty_message)
+    output.print_result(
+        items,
+        text=lambda: output.print_table(["TOKEN", "REASON"], rows, empty_message=empty_message),
     )
 
 

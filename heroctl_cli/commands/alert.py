@@ -14,7 +14,7 @@ from ..terminal import output
 
 
 @click.command("test", help="Send a test message to each of a node's alert channels.")
-@connection.online
+@connection.add_connection_options
 def _test_channels(addr: str | None) -> None:
     with connection.connect(addr) as client:
         channels = client.write("POST", build_path("alerts", "test"), {}, retry=False).body[
@@ -25,7 +25,7 @@ def _test_channels(addr: str | None) -> None:
             "no alert channel is configured", hint="add one to the alerts section of server.yaml"
         )
     rows = [[channel["name"], channel["problem"] or "ok"] for channel in channels]
-    output.emit(channels, text=lambda: output.table(["CHANNEL", "RESULT"], rows))
+    output.print_result(channels, text=lambda: output.print_table(["CHANNEL", "RESULT"], rows))
     failed = [channel["name"] for channel in channels if channel["problem"]]
     if failed:
         raise ChannelError(
@@ -34,23 +34,23 @@ def _test_channels(addr: str | None) -> None:
 
 
 @click.command("list", help="List active alerts with their recommended actions.")
-@connection.online
+@connection.add_connection_options
 def _list_alerts(addr: str | None) -> None:
     with connection.connect(addr) as client:
         alerts = client.get(build_path("status")).body["alerts"]
-    output.emit(alerts, text=lambda: tell(alerts))
+    output.print_result(alerts, text=lambda: print_alerts(alerts))
     if not alerts:
-        output.say("this node reports no active alerts")
+        output.print_notice("this node reports no active alerts")
 
 
-def tell(alerts: list[dict[str, Any]]) -> None:
+def print_alerts(alerts: list[dict[str, Any]]) -> None:
     """Print each alert on several lines, because a table would truncate its text."""
     for alert in alerts:
-        output.line(f"{alert['severity']}: {alert['text']} ({alert['name']})")
-        output.line(f"  what to do: {alert['action']}")
+        output.print_line(f"{alert['severity']}: {alert['text']} ({alert['name']})")
+        output.print_line(f"  what to do: {alert['action']}")
         acknowledgment = alert.get("acknowledged")  # Older nodes do not send this field.
         if acknowledgment:
-            output.line(f"  acknowledged by {acknowledgment['by']} at {acknowledgment['at']}")
+            output.print_line(f"  acknowledged by {acknowledgment['by']} at {acknowledgment['at']}")
 
 
 @click.command(
@@ -60,12 +60,12 @@ def tell(alerts: list[dict[str, Any]]) -> None:
 )
 @click.argument("name")
 @click.argument("subject", default="")
-@connection.online
+@connection.add_connection_options
 def _acknowledge_alert(addr: str | None, name: str, subject: str) -> None:
     with connection.connect(addr) as client:
         path, body = build_path("alerts", "acknowledge"), {"name": name, "subject": subject}
         alert = client.write("POST", path, body, retry=False).body
-    output.emit(alert, text=lambda: tell([alert]))
+    output.print_result(alert, text=lambda: print_alerts([alert]))
 
 
 command = click.Group(

@@ -15,7 +15,7 @@ from heroctl_core.errors import HeroctlError, OutcomeUnknown, UsageError
 
 from ..cluster import connection
 from ..documents import applying, owned, reading, records
-from ..documents.plan import Step
+from ..documents.plan import PlanStep
 from ..terminal import output, progress
 
 _ACTION_LABELS: Final = {
@@ -29,7 +29,7 @@ _MAX_CREATIONS_SHOWN: Final = 20
 
 
 @click.command("apply", help="Create or update resources from YAML or JSON files.")
-@reading.source_option(metavar="DIR|FILE|-")
+@reading.add_source_option(metavar="DIR|FILE|-")
 @click.option("--dry-run", is_flag=True, help="Print the plan without changing anything.")
 @click.option(
     "--prune",
@@ -41,9 +41,9 @@ _MAX_CREATIONS_SHOWN: Final = 20
     "longer in the files.",
 )
 @click.option("--yes", is_flag=True, help="Delete without asking for confirmation.")
-@progress.option
-@connection.online
-def command(
+@progress.add_progress_option
+@connection.add_connection_options
+def apply_documents(
     addr: str | None, sources: tuple[str, ...], set_name: str | None, *, dry_run: bool, yes: bool
 ) -> None:
     if set_name == "":
@@ -53,57 +53,68 @@ def command(
             f"{shell_quote(name)}"
         )
         raise UsageError("--prune needs the name of a set", hint=hint)
-    loaded = reading.read(sources, progress=progress.shown("read", unit="documents"))
+    loaded = reading.load_documents(
+        sources, progress=progress.track_progress("read", unit="documents")
+    )
     with connection.connect(addr) as client:
         record = _read_set_record(client, set_name, loaded) if set_name else None
-        with progress.shown("compare", len(loaded.documents), unit="rows") as on_progress:
+        with progress.track_progress("compare", len(loaded.documents), unit="rows") as on_progress:
             steps = applying.plan_steps(
                 client, loaded.documents, record, loaded.unread, on_progress
             )
-        with progress.shown("check", len(applying.to_do(steps)), unit="rows") as on_progress:
-            applying.check(client, steps, record, on_progress)
+        with progress.track_progress(
+            "check", len(applying.select_write_steps(steps)), unit="rows"
+        ) as on_progress:
+            applying.validate_plan(client, steps, record, on_progress)
         if dry_run:
-            _print_apply_result(loaded, steps, applying.Done(), dry_run=True)
+            _print_apply_result(loaded, steps, applying.ApplyResult(), dry_run=True)
             return
         _print_plan(steps)
         if yes and record:
-            owned.refuse_other_folder(record, steps)
+            owned.reject_unrelated_directory(record, steps)
         _confirm_deletions(steps, yes=yes)
         _apply_plan(client, loaded, steps, record)
 
 
-def _read_set_record(client: Client, name: str, loaded: reading.Found) -> records.Owned:
+def _read_set_record(
+    client: Client, name: str, loaded: reading.LoadedDocuments
+) -> records.SetRecord:
     rows = {(document.kind, document.name) for document in loaded.documents}
-    return records.read(client, name, rows)
+    return records.read_set_record(client, name, rows)
 
 
-def _print_plan(steps: Sequence[Step]) -> None:
+def _print_plan(steps: Sequence[PlanStep]) -> None:
     """Print the steps about to be applied, omitting creations if there are many."""
     created = sum(step.action == "create" for step in steps)
     hidden = {"unchanged"} if created <= _MAX_CREATIONS_SHOWN else {"unchanged", "create"}
     for step in steps:
         if step.action not in hidden:
-            output.say(str(step))
+            output.print_notice(str(step))
 
 
-def _confirm_deletions(steps: Sequence[Step], *, yes: bool) -> None:
+def _confirm_deletions(steps: Sequence[PlanStep], *, yes: bool) -> None:
     deleted = sum(step.action == "delete" for step in steps)
     if deleted:
         output.confirm(f"delete {format_count(deleted, 'resource')}?", yes=yes)
 
 
 def _apply_plan(
-    client: Client, loaded: reading.Found, steps: Sequence[Step], record: records.Owned | None
+    client: Client,
+    loaded: reading.LoadedDocuments,
+    steps: Sequence[PlanStep],
+    record: records.SetRecord | None,
 ) -> None:
     """Apply the steps and print the result.
 
     Completed writes are printed even after an error, because they may include a new token's secret,
     which is never shown again.
     """
-    result = applying.Done()
+    result = applying.ApplyResult()
     try:
-        with progress.shown("write", len(applying.to_do(steps)), unit="rows") as on_progress:
-            applying.execute(client, steps, result, record, on_progress)
+        with progress.track_progress(
+            "write", len(applying.select_write_steps(steps)), unit="rows"
+        ) as on_progress:
+            applying.execute_plan(client, steps, result, record, on_progress)
     except HeroctlError as error:
         _report_unwritten_steps(
             steps, result, is_outcome_known=not isinstance(error, OutcomeUnknown)
@@ -111,7 +122,7 @@ def _apply_plan(
         raise
     except KeyboardInterrupt:  # A write may be in flight.
         _report_unwritten_steps(steps, result, is_outcome_known=False)
-        output.say("run apply again to write the remaining resources")
+        output.print_notice("run apply again to write the remaining resources")
         raise
     finally:
         completed = [s for s in steps if s.action == "unchanged" or (s.kind, s.name) in result.rows]
@@ -119,34 +130,40 @@ def _apply_plan(
 
 
 def _report_unwritten_steps(
-    steps: Sequence[Step], result: applying.Done, *, is_outcome_known: bool
+    steps: Sequence[PlanStep], result: applying.ApplyResult, *, is_outcome_known: bool
 ) -> None:
     """Report the resources that were not written because of an error."""
-    remaining = [s for s in applying.to_do(steps) if (s.kind, s.name) not in result.rows]
+    remaining = [
+        s for s in applying.select_write_steps(steps) if (s.kind, s.name) not in result.rows
+    ]
     if is_outcome_known and not result.rows:
-        output.say("nothing was written")
+        output.print_notice("nothing was written")
     else:
-        output.say(
+        output.print_notice(
             f"{'' if is_outcome_known else 'possibly '}not written: "
             f"{_format_kind_counts(remaining)}"
         )
 
 
 def _print_apply_result(
-    loaded: reading.Found, steps: Sequence[Step], result: applying.Done, *, dry_run: bool = False
+    loaded: reading.LoadedDocuments,
+    steps: Sequence[PlanStep],
+    result: applying.ApplyResult,
+    *,
+    dry_run: bool = False,
 ) -> None:
     changes = [step for step in steps if step.action != "unchanged"]
 
     def print_text() -> None:
         for name, token in result.tokens.items():
-            output.line(f"token {name}: {token}")
+            output.print_line(f"token {name}: {token}")
         if dry_run:
             for step in changes:
-                output.line(str(step))
+                output.print_line(str(step))
         for action, label in _ACTION_LABELS.items():
             matching = [step for step in steps if step.action == action]
             if matching and (action == "unchanged" or not dry_run):
-                output.line(f"{label}: {_format_kind_counts(matching)}")
+                output.print_line(f"{label}: {_format_kind_counts(matching)}")
 
     report = {
         "dry_run": dry_run,
@@ -154,13 +171,16 @@ def _print_apply_result(
         "unchanged": len(steps) - len(changes),
         "tokens": result.tokens,
         "files": loaded.files,
-        "skipped": [{"file": entry.file, "why": entry.why} for entry in loaded.skipped],
+        "skipped": [{"file": entry.file, "why": entry.reason} for entry in loaded.skipped],
     }
-    output.emit(report, text=print_text)
+    output.print_result(report, text=print_text)
 
 
-def _format_kind_counts(steps: Sequence[Step]) -> str:
+def _format_kind_counts(steps: Sequence[PlanStep]) -> str:
     """Count the steps by resource kind, for example "2 jobs, 1 secret"."""
     singular = {"ingress": "ingress route", "metrics": "metric series"}
     kinds = Counter(step.kind for step in steps)
     return ", ".join(format_count(kinds[k], singular.get(k, k), reading.PLURALS[k]) for k in kinds)
+
+
+command = apply_documents

@@ -40,28 +40,34 @@ _COLUMNS: Final = ("time", "revision", "actor", "source", "what", "result")
     help="Show only records with TEXT in the ACTOR, WHAT or RESULT column.",
 )
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new records as they arrive.")
-@connection.online
+@connection.add_connection_options
 def _tail_audit_log(
     addr: str | None, count: int, *, rights: bool, contains: str, follow: bool
 ) -> None:
     filters = {"rights": rights} | ({"contains": contains} if contains else {})
     query: dict[str, object] = {"limit": count, **filters}
     with connection.connect(addr) as client:
-        records = connection.read(client, build_path("audit"), query).body["items"]
+        records = connection.read_with_stale_fallback(client, build_path("audit"), query).body[
+            "items"
+        ]
         if not follow:
             rows = list(map(_format_record_cells, records))
             headings = [name.upper() for name in _COLUMNS]
-            output.emit(
+            output.print_result(
                 records,
-                text=lambda: output.table(headings, rows, empty_message="no audit records found"),
+                text=lambda: output.print_table(
+                    headings, rows, empty_message="no audit records found"
+                ),
             )
             return
         while True:
             for record in records:
-                output.emit_one(record, text=_format_record_line)
+                output.print_stream_item(record, text=_format_record_line)
                 query = {"limit": limits.AUDIT_ROWS, **filters, "after": record["number"]}
             time.sleep(_POLL_INTERVAL_S)
-            records = connection.read(client, build_path("audit"), query).body["items"]
+            records = connection.read_with_stale_fallback(client, build_path("audit"), query).body[
+                "items"
+            ]
 
 
 def _format_record_line(record: dict[str, Any]) -> str:
@@ -71,11 +77,15 @@ def _format_record_line(record: dict[str, Any]) -> str:
 def _format_record_cells(record: dict[str, Any]) -> list[str]:
     """Format an audit record as table cells. A rejected request has no revision."""
     revision = record["revision"] if record["result"] == "applied" else None
-    fields = {**record, "revision": revision, "what": ", ".join(briefly(record["what"]))}
-    return [output.cell(fields[name]) for name in _COLUMNS]
+    fields = {
+        **record,
+        "revision": revision,
+        "what": ", ".join(summarize_operations(record["what"])),
+    }
+    return [output.format_cell(fields[name]) for name in _COLUMNS]
 
 
-def briefly(operations: list[str]) -> list[str]:
+def summarize_operations(operations: list[str]) -> list[str]:
     """Return the operations, or counts such as `put 200 jobs` if there are many."""
     if len(operations) <= _MAX_OPERATIONS_SHOWN:
         return operations
@@ -91,10 +101,10 @@ def briefly(operations: list[str]) -> list[str]:
     help="Check that the audit log has not been tampered with. With FILE, also check the log "
     "against that archive.",
 )
-@click.argument("file", required=False, type=stored_names.File(allow_dash=True))
+@click.argument("file", required=False, type=stored_names.ArchiveParamType(allow_dash=True))
 @local.key_file_option
 @local.unencrypted_option
-@connection.online
+@connection.add_connection_options
 def _verify_audit_log(
     addr: str | None, file: str | None, key_files: tuple[Path, ...], *, unencrypted: bool
 ) -> None:
@@ -106,10 +116,12 @@ def _verify_audit_log(
         else b""
     )
     with connection.connect(addr) as client:
-        response = connection.read(client, build_path("audit", "chain")).body
+        response = connection.read_with_stale_fallback(client, build_path("audit", "chain")).body
     newest = verify_chain(base64.b64decode(response["chain"]), head)
     result = {"verified": True, "newest": newest, "archive": file}
-    output.emit(result, text=lambda: output.line(f"audit log: ok up to record {newest}"))
+    output.print_result(
+        result, text=lambda: output.print_line(f"audit log: ok up to record {newest}")
+    )
 
 
 def _read_archived_audit_head(
@@ -118,9 +130,9 @@ def _read_archived_audit_head(
     """Return the audit chain head stored in an archive. Raise UsageError if it has none."""
     from heroctl_core.snapshot.archive import open_archive
 
-    keys = local.resolve(None, key_files).keys()
+    keys = local.resolve_local_machine(None, key_files).load_keys()
     with (
-        archives.as_file(file) as path,
+        archives.provide_archive_file(file) as path,
         open_archive(path, keys, allow_unencrypted=unencrypted) as archive,
     ):
         head = archive.audit_head()

@@ -24,11 +24,11 @@ from ..terminal import output
     type=click.Path(path_type=Path),
     help="Check this server.yaml locally, without contacting a node.",
 )
-@connection.online
-def doctor(addr: str | None, path: Path | None) -> int:
+@connection.add_connection_options
+def diagnose_backups(addr: str | None, path: Path | None) -> int:
     """Diagnose the backup setup. Exit with code 1 if a check fails, but not for warnings."""
     findings = _collect_findings(addr, path)
-    output.emit(findings, text=lambda: _print_findings(findings))
+    output.print_result(findings, text=lambda: _print_findings(findings))
     return int(any(finding["level"] == "fail" for finding in findings))
 
 
@@ -39,12 +39,12 @@ def _collect_findings(addr: str | None, path: Path | None) -> list[dict[str, Any
             with connection.connect(addr, timeout_s=TRANSFER_TIMEOUT_S) as client:
                 results = client.write("POST", "/v1/backup/doctor", {}, retry=False).body["items"]
                 return list(results)
-        config = local.resolve(None, config_file=path).config
+        config = local.resolve_local_machine(None, config_file=path).config
     except Unreachable:
-        config = local.resolve(None).config
-        if connection.is_elsewhere(addr) or config is None:
+        config = local.resolve_local_machine(None).config
+        if connection.is_cluster_specified(addr) or config is None:
             raise
-        output.say("no node is reachable: checking server.yaml locally")
+        output.print_notice("no node is reachable: checking server.yaml locally")
     from heroctl_core.node.doctor import examine_backup_setup  # This imports every storage backend.
 
     assert config is not None
@@ -54,14 +54,16 @@ def _collect_findings(addr: str | None, path: Path | None) -> list[dict[str, Any
 def _print_findings(findings: list[dict[str, Any]]) -> None:
     width = max(len(finding["subject"]) for finding in findings)
     for finding in findings:
-        output.line(f"{finding['level']:<4}  {finding['subject']:<{width}}  {finding['text']}")
+        output.print_line(
+            f"{finding['level']:<4}  {finding['subject']:<{width}}  {finding['text']}"
+        )
         if finding["action"]:
-            output.line(f"{'':<4}  {'':<{width}}  -> {finding['action']}")
+            output.print_line(f"{'':<4}  {'':<{width}}  -> {finding['action']}")
 
 
 @click.command("flush", help="Store pending changes at every destination now.")
-@connection.online
-def flush(addr: str | None) -> None:
+@connection.add_connection_options
+def flush_changes(addr: str | None) -> None:
     """Upload pending changes. Exit with code 10 if a destination is still behind."""
     with connection.connect(addr, timeout_s=TRANSFER_TIMEOUT_S) as client:
         position = client.write("POST", "/v1/backup/flush", {}, retry=False).body
@@ -69,9 +71,9 @@ def flush(addr: str | None) -> None:
     def print_position() -> None:
         for name, revision in position["stored"].items():
             state = "behind" if name in position["behind"] else "up to date"
-            output.line(f"{name}: {state}, stored up to revision {revision}")
+            output.print_line(f"{name}: {state}, stored up to revision {revision}")
 
-    output.emit(position, text=print_position)
+    output.print_result(position, text=print_position)
     if position["behind"]:
         raise PartialCopy(
             f"not all changes are stored at {', '.join(position['behind'])}",
@@ -88,9 +90,11 @@ _RESTORE_TESTS_PATH: Final = "/v1/backup/tests"
     "--run", "is_run", is_flag=True, help="Run a restore test of the newest remote copy now."
 )
 @click.option("--history", is_flag=True, help="List all recorded restore tests.")
-@restores.report_option
-@connection.online
-def test(addr: str | None, report: Path | None, *, is_run: bool, history: bool) -> None:
+@restores.add_report_option
+@connection.add_connection_options
+def show_or_run_restore_test(
+    addr: str | None, report: Path | None, *, is_run: bool, history: bool
+) -> None:
     if is_run and history:
         raise UsageError("--run and --history cannot be used together")
     if report is not None and history:
@@ -100,12 +104,12 @@ def test(addr: str | None, report: Path | None, *, is_run: bool, history: bool) 
             _run_restore_test(client) if is_run else client.get(_RESTORE_TESTS_PATH).body["items"]
         )
     if history:
-        output.emit(results, text=lambda: _print_restore_test_history(results))
+        output.print_result(results, text=lambda: _print_restore_test_history(results))
         return
     if not results:
         raise DrillNoVerdict("no restore test has run yet", hint="heroctl backup test --run")
     newest = results[0]
-    output.emit(newest, text=lambda: _print_restore_test(newest))
+    output.print_result(newest, text=lambda: _print_restore_test(newest))
     restores.write_report(report, newest["evidence"])
     if newest["verdict"] == "failed":
         raise DrillFailed(
@@ -118,7 +122,7 @@ def test(addr: str | None, report: Path | None, *, is_run: bool, history: bool) 
 def _run_restore_test(client: Client) -> list[dict[str, Any]]:
     """Start a restore test, wait for it, and return its result as a one-item list."""
     name = client.write("POST", _RESTORE_TESTS_PATH, {}).body["name"]
-    output.say("downloading, restoring and checking the newest remote copy")
+    output.print_notice("downloading, restoring and checking the newest remote copy")
     while True:
         items = client.get(_RESTORE_TESTS_PATH).body["items"]
         if results := [item for item in items if item["name"] == name]:
@@ -127,7 +131,7 @@ def _run_restore_test(client: Client) -> list[dict[str, Any]]:
 
 
 def _print_restore_test_history(results: Sequence[Mapping[str, Any]]) -> None:
-    output.table(
+    output.print_table(
         ["STARTED", "VERDICT", "RECOVERY TIME", "ARCHIVE", "ERROR"],
         [
             [
@@ -144,16 +148,16 @@ def _print_restore_test_history(results: Sequence[Mapping[str, Any]]) -> None:
 
 
 def _print_restore_test(test: Mapping[str, Any]) -> None:
-    output.line(f"restore test: {test['verdict']}")
+    output.print_line(f"restore test: {test['verdict']}")
     if test["archive"]:
-        output.line(f"archive: {test['archive']} from {test['destination']}")
+        output.print_line(f"archive: {test['archive']} from {test['destination']}")
     if test["recovery_s"]:
         parts = ", ".join(f"{name} {_format_seconds(s)}" for name, s in test["seconds"].items())
-        output.line(f"recovery time: {_format_seconds(test['recovery_s'])} ({parts})")
+        output.print_line(f"recovery time: {_format_seconds(test['recovery_s'])} ({parts})")
     if test["checks"]:
-        output.line()
+        output.print_line()
         checks = [[c["name"], "ok" if c["passed"] else "failed", c["told"]] for c in test["checks"]]
-        output.table(["CHECK", "RESULT", "DETAILS"], checks)
+        output.print_table(["CHECK", "RESULT", "DETAILS"], checks)
 
 
 def _format_seconds(value: float | None) -> str | None:
@@ -164,13 +168,13 @@ command = click.Group(
     "backup",
     help="Run, monitor and test scheduled and continuous backups.",
     commands=[
-        saves.run,
-        flush,
-        saves.schedule,
-        stored_commands.status,
-        inspection.timeline,
-        inspection.verify,
-        test,
-        doctor,
+        saves.run_backup,
+        flush_changes,
+        saves.show_schedule,
+        stored_commands.show_backup_status,
+        inspection.show_timelines,
+        inspection.verify_backups,
+        show_or_run_restore_test,
+        diagnose_backups,
     ],
 )

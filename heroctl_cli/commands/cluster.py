@@ -12,24 +12,26 @@ from heroctl_core.base.formatting import format_age
 from heroctl_core.client.http_client import build_path, with_query
 from heroctl_core.errors import RecoveryError, Unreachable
 
-from ..backups.restores import typed_name
+from ..backups.restores import read_confirmation
 from ..cluster import connection, local
-from ..cluster.names import name_argument
+from ..cluster.names import add_name_argument
 from ..terminal import output
 
 
 @click.command("members", help="List the members as seen by the leader.")
-@connection.online
-def members(addr: str | None) -> None:
+@connection.add_connection_options
+def list_members(addr: str | None) -> None:
     with connection.connect(addr) as client:
-        response = connection.read(client, build_path("cluster", "members")).body
+        response = connection.read_with_stale_fallback(
+            client, build_path("cluster", "members")
+        ).body
     for warning in response.get("warnings", ()):  # Older nodes do not send this field.
         output.warn(warning)
-    output.emit(response["items"], text=lambda: _print_members(response["items"]))
+    output.print_result(response["items"], text=lambda: _print_members(response["items"]))
 
 
 def _print_members(items: Sequence[dict[str, Any]]) -> None:
-    output.table(
+    output.print_table(
         ["MEMBER", "ADDRESS", "ROLE", "CONNECTED", "LAST CONTACT", "MATCH", "LAG", "VERSION", "ID"],
         [
             [
@@ -53,13 +55,13 @@ def _print_members(items: Sequence[dict[str, Any]]) -> None:
     help="Transfer leadership to another member. Without NODE, the most up-to-date voter is "
     "chosen.",
 )
-@name_argument("member", "node", required=False)
-@connection.online
+@add_name_argument("member", "node", required=False)
+@connection.add_connection_options
 def transfer_leader(addr: str | None, node: str | None) -> None:
     with connection.connect(addr) as client:
         path = build_path("cluster", "transfer-leader")
         leader = client.write("POST", path, {"to": node}, retry=False).body
-    output.emit(leader, text=lambda: output.line(f"leader: {leader['name']}"))
+    output.print_result(leader, text=lambda: output.print_line(f"leader: {leader['name']}"))
 
 
 @click.command(
@@ -68,17 +70,19 @@ def transfer_leader(addr: str | None, node: str | None) -> None:
     "stored in the replicated state.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@connection.online
+@connection.add_connection_options
 def sync_time(addr: str | None, *, yes: bool) -> None:
     output.confirm("the state time cannot be moved back: are the nodes' clocks correct?", yes=yes)
     with connection.connect(addr) as client:
         result = client.write("POST", build_path("cluster", "sync-time"), {}, retry=False).body
     moved = format_age(int(result["moved_s"]))
-    output.emit(result, text=lambda: output.line(f"state time moved forward by {moved}"))
+    output.print_result(
+        result, text=lambda: output.print_line(f"state time moved forward by {moved}")
+    )
 
 
 @click.command("remove", help="Remove a member by name or id. The removed node shuts down.")
-@name_argument("member", "member", metavar="NODE|MEMBER-ID")
+@add_name_argument("member", "member", metavar="NODE|MEMBER-ID")
 @click.option(
     "--revoke",
     is_flag=True,
@@ -86,13 +90,13 @@ def sync_time(addr: str | None, *, yes: bool) -> None:
     "empty data directory.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@connection.online
-def remove(addr: str | None, member: str, *, revoke: bool, yes: bool) -> None:
+@connection.add_connection_options
+def remove_member(addr: str | None, member: str, *, revoke: bool, yes: bool) -> None:
     output.confirm(f"remove member {member}?", yes=yes)
     path = with_query(build_path("cluster", "members", member), {"revoke": revoke or None})
     with connection.connect(addr) as client:
         result = client.write("DELETE", path, retry=False).body
-    output.emit(result, text=lambda: output.line(f"member {member}: removed"))
+    output.print_result(result, text=lambda: output.print_line(f"member {member}: removed"))
 
 
 @click.command(
@@ -101,19 +105,19 @@ def remove(addr: str | None, member: str, *, revoke: bool, yes: bool) -> None:
     "The local data directory must be empty.",
 )
 @click.argument("address", metavar="HOST:PORT")
-@output.output_option
-def join(address: str) -> None:
+@output.add_output_option
+def join_cluster(address: str) -> None:
     """Join the cluster of the member at `address`. A stopped node joins when it starts."""
     try:
-        with connection.connect_here() as client:
+        with connection.connect_to_local_node() as client:
             client.write("POST", build_path("cluster", "join"), {"address": address}, retry=False)
         text = f"joining the cluster at {address}"
     except Unreachable:
         from heroctl_core.node import offline
 
-        offline.join(local.resolve(None).stopped(), address)
+        offline.join(local.resolve_local_machine(None).describe_stopped_node(), address)
         text = f"the node will join the cluster at {address} when you start it: heroctl server"
-    output.emit({"joining": address}, text=lambda: output.line(text))
+    output.print_result({"joining": address}, text=lambda: output.print_line(text))
 
 
 @click.command(
@@ -127,13 +131,13 @@ def join(address: str) -> None:
     type=click.Path(path_type=Path),
     help="Path to the node's server.yaml (HEROCTL_CONFIG).",
 )
-@output.output_option
-def bootstrap(config_file: Path | None) -> None:
+@output.add_output_option
+def bootstrap_cluster(config_file: Path | None) -> None:
     """Initialize an empty data directory as a single-node cluster."""
     from heroctl_core.node import first_start, offline
 
-    machine = local.resolve(None, config_file=config_file)
-    offline.bootstrap(stopped := machine.stopped())
+    machine = local.resolve_local_machine(None, config_file=config_file)
+    offline.bootstrap(stopped := machine.describe_stopped_node())
     if machine.config and (
         warning := first_start.describe_old_backups(machine.config, is_running=False)
     ):
@@ -142,8 +146,9 @@ def bootstrap(config_file: Path | None) -> None:
         f"created cluster {stopped.cluster_name} with node {stopped.node_name}: now start its "
         "server"
     )
-    output.emit(
-        {"cluster": stopped.cluster_name, "node": stopped.node_name}, text=lambda: output.line(text)
+    output.print_result(
+        {"cluster": stopped.cluster_name, "node": stopped.node_name},
+        text=lambda: output.print_line(text),
     )
 
 
@@ -158,14 +163,14 @@ def bootstrap(config_file: Path | None) -> None:
     is_flag=True,
     help="Declare that the nodes of the generation before the restore are permanently gone.",
 )
-@connection.online
+@connection.add_connection_options
 def _resume_cluster(addr: str | None, *, others_destroyed: bool) -> None:
     with connection.connect(addr) as client:
         body = {"others_destroyed": others_destroyed}
         status = client.write("POST", build_path("cluster", "resume"), body, retry=False).body
     state = "PAUSED" if status["is_paused"] else status["fencing"]
     text = f"node {status['node']}, generation {status['generation']}: {state}"
-    output.emit(status, text=lambda: output.line(text))
+    output.print_result(status, text=lambda: output.print_line(text))
 
 
 @click.command(
@@ -178,7 +183,7 @@ def _resume_cluster(addr: str | None, *, others_destroyed: bool) -> None:
     "--yes", is_flag=True, help="Do not ask for confirmation. Requires --confirm-cluster."
 )
 @click.option("--confirm-cluster", metavar="NAME", help="Confirm by giving the cluster's name.")
-@connection.online
+@connection.add_connection_options
 def _yield_generation(
     addr: str | None, node: str, confirm_cluster: str | None, *, yes: bool
 ) -> None:
@@ -190,10 +195,10 @@ def _yield_generation(
             f"this puts generation {number} of node {status['node']} into quarantine: type the "
             f"cluster's name ({cluster}) to yield"
         )
-        entered = typed_name(question, cluster, yes=yes, confirm_cluster=confirm_cluster)
+        entered = read_confirmation(question, cluster, yes=yes, confirm_cluster=confirm_cluster)
         body = {"to": node, "confirm_cluster": entered}
         result = client.write("POST", build_path("cluster", "yield"), body, retry=False).body
-    output.emit(result, text=lambda: output.line(result["done"]))
+    output.print_result(result, text=lambda: output.print_line(result["done"]))
 
 
 def _reject_same_generation(status: dict[str, Any], node: str) -> None:
@@ -210,10 +215,10 @@ command = click.Group(
     "cluster",
     help="Manage cluster membership and leadership.",
     commands=[
-        bootstrap,
-        join,
-        members,
-        remove,
+        bootstrap_cluster,
+        join_cluster,
+        list_members,
+        remove_member,
         sync_time,
         transfer_leader,
         _resume_cluster,

@@ -15,6 +15,9 @@ _SHELLS: Final = {"bash": BashComplete, "zsh": ZshComplete, "fish": FishComplete
 @click.command("completion", help="Print a shell completion script.")
 @click.argument("shell", type=click.Choice(list(_SHELLS)))
 @click.pass_context
-def command(context: click.Context, shell: str) -> None:
+def print_completion_script(context: click.Context, shell: str) -> None:
     script = _SHELLS[shell](context.find_root().command, {}, "heroctl", "_HEROCTL_COMPLETE")
-    output.line(script.source())
+    output.print_line(script.source())
+
+
+command = print_completion_script

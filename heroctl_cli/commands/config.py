@@ -43,7 +43,7 @@ config_option = click.option(
     "files that it refers to.",
 )
 @config_option
-@output.output_option
+@output.add_output_option
 def _check_config(path: Path) -> None:
     loaded = load_with_origins(path)
     for warning in loaded.warnings:
@@ -69,8 +69,8 @@ def _check_config(path: Path) -> None:
         jitter_note = f", each up to {format_age(jitter_s)} later" if jitter_s else ""
         lines.append(f"backups {schedule.describe()}, next {', '.join(next_runs)}{jitter_note}")
     else:
-        output.say("automatic backups are off: backup.enabled is not true")
-    output.emit(result, text=lambda: output.line("\n".join(lines)))
+        output.print_notice("automatic backups are off: backup.enabled is not true")
+    output.print_result(result, text=lambda: output.print_line("\n".join(lines)))
 
 
 @click.command(
@@ -78,7 +78,7 @@ def _check_config(path: Path) -> None:
 )
 @config_option
 @click.option("--origin", is_flag=True, help="Show where each value comes from.")
-@output.output_option
+@output.add_output_option
 @click.pass_context
 def _show_config(context: click.Context, path: Path, *, origin: bool) -> None:
     loaded = load_with_origins(path)
@@ -88,12 +88,12 @@ def _show_config(context: click.Context, path: Path, *, origin: bool) -> None:
             *_list_environment_variables(),
             *_list_value_origins(loaded),
         ]
-        output.emit(
+        output.print_result(
             [dict(zip(("key", "value", "origin"), row, strict=True)) for row in rows],
-            text=lambda: output.table(["KEY", "VALUE", "ORIGIN"], rows),
+            text=lambda: output.print_table(["KEY", "VALUE", "ORIGIN"], rows),
         )
     else:
-        output.emit(to_json_tree(loaded.config))
+        output.print_result(to_json_tree(loaded.config))
 
 
 def _describe_config_path(context: click.Context, path: Path) -> tuple[str, Any, str]:

@@ -44,8 +44,8 @@ def _get_default_directory() -> Path:
     show_default="~/.local/state/heroctl/dev",
     help="Directory for configuration, keys and data. It is reused on the next run.",
 )
-def command(nodes: int, data_dir: Path) -> None:
-    signal_queue = signals.queue_of(signal.SIGTERM, signal.SIGINT)
+def run_dev_cluster(nodes: int, data_dir: Path) -> None:
+    signal_queue = signals.create_signal_queue(signal.SIGTERM, signal.SIGINT)
     backups = data_dir.resolve() / _BACKUP_DIR_NAME
     # An existing server.yaml may have been edited, so only a new cluster gets the backup block.
     is_new = not any(data_dir.glob("*/server.yaml"))
@@ -57,14 +57,14 @@ def command(nodes: int, data_dir: Path) -> None:
             with wrap_os_errors(backups):
                 backups.mkdir(mode=0o700, exist_ok=True)
         _check_not_running(cluster)
-        output.say(f"starting {format_count(nodes, 'node')} in {cluster.folder}")
+        output.print_notice(f"starting {format_count(nodes, 'node')} in {cluster.directory}")
         cluster.start(bootstrap=nodes == 1)
         cluster.wait_ready()
         cluster.make_token()
         with web.serve_console(partial(_connect_to_cluster, cluster)) as link:
             _print_instructions(cluster, link)
             _monitor_nodes(cluster, signal_queue)
-        output.say("stopping")
+        output.print_notice("stopping")
 
 
 def _build_backup_block(directory: Path) -> dict[str, object]:
@@ -87,9 +87,9 @@ def _check_not_running(cluster: LocalCluster) -> None:
         except Unreachable:
             continue
         raise Busy(
-            f"{name} in {cluster.folder} is already running",
+            f"{name} in {cluster.directory} is already running",
             hint="choose another --data-dir, or connect to it: "
-            f". {shell_quote(cluster.folder / _ENV_FILE_NAME)}",
+            f". {shell_quote(cluster.directory / _ENV_FILE_NAME)}",
         )
 
 
@@ -99,27 +99,27 @@ def _monitor_nodes(cluster: LocalCluster, signal_queue: SimpleQueue[int]) -> Non
     Nodes are not restarted, because the user may have killed one to see how the others react.
     """
     reported: set[str] = set()
-    while signals.next_of(signal_queue, 0.5) is None:
+    while signals.wait_for_signal(signal_queue, 0.5) is None:
         for node in cluster.nodes.values():
             if node.is_running or node.name in reported or node.process is None:
                 continue
             reported.add(node.name)
             output.warn(f"{node.name} exited with code {node.process.returncode}")
             config = shell_quote(node.config_file)
-            output.say(f"start it again with: heroctl server --config {config}")
+            output.print_notice(f"start it again with: heroctl server --config {config}")
 
 
 def _print_instructions(cluster: LocalCluster, link: str) -> None:
     for node in cluster.nodes.values():
         click.echo(f"{node.name}  api {node.api}  raft {node.raft}")
-    click.echo(f"server.yaml, logs, keys and data are in {cluster.folder}")
-    if (cluster.folder / _BACKUP_DIR_NAME).is_dir():
-        click.echo(f"snapshots and continuous backup go to {cluster.folder / _BACKUP_DIR_NAME}")
+    click.echo(f"server.yaml, logs, keys and data are in {cluster.directory}")
+    if (cluster.directory / _BACKUP_DIR_NAME).is_dir():
+        click.echo(f"snapshots and continuous backup go to {cluster.directory / _BACKUP_DIR_NAME}")
     click.echo(f"web console: {link}")
     click.echo("to use the cluster, run in another terminal:")
     click.echo(f"  . {shell_quote(_write_env_file(cluster))}")
     click.echo("  heroctl status")
-    output.say("press Ctrl-C to stop the cluster")
+    output.print_notice("press Ctrl-C to stop the cluster")
 
 
 def _write_env_file(cluster: LocalCluster) -> Path:
@@ -138,6 +138,9 @@ def _write_env_file(cluster: LocalCluster) -> Path:
     lines = [f"export {name}={shell_quote(str(value))}\n" for name, value in values.items()]
     if sys.prefix != sys.base_prefix:
         lines.append(f'export PATH={shell_quote(Path(sys.prefix, "bin"))}:"$PATH"\n')
-    path = cluster.folder / _ENV_FILE_NAME
+    path = cluster.directory / _ENV_FILE_NAME
     write_atomic(path, "".join(lines).encode())
     return path
+
+
+command = run_dev_cluster

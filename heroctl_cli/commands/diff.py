@@ -14,7 +14,7 @@ from heroctl_core.snapshot.archive import open_archive
 
 from ..backups import archives, saves, states, stored_names
 from ..cluster import connection, local
-from ..documents.plan import changed
+from ..documents.plan import format_field_change
 from ..terminal import output, progress
 
 if TYPE_CHECKING:
@@ -29,15 +29,15 @@ _COUNT_ONLY_KIND: Final = "metrics"
     help="Show the differences between two states. A and B are each an archive, or `live` for the "
     "cluster's current state. --latest, --at or --before can replace A.",
 )
-@click.argument("before", type=stored_names.File(), metavar="A", required=False)
-@click.argument("after", type=stored_names.File(), metavar="B", required=False)
+@click.argument("before", type=stored_names.ArchiveParamType(), metavar="A", required=False)
+@click.argument("after", type=stored_names.ArchiveParamType(), metavar="B", required=False)
 @states.options
 @local.data_dir_option
 @local.key_file_option
 @local.unencrypted_option
-@progress.option
-@connection.online
-def diff(
+@progress.add_progress_option
+@connection.add_connection_options
+def diff_snapshots(
     addr: str | None,
     before: str | None,
     after: str | None,
@@ -50,8 +50,8 @@ def diff(
     from heroctl_core.recovery.content import open_diff_side  # This import is slow.
     from heroctl_core.snapshot.diff import diff as compare_states
 
-    machine = local.resolve(data_dir, key_files)
-    keys = machine.keys()
+    machine = local.resolve_local_machine(data_dir, key_files)
+    keys = machine.load_keys()
     before, after = states.shifted(moment, before, after)
     with ExitStack() as stack:
 
@@ -59,11 +59,13 @@ def diff(
             if name == _LIVE:
                 directory = stack.enter_context(TemporaryDirectory(prefix="heroctl-"))
                 name = str(Path(directory, _LIVE))
-                saves.save(addr, name, data_dir, key_files)
+                saves.save_snapshot(addr, name, data_dir, key_files)
             if name is None:
                 chosen = stack.enter_context(states.as_file(None, moment, machine, addr, data_dir))
             else:
-                chosen = states.Chosen(name, stack.enter_context(archives.as_file(name)))
+                chosen = states.Chosen(
+                    name, stack.enter_context(archives.provide_archive_file(name))
+                )
             opened = open_archive(
                 chosen.path, keys, allow_unencrypted=unencrypted, file_keys=chosen.file_keys
             )
@@ -81,7 +83,7 @@ def diff(
         "counts": counts,
         "changes": [change.to_json() for change in listed_changes],
     }
-    output.emit(result, text=lambda: _print_differences(listed_changes, counts))
+    output.print_result(result, text=lambda: _print_differences(listed_changes, counts))
 
 
 def _count_changes_by_kind(changes: list[ObjectChange]) -> dict[str, dict[str, int]]:
@@ -95,13 +97,13 @@ def _count_changes_by_kind(changes: list[ObjectChange]) -> dict[str, dict[str, i
 
 def _print_differences(changes: list[ObjectChange], counts: dict[str, dict[str, int]]) -> None:
     for change in changes:
-        output.line(f"{change.action:<7} {change.kind} {change.name}")
+        output.print_line(f"{change.action:<7} {change.kind} {change.name}")
         if change.problem is not None:
-            output.line(f"        {change.problem}")
+            output.print_line(f"        {change.problem}")
         for field in change.fields.items():
-            output.line(f"        {changed(*field)}")
+            output.print_line(f"        {format_field_change(*field)}")
     for kind, numbers in counts.items():
         phrases = (f"{number} {action}" for action, number in numbers.items() if number)
-        output.line(f"{kind}: {', '.join(phrases)}")
+        output.print_line(f"{kind}: {', '.join(phrases)}")
     if not counts:
-        output.line("no differences")
+        output.print_line("no differences")

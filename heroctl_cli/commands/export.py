@@ -23,9 +23,9 @@ from ..terminal import output, progress
 @states.options
 @click.option("--overwrite", is_flag=True, help="Replace an existing file.")
 @local.key_file_option
-@progress.option
-@connection.online
-def export(
+@progress.add_progress_option
+@connection.add_connection_options
+def export_snapshot(
     addr: str | None,
     file: str,
     moment: states.Moment,
@@ -43,7 +43,7 @@ def export(
         )
     if file == "-":
         raise UsageError("export does not write to stdout", hint="give the name of a file")
-    archives.refuse_data_folder(file)
+    archives.reject_path_in_data_directory(file)
     machine = states.resolve_reader(addr, key_files)
     request = states.build_request(moment, machine)
     connect = partial(connection.connect, addr, timeout_s=TRANSFER_TIMEOUT_S)
@@ -63,4 +63,6 @@ def export(
         "sha256": written.sha256,
     }
     summary = f"exported revision {header.revision} of {result['state_at']} to {file}"
-    output.emit(result, text=lambda: output.line(f"{summary} ({format_size(written.size_bytes)})"))
+    output.print_result(
+        result, text=lambda: output.print_line(f"{summary} ({format_size(written.size_bytes)})")
+    )

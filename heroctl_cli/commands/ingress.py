@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ..resource import group
+from ..resource import build_resource_group
 
-command = group(
+command = build_resource_group(
     "ingress",
     "Manage ingress routes, which map hosts and paths to jobs.",
     {"HOST": "host", "PATH": "path", "JOB": "job", "PORT": "port", "TLS": "tls"},

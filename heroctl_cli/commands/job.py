@@ -7,27 +7,27 @@ import click
 from heroctl_core.client.http_client import build_path
 
 from ..cluster import connection
-from ..cluster.names import name_argument
+from ..cluster.names import add_name_argument
 from ..documents import reading
-from ..resource import group
+from ..resource import build_resource_group
 from ..terminal import output
 
 
 @click.command(
     "status", help="Set a job's observed status. The status is a mapping with arbitrary keys."
 )
-@name_argument("job")
-@reading.source_option(metavar="FILE|-")
-@connection.online
+@add_name_argument("job")
+@reading.add_source_option(metavar="FILE|-")
+@connection.add_connection_options
 def _set_job_status(addr: str | None, name: str, sources: tuple[str, ...]) -> None:
-    status = reading.read_map(sources)
+    status = reading.load_mapping(sources)
     with connection.connect(addr) as client:
         response = client.write("PUT", build_path("job-status", name), {"status": status}).body
     result = {"kind": "job", "name": name, **response}
-    output.emit(result, text=lambda: output.line(f"job {name}: status written"))
+    output.print_result(result, text=lambda: output.print_line(f"job {name}: status written"))
 
 
-command = group(
+command = build_resource_group(
     "job",
     "Manage job definitions, which describe what should run.",
     {

@@ -33,14 +33,16 @@ _POLL_S: Final = 0.5
     "overwritten.",
 )
 @click.argument("file", type=click.Path(path_type=Path))
-@output.output_option
+@output.add_output_option
 def _generate_key(file: Path) -> None:
     if str(file) == "-":
         raise UsageError("a key cannot be written to stdout", hint="give the name of a new file")
     generate_key_file(file)
     key_id = load_key_file(file).key_id
-    output.say("keep a copy outside the cluster: snapshots cannot be restored without this key")
-    output.emit(
+    output.print_notice(
+        "keep a copy outside the cluster: snapshots cannot be restored without this key"
+    )
+    output.print_result(
         {"file": str(file), "key_id": key_id}, text=lambda: click.echo(f"{file}: key {key_id}")
     )
 
@@ -58,7 +60,7 @@ def _read_key(file: str) -> BackupKey:
             ) from error
     if not sys.stdin.isatty():
         return parse_key(sys.stdin.buffer.read(limits.KEY_FILE_BYTES), "stdin")
-    entered = output.answer(lambda: click.prompt("backup key", hide_input=True, err=True))
+    entered = output.run_prompt(lambda: click.prompt("backup key", hide_input=True, err=True))
     return parse_key(str(entered).encode(), "you typed")
 
 
@@ -68,10 +70,10 @@ def _read_key(file: str) -> BackupKey:
     "from stdin.",
 )
 @click.argument("file", type=click.Path(allow_dash=True))
-@output.output_option
+@output.add_output_option
 def _print_key_id(file: str) -> None:
     key_id = _read_key(file).key_id
-    output.emit({"file": file, "key_id": key_id}, text=lambda: click.echo(key_id))
+    output.print_result({"file": file, "key_id": key_id}, text=lambda: click.echo(key_id))
 
 
 @click.command(
@@ -80,20 +82,20 @@ def _print_key_id(file: str) -> None:
     "it; omit it to type the key. Only the key's id is sent.",
 )
 @click.argument("copy", type=click.Path(allow_dash=True), default="-")
-@connection.online
+@connection.add_connection_options
 def _confirm_key_copy(addr: str | None, copy: str) -> None:
     """Record that an external copy of the backup key exists, sending only the key's id."""
     key = _read_key(copy)
-    node_key_files = [path for path in local.resolve(None).key_files if path.exists()]
+    node_key_files = [path for path in local.resolve_local_machine(None).key_files if path.exists()]
     if copy != "-" and any(path.samefile(copy) for path in node_key_files):
         raise UsageError(
             f"{copy} is the node's own key file", hint="give the external copy, or type the key"
         )
     with connection.connect(addr) as client:
         client.write("POST", build_path("backup", "key-copies"), {"key_id": key.key_id})
-    output.emit(
+    output.print_result(
         {"key_id": key.key_id},
-        text=lambda: output.line(f"{key.key_id}: confirmed as a copy of the backup key"),
+        text=lambda: output.print_line(f"{key.key_id}: confirmed as a copy of the backup key"),
     )
 
 
@@ -102,11 +104,11 @@ def _confirm_key_copy(addr: str | None, copy: str) -> None:
     help="Print the public key for the key in FILE. It can encrypt backups, but not decrypt them.",
 )
 @click.argument("file", type=click.Path(path_type=Path))
-@output.output_option
+@output.add_output_option
 def _print_recipient(file: Path) -> None:
     key = load_key_file(file)
     public = str(key.recipient)
-    output.emit(
+    output.print_result(
         {"file": str(file), "key_id": key.key_id, "recipient": public},
         text=lambda: click.echo(public),
     )
@@ -122,21 +124,21 @@ def _describe_rotation_progress(progress: dict[str, Any]) -> str:
     "rotate",
     help="Re-encrypt all secrets with a new key. Waits until the old key has been removed.",
 )
-@connection.online
+@connection.add_connection_options
 def _rotate_secrets_key(addr: str | None) -> None:
     with connection.connect(addr) as client:
         progress = client.write("POST", build_path("keyring", "rotate"), {}).body
-        output.say("the leader continues the rotation even if this command is interrupted")
+        output.print_notice("the leader continues the rotation even if this command is interrupted")
         last_remaining = None
         while not progress["done"]:
             if progress["left"] != last_remaining:
                 last_remaining = progress["left"]
-                output.say(_describe_rotation_progress(progress))
+                output.print_notice(_describe_rotation_progress(progress))
             time.sleep(_POLL_S)
             progress = client.get(build_path("keyring")).body
-    output.emit(
+    output.print_result(
         progress,
-        text=lambda: output.line(
+        text=lambda: output.print_line(
             f"{format_count(progress['secrets'], 'secret')} re-encrypted with a new key"
         ),
     )

@@ -17,9 +17,9 @@ from heroctl_core.locks.lock import RENEWALS_PER_TTL, Lock
 from heroctl_core.locks.session import LockSession
 
 from ..cluster import connection
-from ..cluster.names import name_argument
-from ..cluster.pages import pages
-from ..resource import watch
+from ..cluster.names import add_name_argument
+from ..cluster.pages import fetch_pages
+from ..resource import build_watch_command
 from ..terminal import output, signals, under_lock
 
 _FORWARDED_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -64,7 +64,7 @@ class _LockCommandGroup(click.Group):
     "--conflict-exit-code", type=click.IntRange(0, 255), metavar="CODE", default=14,
     show_default=True, help="Exit code to use if another process holds the lock.",
 )  # fmt: skip
-@connection.online
+@connection.add_connection_options
 def _run_with_lock(
     addr: str | None,
     name: str,
@@ -75,7 +75,7 @@ def _run_with_lock(
 ) -> int:
     client = connection.connect(addr, timeout_s=ttl / RENEWALS_PER_TTL)
     locks = RemoteLocks(client.calls, ttl / RENEWALS_PER_TTL)
-    session = LockSession(locks, connection.process_name())
+    session = LockSession(locks, connection.get_process_name())
     try:
         with _acquire_lock(session, name, ttl, wait) as lock:
             return _run_child_process(lock, command)
@@ -97,7 +97,7 @@ def _acquire_lock(session: LockSession, name: str, ttl_s: float, wait_s: float |
         is_refused = isinstance(error, CommandRejected) and error.reason != "conflict"
         if is_refused or wait_s == 0:
             raise
-        output.say(f"waiting: {error.message}")
+        output.print_notice(f"waiting: {error.message}")
     return session.acquire(name, ttl_s=ttl_s, wait_s=wait_s)
 
 
@@ -107,23 +107,23 @@ def _run_child_process(lock: Lock, command: Sequence[str]) -> int:
     On a terminal, the command stays in our process group so that it can read input.
     """
     own_process_group = not sys.stdin.isatty()
-    signal_queue = signals.queue_of(signal.SIGCHLD, *_FORWARDED_SIGNALS)
-    child = under_lock.begin(lock, command, own_process_group=own_process_group)
+    signal_queue = signals.create_signal_queue(signal.SIGCHLD, *_FORWARDED_SIGNALS)
+    child = under_lock.start_command(lock, command, own_process_group=own_process_group)
 
     def send_signal(number: int) -> None:
         (os.killpg if own_process_group else os.kill)(child.pid, number)
 
     def wait_and_forward_signal(seconds: float) -> None:
-        number = signals.next_of(signal_queue, seconds)
+        number = signals.wait_for_signal(signal_queue, seconds)
         if number in _FORWARDED_SIGNALS and (own_process_group or number != signal.SIGINT):
             send_signal(number)
 
-    return under_lock.code_of(child, lock, send_signal, wait_and_forward_signal)
+    return under_lock.supervise_command(child, lock, send_signal, wait_and_forward_signal)
 
 
 @click.command("list", help="List locks with their holders and waiters.")
 @click.option("--prefix", default="", help="List only names with this prefix.")
-@connection.online
+@connection.add_connection_options
 def _list_locks(addr: str | None, prefix: str) -> None:
     columns = ["NAME", "HOLDER", "SINCE", "NOTE", "FENCE", "WAITING"]
 
@@ -134,14 +134,14 @@ def _list_locks(addr: str | None, prefix: str) -> None:
         ]
 
     with connection.connect(addr) as client:
-        lock_pages = pages(client, "lock", prefix=prefix)
-        output.emit_pages(lock_pages, columns, build_row, empty_message="no lock is held")
+        lock_pages = fetch_pages(client, "lock", prefix=prefix)
+        output.print_pages(lock_pages, columns, build_row, empty_message="no lock is held")
 
 
 @click.command(
     "break", help="Revoke a lock from its holder. The lock is released when its TTL expires."
 )
-@name_argument("lock")
+@add_name_argument("lock")
 @click.option(
     "--now",
     is_flag=True,
@@ -149,7 +149,7 @@ def _list_locks(addr: str | None, prefix: str) -> None:
     "the same time.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@connection.online
+@connection.add_connection_options
 def _break_lock(addr: str | None, name: str, *, now: bool, yes: bool) -> None:
     output.confirm(f"revoke lock {name} from its holder?", yes=yes)
     with connection.connect(addr) as client:
@@ -157,7 +157,7 @@ def _break_lock(addr: str | None, name: str, *, now: bool, yes: bool) -> None:
         response = client.write("DELETE", path).body
     outcome = "released" if now else "will be released when its TTL expires"
     result = {"kind": "lock", "name": name, **response}
-    output.emit(result, text=lambda: output.line(f"lock {name}: {outcome}"))
+    output.print_result(result, text=lambda: output.print_line(f"lock {name}: {outcome}"))
 
 
 command = _LockCommandGroup(
@@ -165,6 +165,6 @@ command = _LockCommandGroup(
     help="Run COMMAND while holding the distributed lock NAME, and exit with its exit code. The "
     "command is stopped if the lock cannot be renewed. HEROCTL_LOCK_FENCE in its environment is a "
     "fencing token that increases with each new holder.",
-    commands=[_list_locks, watch("lock"), _break_lock],
+    commands=[_list_locks, build_watch_command("lock"), _break_lock],
     params=_run_with_lock.params,
 )

@@ -17,11 +17,11 @@ from heroctl_core.errors import CommandRejected, UsageError
 
 from .. import resource
 from ..cluster import connection
-from ..cluster.names import name_argument
-from ..cluster.pages import pages
+from ..cluster.names import add_name_argument
+from ..cluster.pages import fetch_pages
 from ..documents import reading
-from ..documents.checks import put_all
-from ..resource import none
+from ..documents.checks import put_documents
+from ..resource import describe_empty_list
 from ..terminal import output
 
 _BARS: Final = "▁▂▃▄▅▆▇█"
@@ -33,7 +33,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 @click.command("list", help="List all series with their latest values.")
 @click.option("--prefix", default="", help="List only series with this prefix.")
-@connection.online
+@connection.add_connection_options
 def _list_series(addr: str | None, prefix: str) -> None:
     columns = ["SERIES", "LABELS", "VALUE", "FIRST", "LAST"]
 
@@ -48,12 +48,12 @@ def _list_series(addr: str | None, prefix: str) -> None:
         ]
 
     with connection.connect(addr) as client:
-        series_pages = pages(client, "metrics", prefix=prefix)
-        output.emit_pages(
+        series_pages = fetch_pages(client, "metrics", prefix=prefix)
+        output.print_pages(
             series_pages,
             columns,
             build_row,
-            empty_message=none("metrics", is_filtered=bool(prefix)),
+            empty_message=describe_empty_list("metrics", is_filtered=bool(prefix)),
         )
 
 
@@ -127,7 +127,7 @@ def _parse_duration_option(
 
 
 @click.command("get", help="Show the samples of a series, oldest first.")
-@name_argument("metrics", "series")
+@add_name_argument("metrics", "series")
 @_add_label_option
 @_add_time_range_options
 @click.option(
@@ -141,7 +141,7 @@ def _parse_duration_option(
     type=click.Choice(["mean", "min", "max", "last"]),
     help="How to combine the samples in each interval (default: mean).",
 )
-@connection.online
+@connection.add_connection_options
 def _show_samples(
     addr: str | None,
     series: str,
@@ -158,13 +158,14 @@ def _show_samples(
         addr, series, {**query, **labels}, allow_empty=bool(labels or since or until)
     )
     rows = [
-        [output.cell(item["labels"]), at, _format_number(value)]
+        [output.format_cell(item["labels"]), at, _format_number(value)]
         for item in response["items"]
         for at, value in item["samples"]
     ]
     columns = ["LABELS", "TIME", "VALUE"]
-    output.emit(
-        response, text=lambda: output.table(columns, rows, empty_message="no matching samples")
+    output.print_result(
+        response,
+        text=lambda: output.print_table(columns, rows, empty_message="no matching samples"),
     )
 
 
@@ -173,8 +174,8 @@ def _fetch_samples(
 ) -> dict[str, Any]:
     """Fetch a metric's samples. An empty result is an error unless `allow_empty` is set."""
     with connection.connect(addr) as client:
-        response: dict[str, Any] = connection.read(
-            client, reading.place("metrics", series), query
+        response: dict[str, Any] = connection.read_with_stale_fallback(
+            client, reading.get_resource_path("metrics", series), query
         ).body
     if not response["items"] and not allow_empty:
         raise CommandRejected("not_found", f"metrics {series} does not exist")
@@ -182,7 +183,7 @@ def _fetch_samples(
 
 
 @click.command("graph", help="Draw a sparkline for each series of a metric.")
-@name_argument("metrics", "series")
+@add_name_argument("metrics", "series")
 @_add_label_option
 @click.option(
     "--since",
@@ -191,7 +192,7 @@ def _fetch_samples(
     callback=_parse_duration_option,
     help="Time range to draw, such as 30m, 6h or 7d (default: 1d).",
 )
-@connection.online
+@connection.add_connection_options
 def _graph_series(addr: str | None, series: str, labels: dict[str, str], since: int) -> None:
     step_s = max(60, since // _GRAPH_WIDTH)
     first = int(time.time() - since) // step_s
@@ -205,7 +206,7 @@ def _graph_series(addr: str | None, series: str, labels: dict[str, str], since: 
         statistics = (_format_number(item["meta"][name]) for name in ("min", "max", "value"))
         rows.append([item["labels"], _draw_sparkline(values), *statistics])
     columns = ["LABELS", f"SINCE {query['since']}", "MIN", "MAX", "LAST"]
-    output.emit({"items": items}, text=lambda: output.table(columns, rows))
+    output.print_result({"items": items}, text=lambda: output.print_table(columns, rows))
 
 
 def _add_value_ranges(
@@ -246,42 +247,44 @@ def _draw_sparkline(values: dict[int, float]) -> str:
 
 
 @click.command(
-    "put", help="Add samples from a file. Use - for stdin.", epilog=resource.epilog("metrics")
+    "put",
+    help="Add samples from a file. Use - for stdin.",
+    epilog=resource.build_example_epilog("metrics"),
 )
-@reading.source_option(metavar="FILE|-")
-@connection.online
+@reading.add_source_option(metavar="FILE|-")
+@connection.add_connection_options
 def _put_samples(addr: str | None, sources: tuple[str, ...]) -> None:
-    documents = reading.read(sources, kind="metrics").documents
+    documents = reading.load_documents(sources, kind="metrics").documents
     with connection.connect(addr) as client:
-        put_all(client, documents, _print_written_samples)
+        put_documents(client, documents, _print_written_samples)
 
 
 def _print_written_samples(written: list[dict[str, Any]]) -> None:
     def print_text() -> None:
         for item in written:
-            output.line(
+            output.print_line(
                 f"{item['name']}: {format_count(item['samples'], 'sample')}, "
                 f"revision {item['revision']}"
             )
 
-    output.emit(written, text=print_text)
+    output.print_result(written, text=print_text)
 
 
 @click.command("delete", help="Delete all series of a metric, or those with the given labels.")
-@name_argument("metrics", "series")
+@add_name_argument("metrics", "series")
 @_add_label_option
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@connection.online
+@connection.add_connection_options
 def _delete_series(addr: str | None, series: str, labels: dict[str, str], *, yes: bool) -> None:
     description = " ".join(
         [series, *(key.removeprefix("label.") + f"={labels[key]}" for key in labels)]
     )
     output.confirm(f"delete metrics {description}?", yes=yes)
     with connection.connect(addr) as client:
-        path = with_query(reading.place("metrics", series), labels)
+        path = with_query(reading.get_resource_path("metrics", series), labels)
         response = client.write("DELETE", path)
     result = {"kind": "metrics", "name": series, **response.body}
-    output.emit(result, text=lambda: output.line(f"metrics {description}: deleted"))
+    output.print_result(result, text=lambda: output.print_line(f"metrics {description}: deleted"))
 
 
 command = click.Group(

@@ -10,8 +10,8 @@ from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import NotApplied, OutcomeUnknown, Unreachable
 
 from ..cluster import connection
-from ..cluster.names import name_argument
-from ..resource import group
+from ..cluster.names import add_name_argument
+from ..resource import build_resource_group
 from ..terminal import output
 
 
@@ -19,7 +19,7 @@ from ..terminal import output
     "heartbeat",
     help="Report that a machine is alive. Run this from an agent or a service on that machine.",
 )
-@name_argument("node")
+@add_name_argument("node")
 @click.option(
     "--every",
     type=click.IntRange(1),
@@ -32,7 +32,7 @@ from ..terminal import output
     metavar="SECONDS",
     help="Remove the machine from the catalog after it has been lost for this long.",
 )
-@connection.online
+@connection.add_connection_options
 def _run_heartbeat(addr: str | None, name: str, every: int | None, ttl: int | None) -> None:
     body = {} if ttl is None else {"ttl_s": ttl}
     while every is not None:
@@ -43,7 +43,7 @@ def _run_heartbeat(addr: str | None, name: str, every: int | None, ttl: int | No
         time.sleep(every)
     _send_heartbeat(addr, name, body)
     result = {"kind": "node", "name": name, "state": "ready"}
-    output.emit(result, text=lambda: output.line(f"node {name}: ready"))
+    output.print_result(result, text=lambda: output.print_line(f"node {name}: ready"))
 
 
 def _send_heartbeat(addr: str | None, name: str, body: dict[str, int]) -> None:
@@ -51,7 +51,7 @@ def _send_heartbeat(addr: str | None, name: str, body: dict[str, int]) -> None:
         client.write("PUT", build_path("node-heartbeat", name), body)
 
 
-command = group(
+command = build_resource_group(
     "node",
     "Manage the machines registered in the catalog. For the cluster's own members, see heroctl "
     "cluster members.",

@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from heroctl_core.recovery.repository import RecoveryRequest
 
 
-@click.command("restore", help=f"Restore the cluster's state from a backup. {archives.FILE}")
-@click.argument("file", type=stored_names.File(allow_dash=True), required=False)
+@click.command("restore", help=f"Restore the cluster's state from a backup. {archives.FILE_HELP}")
+@click.argument("file", type=stored_names.ArchiveParamType(allow_dash=True), required=False)
 @states.options
 @click.option(
     "--force-bootstrap",
@@ -76,14 +76,14 @@ if TYPE_CHECKING:
     multiple=True,
     help="Exclude a section: metrics or ext-NAME. Can be repeated.",
 )
-@restores.report_option
+@restores.add_report_option
 @restores.verbose_option
 @local.data_dir_option
 @local.key_file_option
 @local.unencrypted_option
-@progress.option
-@connection.online
-def restore(
+@progress.add_progress_option
+@connection.add_connection_options
+def restore_snapshot(
     addr: str | None,
     file: str | None,
     moment: states.Moment,
@@ -111,10 +111,10 @@ def restore(
             hint="use --online if the cluster has a quorum, and --force-bootstrap if it does not",
         )
     if not online:
-        connection.refuse_typed_cluster(
+        connection.reject_cluster_options(
             "to restore into that cluster while it is running, add --online"
         )
-    machine = local.resolve(data_dir, key_files)
+    machine = local.resolve_local_machine(data_dir, key_files)
     states.refuse_both(file, moment)
     connect = partial(connection.connect, addr, data_dir=data_dir, timeout_s=TRANSFER_TIMEOUT_S)
     requested: str | RecoveryRequest
@@ -142,8 +142,8 @@ def restore(
         source = _select_source(stack, requested, machine, connect if online else None)
         if isinstance(source, str):
             with connect() as node:
-                send_request = online_restore.fetching(node, source)
-                result = online_restore.restore(
+                send_request = online_restore.build_fetch_requester(node, source)
+                result = online_restore.restore_through_node(
                     node, send_request, options, dry_run=dry_run, yes=yes
                 )
         else:
@@ -154,25 +154,29 @@ def restore(
             if client is not None:
                 with client:
                     key_headers = _build_file_key_header(archive, machine)
-                    send_request = online_restore.uploading(
+                    send_request = online_restore.build_upload_requester(
                         client, archive, key_headers, online=online
                     )
-                    result = online_restore.restore(
+                    result = online_restore.restore_through_node(
                         client, send_request, options, dry_run=dry_run, yes=yes
                     )
             else:
                 result = _restore_offline(archive, machine, options, dry_run=dry_run, yes=yes)
-    restores.emit(result, report, dry_run=dry_run, yes=yes)
+    restores.print_restore_result(result, report, dry_run=dry_run, yes=yes)
 
 
 def _select_source(
     stack: ExitStack,
     requested: str | RecoveryRequest,
-    machine: local.Here,
+    machine: local.LocalMachine,
     connect: running.Connect | None,
 ) -> states.Chosen | str:
     """Return the archive to restore, or the name of a snapshot that the node fetches itself."""
-    if isinstance(requested, str) and connect is not None and stored_names.is_stored(requested):
+    if (
+        isinstance(requested, str)
+        and connect is not None
+        and stored_names.is_stored_backup_name(requested)
+    ):
         return requested
     try:
         return stack.enter_context(states.choose(requested, machine, connect))
@@ -190,7 +194,7 @@ def _select_source(
 @suspend_gc()
 def _restore_offline(
     archive: Path,
-    machine: local.Here,
+    machine: local.LocalMachine,
     options: RestoreOptions,
     *,
     dry_run: bool,
@@ -204,18 +208,18 @@ def _restore_offline(
     from heroctl_core.recovery.plan_json import serialize_plan
     from heroctl_core.recovery.preflight import STOP_INSTRUCTIONS
 
-    stopped = machine.stopped()
+    stopped = machine.describe_stopped_node()
     try:
         with open_restore(
             archive,
             stopped,
             options,
-            probe=machine.probe(stopped),
+            probe=machine.build_peer_probe(stopped),
             thorough=dry_run,
         ) as opened:
             plan = serialize_plan(opened.plan)
-            restores.decide(plan, options, dry_run=dry_run, yes=yes)
-            return plan if dry_run else opened.execute(progress.step).to_json()
+            restores.review_plan(plan, options, dry_run=dry_run, yes=yes)
+            return plan if dry_run else opened.execute(progress.report_step).to_json()
     except Busy as error:
         hint = f"stop it first: {STOP_INSTRUCTIONS[options.has_unit]}; "
         if options.force_bootstrap:
@@ -228,7 +232,7 @@ def _restore_offline(
         raise Busy(error.message, hint=hint) from error
 
 
-def _build_file_key_header(archive: Path, machine: local.Here) -> dict[str, str]:
+def _build_file_key_header(archive: Path, machine: local.LocalMachine) -> dict[str, str]:
     """Return the HTTP header with this archive's file key, if other key files were given.
 
     A running node has only the backup keys in its server.yaml. It receives the key for this one
@@ -238,7 +242,7 @@ def _build_file_key_header(archive: Path, machine: local.Here) -> dict[str, str]
     if machine.key_files == configured_keys:
         return {}
     try:
-        with open_archive(archive, machine.keys(), allow_unencrypted=True) as opened:
+        with open_archive(archive, machine.load_keys(), allow_unencrypted=True) as opened:
             file_keys = opened.file_keys
     except (NoKey, WrongKey) as error:
         output.warn(f"{error.message}; the node will try its own keys")
@@ -246,7 +250,7 @@ def _build_file_key_header(archive: Path, machine: local.Here) -> dict[str, str]
     return {} if file_keys is None else {FILE_KEY_HEADER: b64encode(file_keys.file_key).decode()}
 
 
-def _connect_to_running_node(machine: local.Here) -> Client | None:
+def _connect_to_running_node(machine: local.LocalMachine) -> Client | None:
     """Return a client for the node that uses the data directory, or None if unreachable."""
     path = machine.data_dir / SOCKET_NAME
     if machine.config is not None and machine.config.node.data_dir == machine.data_dir:
@@ -273,12 +277,12 @@ def _connect_to_running_node(machine: local.Here) -> Client | None:
     help="Confirm by giving the cluster's name, or the previous cluster's id.",
 )
 @restores.revoke_tokens_option
-@restores.report_option
+@restores.add_report_option
 @restores.verbose_option
 @local.data_dir_option
 @local.key_file_option
-@progress.option
-@output.output_option
+@progress.add_progress_option
+@output.add_output_option
 def undo_restore(
     confirm_cluster: str | None,
     data_dir: Path | None,
@@ -295,8 +299,8 @@ def undo_restore(
     from heroctl_core.recovery.plan_json import serialize_plan
     from heroctl_core.recovery.preflight import STOP_INSTRUCTIONS
 
-    machine = local.resolve(data_dir, key_files)
-    stopped = machine.stopped()
+    machine = local.resolve_local_machine(data_dir, key_files)
+    stopped = machine.describe_stopped_node()
     options = RestoreOptions(
         force_bootstrap=force,
         confirm_cluster=confirm_cluster,
@@ -304,10 +308,10 @@ def undo_restore(
         has_unit=has_systemd_unit(),
     )
     try:
-        with open_undo(stopped, options, probe=machine.probe(stopped)) as opened:
+        with open_undo(stopped, options, probe=machine.build_peer_probe(stopped)) as opened:
             plan = serialize_plan(opened.plan)
-            restores.decide(plan, options, dry_run=dry_run, yes=yes)
-            result = plan if dry_run else opened.execute(progress.step).to_json()
+            restores.review_plan(plan, options, dry_run=dry_run, yes=yes)
+            result = plan if dry_run else opened.execute(progress.report_step).to_json()
     except Busy as error:
         hint = (
             f"stop it first: {STOP_INSTRUCTIONS[options.has_unit]}; or "
@@ -315,4 +319,4 @@ def undo_restore(
             "running: heroctl snapshot restore FILE --online"
         )
         raise Busy(error.message, hint=hint) from error
-    restores.emit(result, report, dry_run=dry_run, yes=yes)
+    restores.print_restore_result(result, report, dry_run=dry_run, yes=yes)

@@ -14,7 +14,7 @@ from heroctl_core.snapshot.archive import open_archive
 
 from ..backups import archives, states, stored_names
 from ..cluster import connection, local
-from ..documents.reading import KINDS, Document
+from ..documents.reading import KINDS, ResourceDocument
 from ..terminal import output, progress
 
 if TYPE_CHECKING:
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 @click.command(
     "restore-object",
     help="Restore individual objects from a backup. Select them as job/web or 'job/shop-*'. "
-    f"All other objects are left unchanged. {archives.FILE}",
+    f"All other objects are left unchanged. {archives.FILE_HELP}",
 )
-@click.argument("file", type=stored_names.File(allow_dash=True), required=False)
+@click.argument("file", type=stored_names.ArchiveParamType(allow_dash=True), required=False)
 @click.argument("object_", metavar="KIND/NAME", required=False)
 @click.argument("more", metavar="[KIND/NAME]...", nargs=-1)
 @states.options
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
 @click.option("--dry-run", is_flag=True, help="Print the plan without changing anything.")
 @local.key_file_option
 @local.unencrypted_option
-@progress.option
-@connection.online
+@progress.add_progress_option
+@connection.add_connection_options
 def restore_object(
     addr: str | None,
     file: str | None,
@@ -68,16 +68,16 @@ def restore_object(
     with connection.connect(addr) as client:
         plan = applying.plan_missing if deleted else applying.plan_steps
         steps = plan(client, documents)
-        writes = applying.to_do(steps)
+        writes = applying.select_write_steps(steps)
         for step in writes if is_bulk else steps:
-            output.say(str(step))
+            output.print_notice(str(step))
         if is_bulk and writes:
-            applying.check(client, steps)
+            applying.validate_plan(client, steps)
             output.confirm(f"restore {format_count(len(writes), 'object')}?", yes=yes or dry_run)
-        applied = applying.Done()
+        applied = applying.ApplyResult()
         try:
             if not dry_run:
-                applying.execute(client, steps, applied)
+                applying.execute_plan(client, steps, applied)
         except HeroctlError:
             if applied.rows:
                 output.warn(f"{len(applied.rows)} of {len(writes)} objects were restored")
@@ -90,12 +90,12 @@ def restore_object(
 
     def print_text() -> None:
         if not steps:
-            output.line("nothing to restore: none of these objects has been deleted")
+            output.print_line("nothing to restore: none of these objects has been deleted")
         for step, revision in zip(steps, revisions, strict=True):
             outcome = f"restored, revision {revision}" if revision else "nothing was changed"
-            output.line(f"{step.kind} {step.name}: {outcome}")
+            output.print_line(f"{step.kind} {step.name}: {outcome}")
 
-    output.emit(results if is_bulk or len(results) > 1 else results[0], text=print_text)
+    output.print_result(results if is_bulk or len(results) > 1 else results[0], text=print_text)
 
 
 def _split_arguments(
@@ -126,7 +126,7 @@ def _load_selected_documents(
     key_files: tuple[Path, ...],
     *,
     unencrypted: bool,
-) -> list[Document]:
+) -> list[ResourceDocument]:
     """Return the selected objects of the archive, or all of them if there are no selectors.
 
     Raises CommandRejected not_found for a selector that matches nothing.
@@ -134,8 +134,8 @@ def _load_selected_documents(
     from heroctl_core.recovery.content import open_diff_side  # This import is slow.
     from heroctl_core.recovery.objects import EVERY_OBJECT, select_documents
 
-    machine = local.resolve(None, key_files)
-    keys = machine.keys()
+    machine = local.resolve_local_machine(None, key_files)
+    keys = machine.load_keys()
     with (
         states.as_file(file, moment, machine, addr) as chosen,
         open_archive(
@@ -158,4 +158,4 @@ def _load_selected_documents(
     bodies = {
         (body["kind"], body["name"]): body for matches in selected.values() for body in matches
     }
-    return [Document(source, kind, name, body) for (kind, name), body in bodies.items()]
+    return [ResourceDocument(source, kind, name, body) for (kind, name), body in bodies.items()]

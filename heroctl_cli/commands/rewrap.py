@@ -34,17 +34,17 @@ if TYPE_CHECKING:
 @click.argument("file", type=click.Path(path_type=Path), required=False)
 @click.option(
     "--dest", metavar="NAME|all", help="Rewrap all of this cluster's archives at a destination.",
-    shell_complete=stored_names.destinations,
+    shell_complete=stored_names.complete_destination_name,
 )  # fmt: skip
 @local.key_file_option
-@progress.option
-@output.output_option
-def rewrap(file: Path | None, dest: str | None, key_files: tuple[Path, ...]) -> None:
+@progress.add_progress_option
+@output.add_output_option
+def rewrap_archives(file: Path | None, dest: str | None, key_files: tuple[Path, ...]) -> None:
     """Rewrap archives for the first key file, using all key files to decrypt them."""
     if (file is None) == (dest is None):
         raise UsageError("give a FILE or --dest NAME")
-    machine = local.resolve(None, key_files)
-    key_ids = list(dict.fromkeys(wrapper.key_id for wrapper in machine.wrappers()))
+    machine = local.resolve_local_machine(None, key_files)
+    key_ids = list(dict.fromkeys(wrapper.key_id for wrapper in machine.load_key_wrappers()))
     key = f"key {', '.join(key_ids)}"
     if file is not None:
         changed = _rewrap_local_file(machine, file)
@@ -57,10 +57,12 @@ def rewrap(file: Path | None, dest: str | None, key_files: tuple[Path, ...]) -> 
             for destination, names in renamed.items()
         ]
         result = {"rewrapped": renamed}
-    output.emit({**result, "key_ids": key_ids}, text=lambda: output.line("\n".join(lines)))
+    output.print_result(
+        {**result, "key_ids": key_ids}, text=lambda: output.print_line("\n".join(lines))
+    )
 
 
-def _rewrap_local_file(machine: local.Here, file: Path) -> bool:
+def _rewrap_local_file(machine: local.LocalMachine, file: Path) -> bool:
     from heroctl_core.backup.storage.directory import METADATA_DIR
 
     if (metadata_file := file.parent / METADATA_DIR / f"{file.name}.json").exists():
@@ -69,11 +71,11 @@ def _rewrap_local_file(machine: local.Here, file: Path) -> bool:
             hint="use the destination's name from backup.storage: heroctl snapshot rewrap --dest "
             "NAME",
         )
-    progress.step(f"rewrap {file}")
-    return rewrap_file(file, machine.keys(), machine.wrappers()) is not None
+    progress.report_step(f"rewrap {file}")
+    return rewrap_file(file, machine.load_keys(), machine.load_key_wrappers()) is not None
 
 
-def _rewrap_destinations(machine: local.Here, dest: str) -> dict[str, dict[str, str]]:
+def _rewrap_destinations(machine: local.LocalMachine, dest: str) -> dict[str, dict[str, str]]:
     """Rewrap the archives at `dest`, and map old names to new names for each destination.
 
     An archive that cannot be opened does not stop the others. It is reported, and an error is
@@ -105,15 +107,20 @@ def _rewrap_destinations(machine: local.Here, dest: str) -> dict[str, dict[str, 
     return renamed
 
 
-def _warn_if_former_key_needed(location: Location, machine: local.Here, keep_days: int) -> None:
+def _warn_if_former_key_needed(
+    location: Location, machine: local.LocalMachine, keep_days: int
+) -> None:
     from heroctl_core.backup.former_keys import find_former_key_use
 
-    key_ids = [wrapper.key_id for wrapper in machine.wrappers()]
+    key_ids = [wrapper.key_id for wrapper in machine.load_key_wrappers()]
     if location.segments is None or not key_ids:
         return
     try:
         use = find_former_key_use(
-            location.snapshots, location.segments, lambda a: a.cluster == machine.cluster, key_ids
+            location.snapshots,
+            location.segments,
+            lambda a: a.cluster == machine.cluster_name,
+            key_ids,
         )
     except StorageError as error:
         output.warn(f"stored changes may still need the former key: {error}")
@@ -136,7 +143,7 @@ def _request_archive_rescan() -> None:
 
 
 def _rewrap_storage(
-    storage: Storage, machine: local.Here, errors: list[ArchiveError | StorageDenied]
+    storage: Storage, machine: local.LocalMachine, errors: list[ArchiveError | StorageDenied]
 ) -> dict[str, str]:
     from heroctl_core.backup.names import parse_archive_name
     from heroctl_core.backup.run import rewrap_object
@@ -144,14 +151,18 @@ def _rewrap_storage(
     renamed: dict[str, str] = {}
     parsed_objects = [(listed, parse_archive_name(listed.name)) for listed in storage.list()]
     archives = [
-        listed for listed, parsed in parsed_objects if parsed and parsed.cluster == machine.cluster
+        listed
+        for listed, parsed in parsed_objects
+        if parsed and parsed.cluster == machine.cluster_name
     ]
     total = sum(2 * listed.size_bytes for listed in archives)
-    with progress.shown(f"rewrap at {storage.name}", total) as bar:
+    with progress.track_progress(f"rewrap at {storage.name}", total) as bar:
         for listed in archives:
             before = bar.done
             try:
-                new = rewrap_object(storage, listed.name, machine.keys(), machine.wrappers(), bar)
+                new = rewrap_object(
+                    storage, listed.name, machine.load_keys(), machine.load_key_wrappers(), bar
+                )
                 renamed |= {listed.name: new} if new else {}
             except (ArchiveError, StorageDenied) as error:
                 errors.append(error)

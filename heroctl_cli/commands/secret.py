@@ -6,9 +6,9 @@ secret put -f -` copies a secret together with its metadata.
 
 from __future__ import annotations
 
-from ..resource import group
+from ..resource import build_resource_group
 
-command = group(
+command = build_resource_group(
     "secret",
     "Manage secrets. The node that receives a value encrypts it before replicating it.",
     {"METADATA": "metadata"},

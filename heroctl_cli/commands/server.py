@@ -48,15 +48,15 @@ _log = logging.getLogger("heroctl.server")
     help="Create a new single-node cluster if the data directory is empty.",
 )
 @click.pass_obj
-def command(settings: output.Settings, path: Path, *, bootstrap: bool) -> None:
+def run_server(settings: output.CliSettings, path: Path, *, bootstrap: bool) -> None:
     """Run a node, reloading its configuration on SIGHUP."""
-    signal_queue = signals.queue_of(signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+    signal_queue = signals.create_signal_queue(signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
     with logs.server_logging():
         _run_node(path, settings, signal_queue, bootstrap=bootstrap)
 
 
 def _run_node(
-    path: Path, settings: output.Settings, signal_queue: SimpleQueue[int], *, bootstrap: bool
+    path: Path, settings: output.CliSettings, signal_queue: SimpleQueue[int], *, bootstrap: bool
 ) -> None:
     """Run the node until a signal in `signal_queue` stops it."""
     with suspend_gc():
@@ -72,21 +72,21 @@ def _run_node(
         )
         # Ready means that the node responds to clients and peers. A quorum may need nodes that are
         # started after this one, so waiting for it here could block forever.
-        notify("READY=1")
+        notify_systemd("READY=1")
         watchdog = Watchdog(os.environ, SystemClock())
         while _wait_for_signal(plane, watchdog, signal_queue) == signal.SIGHUP:
-            reload(path, plane)
-        notify("STOPPING=1")
+            reload_config(path, plane)
+        notify_systemd("STOPPING=1")
         _log.info("stopping")
 
 
-def _open_node(path: Path, settings: output.Settings, *, bootstrap: bool) -> ControlPlane:
+def _open_node(path: Path, settings: output.CliSettings, *, bootstrap: bool) -> ControlPlane:
     """Load server.yaml, set up the process, and open the node."""
     loaded = load_with_origins(path)
     config = loaded.config
-    logs.use(config.log, node=config.node.name)
+    logs.apply_log_config(config.log, node=config.node.name)
     if config.log.format == "json":
-        settings.choose("json")  # A fatal error must be printed as JSON too.
+        settings.set_output_format("json")  # A fatal error must be printed as JSON too.
     for warning in loaded.warnings:
         _log.warning("%s: %s", path, warning)
     _raise_open_file_limit(config.limits.api_connections)
@@ -124,20 +124,20 @@ def _wait_for_signal(
     plane: ControlPlane, watchdog: Watchdog, signal_queue: SimpleQueue[int]
 ) -> int:
     """Wait for the next signal. Raise the node's fatal error if it stops itself first."""
-    while (number := signals.next_of(signal_queue, _POLL_S)) is None:
+    while (number := signals.wait_for_signal(signal_queue, _POLL_S)) is None:
         if plane.fault is not None:
             raise plane.fault
-        watchdog.report(plane.status().raft.tick_age_s)
+        watchdog.send_keepalive_if_due(plane.status().raft.tick_age_s)
     return number
 
 
-def reload(path: Path, plane: ControlPlane) -> None:
+def reload_config(path: Path, plane: ControlPlane) -> None:
     """Reload server.yaml, logging each changed key and whether it requires a restart.
 
     An invalid file changes nothing.
     """
     running = plane.config
-    notify(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
+    notify_systemd(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
     try:
         _apply_config_file(path, plane)
     except HeroctlError as error:
@@ -148,14 +148,14 @@ def reload(path: Path, plane: ControlPlane) -> None:
         else:  # The configuration was applied, but backups could not start.
             _log.error("%s was applied except for the error above: fix it and reload again", path)
     finally:
-        notify("READY=1")
+        notify_systemd("READY=1")
 
 
 def _apply_config_file(path: Path, plane: ControlPlane) -> None:
     running, loaded = plane.config, load_with_origins(path)
     config = merge_reloadable(running, loaded.config)
     plane.reload(config)
-    logs.use(config.log, node=config.node.name)
+    logs.apply_log_config(config.log, node=config.node.name)
     config_changes = diff_configs(running, loaded.config)
     for change in config_changes:
         message = f"{change.key}: {change.after}, was {change.before}"
@@ -170,7 +170,7 @@ def _apply_config_file(path: Path, plane: ControlPlane) -> None:
     )
 
 
-def notify(state: str) -> bool:
+def notify_systemd(state: str) -> bool:
     """Send `state`, such as READY=1, to systemd. Return whether it was sent.
 
     Errors are ignored, because a node must keep running if the service manager goes away.
@@ -200,7 +200,7 @@ class Watchdog:
         self._clock = clock
         self._next_keepalive_s = 0.0
 
-    def report(self, tick_age_s: float) -> None:
+    def send_keepalive_if_due(self, tick_age_s: float) -> None:
         """Send a keep-alive if one is due and the Raft event loop has run recently.
 
         If the event loop hangs, the keep-alives stop and systemd restarts the node.
@@ -208,5 +208,8 @@ class Watchdog:
         interval_s, now_s = self._interval_s, self._clock.monotonic_s()
         if interval_s is None or now_s < self._next_keepalive_s or tick_age_s > interval_s / 2:
             return
-        notify("WATCHDOG=1")
+        notify_systemd("WATCHDOG=1")
         self._next_keepalive_s = now_s + interval_s / 3
+
+
+command = run_server

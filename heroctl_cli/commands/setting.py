@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ..resource import group
+from ..resource import build_resource_group
 
-command = group(
+command = build_resource_group(
     "setting",
     "Manage configuration values for your services. A setting is a named JSON value. Use heroctl "
     "secret for confidential values.",

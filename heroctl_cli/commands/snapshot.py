@@ -21,11 +21,11 @@ from heroctl_core.snapshot.archive import open_archive, outline
 from ..backups import archives, restores, saves, stored_commands, stored_names
 from ..cluster import connection, local
 from ..terminal import output, progress
-from .diff import diff
-from .export import export
-from .restore import restore, undo_restore
+from .diff import diff_snapshots
+from .export import export_snapshot
+from .restore import restore_snapshot, undo_restore
 from .restore_object import restore_object
-from .rewrap import rewrap
+from .rewrap import rewrap_archives
 
 
 @click.command("save", help="Save a snapshot of the cluster's state to FILE. Use - for stdout.")
@@ -40,8 +40,8 @@ from .rewrap import rewrap
     is_flag=True,
     help="When saving offline, include log entries that are not known to be committed.",
 )
-@progress.option
-@connection.online
+@progress.add_progress_option
+@connection.add_connection_options
 def _save_snapshot(
     addr: str | None,
     file: str,
@@ -56,7 +56,7 @@ def _save_snapshot(
     started = time.monotonic()
     if file == "-" and sys.stdout.isatty():
         raise UsageError("stdout is a terminal", hint="give a FILE, or redirect the output")
-    summary = saves.save(
+    summary = saves.save_snapshot(
         addr,
         file,
         data_dir,
@@ -68,62 +68,64 @@ def _save_snapshot(
     )
     _print_save_result(file, summary, time.monotonic() - started)
     if upload:
-        saves.check_run(summary)
+        saves.check_all_copies_stored(summary)
 
 
 def _print_save_result(file: str, summary: Mapping[str, Any], duration_s: float) -> None:
     result = {"file": file, **summary, "duration_s": round(duration_s, 3)}
     if file == "-":  # Stdout carries the archive.
-        output.say(f"snapshot saved: {format_size(summary['size_bytes'])}")
+        output.print_notice(f"snapshot saved: {format_size(summary['size_bytes'])}")
         return
 
     def print_text() -> None:
-        output.line(f"snapshot saved: {format_size(summary['size_bytes'])}")
-        output.line(f"included: {restores.included(summary['counts'])}")
-        output.line(f"duration: {duration_s:.1f}s")
+        output.print_line(f"snapshot saved: {format_size(summary['size_bytes'])}")
+        output.print_line(f"included: {restores.format_resource_counts(summary['counts'])}")
+        output.print_line(f"duration: {duration_s:.1f}s")
         if summary.get("copies"):
-            saves.tell_copies(summary["copies"])
+            saves.print_copies(summary["copies"])
 
-    output.emit(result, text=print_text)
+    output.print_result(result, text=print_text)
 
 
-@click.command("inspect", help=f"Show an archive's metadata. No key is needed. {archives.FILE}")
-@click.argument("file", type=stored_names.File(allow_dash=True))
+@click.command(
+    "inspect", help=f"Show an archive's metadata. No key is needed. {archives.FILE_HELP}"
+)
+@click.argument("file", type=stored_names.ArchiveParamType(allow_dash=True))
 @local.key_file_option
-@progress.option
-@output.output_option
+@progress.add_progress_option
+@output.add_output_option
 def _inspect_archive(file: str, key_files: tuple[Path, ...]) -> None:
-    with archives.as_file(file) as archive:
+    with archives.provide_archive_file(file) as archive:
         archive_outline = outline(archive)
-    keys = local.readable_keys(key_files) if archive_outline.key_ids else []
-    metadata = archives.shown(archive_outline, keys)
-    output.emit(metadata, text=lambda: archives.tell(metadata))
+    keys = local.load_readable_keys(key_files) if archive_outline.key_ids else []
+    metadata = archives.serialize_outline(archive_outline, keys)
+    output.print_result(metadata, text=lambda: archives.print_archive_metadata(metadata))
 
 
 @click.command(
     "verify",
     help="Verify the integrity of an entire archive. Checks every checksum, authentication tag, "
-    f"record and count. {archives.FILE}",
+    f"record and count. {archives.FILE_HELP}",
 )
-@click.argument("file", type=stored_names.File(allow_dash=True))
+@click.argument("file", type=stored_names.ArchiveParamType(allow_dash=True))
 @local.key_file_option
 @local.unencrypted_option
-@progress.option
-@output.output_option
+@progress.add_progress_option
+@output.add_output_option
 def _verify_archive(file: str, key_files: tuple[Path, ...], *, unencrypted: bool) -> None:
-    keys = local.resolve(None, key_files).keys()
+    keys = local.resolve_local_machine(None, key_files).load_keys()
     with (
-        archives.as_file(file) as path,
+        archives.provide_archive_file(file) as path,
         open_archive(path, keys, allow_unencrypted=unencrypted) as archive,
     ):
         archive.verify()
-        metadata = archives.shown(archive.outline, keys)
+        metadata = archives.serialize_outline(archive.outline, keys)
 
     def print_text() -> None:
         counts, name = metadata["sections"].values(), "stdin" if file == "-" else file
-        output.line(f"{name}: ok, {sum(counts)} records in {len(counts)} sections")
+        output.print_line(f"{name}: ok, {sum(counts)} records in {len(counts)} sections")
 
-    output.emit({**metadata, "verified": True}, text=print_text)
+    output.print_result({**metadata, "verified": True}, text=print_text)
 
 
 command = click.Group(
@@ -134,13 +136,17 @@ command = click.Group(
             _save_snapshot,
             _inspect_archive,
             _verify_archive,
-            diff,
-            export,
-            rewrap,
-            restore,
+            diff_snapshots,
+            export_snapshot,
+            rewrap_archives,
+            restore_snapshot,
             restore_object,
             undo_restore,
         ),
-        *(stored_commands.list_, stored_commands.prune, stored_commands.delete),
+        *(
+            stored_commands.list_backups,
+            stored_commands.prune_backups,
+            stored_commands.delete_backup,
+        ),
     ],
 )

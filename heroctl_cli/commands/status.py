@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import click
 
-from heroctl_core.base.formatting import counted
+from heroctl_core.base.formatting import format_count
 from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import ReadOnly
 
@@ -26,8 +26,8 @@ _LABEL_WIDTH: Final = len("recovery point")
     "--exit-code", is_flag=True, help="Exit with code 4 if the node does not accept writes."
 )
 @click.option("--verbose", is_flag=True, help="Also show the Raft term, generation and epoch.")
-@connection.online
-def command(addr: str | None, *, exit_code: bool, verbose: bool) -> int:
+@connection.add_connection_options
+def show_status(addr: str | None, *, exit_code: bool, verbose: bool) -> int:
     with connection.connect(addr) as client:
         status = client.get(build_path("status")).body
     # Print these first, because they may explain a missing quorum, as a full disk does.
@@ -40,14 +40,14 @@ def command(addr: str | None, *, exit_code: bool, verbose: bool) -> int:
             f"{reason}: mode is {status['mode']} since {status['mode_since']};"
             f" showing the local state of {status['node']}{age}"
         )
-    output.emit(status, text=lambda: _print_status(status, verbose=verbose))
+    output.print_result(status, text=lambda: _print_status(status, verbose=verbose))
     return ReadOnly.exit_code if exit_code and not status["is_ready"] else 0
 
 
 def _describe_health(status: dict[str, Any]) -> str:
     """Summarize whether the node accepts writes, and count its alerts and warnings."""
     counts = {"alert": len(status.get("alerts", ())), "warning": len(status["warnings"])}
-    problems = " and ".join(counted(count, noun) for noun, count in counts.items() if count)
+    problems = " and ".join(format_count(count, noun) for noun, count in counts.items() if count)
     if status["mode"] == "STARTING":
         health = "starting"
     elif not status["has_quorum"]:
@@ -70,8 +70,8 @@ def _describe_members(members: list[dict[str, Any]]) -> str:
 
 def _print_fields(fields: dict[str, Any]) -> None:
     for label, value in fields.items():
-        output.line(f"{label:<{_LABEL_WIDTH}}  {output.cell(value)}")
-    output.line()
+        output.print_line(f"{label:<{_LABEL_WIDTH}}  {output.format_cell(value)}")
+    output.print_line()
 
 
 def _print_status(status: dict[str, Any], *, verbose: bool) -> None:
@@ -88,12 +88,12 @@ def _print_status(status: dict[str, Any], *, verbose: bool) -> None:
     _print_fields({name: status[name] for name in names})
     _print_members(status)
     if status.get("alerts"):  # Older nodes do not send this field.
-        output.line()
-    alert.tell(status.get("alerts", []))
+        output.print_line()
+    alert.print_alerts(status.get("alerts", []))
 
 
 def _print_members(status: dict[str, Any]) -> None:
-    output.table(
+    output.print_table(
         ["MEMBER", "ADDRESS", "ROLE", "CONNECTED", "ID"],
         [
             [
@@ -106,3 +106,6 @@ def _print_members(status: dict[str, Any]) -> None:
             for member in status["members"]
         ],
     )
+
+
+command = show_status

@@ -23,8 +23,8 @@ from heroctl_core.tasks.runner import ActiveRun, TaskRunner
 from heroctl_core.tasks.scheduling import TaskHolder, build_plan
 
 from ..cluster import connection
-from ..cluster.names import name_argument
-from ..cluster.pages import pages
+from ..cluster.names import add_name_argument
+from ..cluster.pages import fetch_pages
 from ..terminal import output, signals, under_lock
 
 _POLL_S: Final = 0.25
@@ -35,12 +35,12 @@ _START_TIMEOUT_S: Final = 30.0  # The process that served the task may have just
 
 
 @click.command("list", help="List tasks with their next run, last result and serving process.")
-@connection.online
+@connection.add_connection_options
 def _list_tasks(addr: str | None) -> None:
     columns = ["NAME", "CRON", "ZONE", "NEXT", "LAST", "PROCESS"]
 
     def build_row(task: dict[str, Any]) -> list[object]:
-        output.warn_of_problem(task)
+        output.warn_if_incomplete(task)
         return [
             task["name"],
             task["cron"],
@@ -52,16 +52,18 @@ def _list_tasks(addr: str | None) -> None:
 
     empty_message = "no tasks yet; create one with heroctl task serve, or with cp.task in Python"
     with connection.connect(addr) as client:
-        output.emit_pages(pages(client, "task"), columns, build_row, empty_message=empty_message)
+        output.print_pages(
+            fetch_pages(client, "task"), columns, build_row, empty_message=empty_message
+        )
 
 
 @click.command("history", help="Show a task's last ten runs, including missed ones.")
-@name_argument("task")
-@connection.online
+@add_name_argument("task")
+@connection.add_connection_options
 def _show_task_history(addr: str | None, name: str) -> None:
     with connection.connect(addr) as client:
-        task = connection.read(client, build_path("tasks", name)).body
-    output.warn_of_problem(task)
+        task = connection.read_with_stale_fallback(client, build_path("tasks", name)).body
+    output.warn_if_incomplete(task)
     runs = task["runs"]
     columns = ["DUE", "STATE", "STARTED", "ENDED", "PROCESS", "BY", "ERROR"]
     rows = [
@@ -76,8 +78,11 @@ def _show_task_history(addr: str | None, name: str) -> None:
         ]
         for run in runs
     ]
-    output.emit(
-        runs, text=lambda: output.table(columns, rows, empty_message=f"task {name} has not run yet")
+    output.print_result(
+        runs,
+        text=lambda: output.print_table(
+            columns, rows, empty_message=f"task {name} has not run yet"
+        ),
     )
 
 
@@ -90,8 +95,8 @@ def _format_due_times(run: Mapping[str, Any]) -> str:
 @click.command(
     "run", help="Run a task now and wait for it to finish. It runs in the process that serves it."
 )
-@name_argument("task")
-@connection.online
+@add_name_argument("task")
+@connection.add_connection_options
 def _run_task_now(addr: str | None, name: str) -> None:
     with connection.connect(addr) as client:
         try:
@@ -107,7 +112,7 @@ def _run_task_now(addr: str | None, name: str) -> None:
                 "shows whether the run was requested"
             )
             raise
-    output.emit(run, text=lambda: output.line(f"task {name}: {run['state']}"))
+    output.print_result(run, text=lambda: output.print_line(f"task {name}: {run['state']}"))
     if run["state"] != "done":
         raise HeroctlError(f"the run of task {name} ended in state {run['state']}: {run['error']}")
 
@@ -131,15 +136,15 @@ def _wait_for_manual_run(client: Client, name: str, due_at: str) -> dict[str, An
 
 
 @click.command("pause", help="Pause a task's scheduled runs until it is resumed.")
-@name_argument("task")
-@connection.online
+@add_name_argument("task")
+@connection.add_connection_options
 def _pause_task(addr: str | None, name: str) -> None:
     _set_paused(addr, name, is_paused=True)
 
 
 @click.command("resume", help="Resume a paused task, starting at its next due time.")
-@name_argument("task")
-@connection.online
+@add_name_argument("task")
+@connection.add_connection_options
 def _resume_task(addr: str | None, name: str) -> None:
     _set_paused(addr, name, is_paused=False)
 
@@ -149,19 +154,19 @@ def _set_paused(addr: str | None, name: str, *, is_paused: bool) -> None:
         client.write("PUT", build_path("task-pause", name), {"paused": is_paused})
     state = "paused; use heroctl task resume to resume it" if is_paused else "resumed"
     result = {"kind": "task", "name": name, "paused": is_paused}
-    output.emit(result, text=lambda: output.line(f"task {name}: {state}"))
+    output.print_result(result, text=lambda: output.print_line(f"task {name}: {state}"))
 
 
 @click.command("delete", help="Delete a task that is no longer served by any process.")
-@name_argument("task")
+@add_name_argument("task")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@connection.online
+@connection.add_connection_options
 def _delete_task(addr: str | None, name: str, *, yes: bool) -> None:
     output.confirm(f"delete task {name} and its history?", yes=yes)
     with connection.connect(addr) as client:
         client.write("DELETE", build_path("tasks", name))
     result = {"kind": "task", "name": name}
-    output.emit(result, text=lambda: output.line(f"task {name}: deleted"))
+    output.print_result(result, text=lambda: output.print_line(f"task {name}: deleted"))
 
 
 @click.command(
@@ -186,7 +191,7 @@ def _delete_task(addr: str | None, name: str, *, yes: bool) -> None:
     "--max", "max_s", type=click.FloatRange(min=1), metavar="SECONDS",
     help="Stop a run that takes longer than this.",
 )  # fmt: skip
-@connection.online
+@connection.add_connection_options
 def _serve_task(
     addr: str | None,
     name: str,
@@ -202,7 +207,7 @@ def _serve_task(
     In the command's environment, HEROCTL_TASK_DUE is the scheduled time of the run, and
     HEROCTL_LOCK_FENCE increases with each machine that takes over the task.
     """
-    context, process = click.get_current_context(), connection.process_name()
+    context, process = click.get_current_context(), connection.get_process_name()
     plan, calls = build_plan(cron, zone, late, on_lost), connection.connect(addr).calls
 
     def execute_run(run: ActiveRun) -> None:
@@ -217,11 +222,11 @@ def _serve_task(
     locks.renew({_NO_LEASE: runner.lock}, ()).result()
     RemoteTasks(calls).claim(name, plan, TaskHolder(process, _NO_FENCE))
 
-    signal_queue = signals.queue_of(signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    signal_queue = signals.create_signal_queue(signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     session = LockSession(locks, process)
     election = Election(session, runner.lock, runner.run_while_held)
-    output.say(f"task {name}: {plan.schedule.describe()}; press Ctrl-C to stop serving it")
-    while signals.next_of(signal_queue, _SIGNAL_WAIT_S) is None:
+    output.print_notice(f"task {name}: {plan.schedule.describe()}; press Ctrl-C to stop serving it")
+    while signals.wait_for_signal(signal_queue, _SIGNAL_WAIT_S) is None:
         pass
     election.close()
     session.close()
@@ -231,13 +236,17 @@ def _serve_task(
 def _run_task_command(run: ActiveRun, command: Sequence[str]) -> int:
     """Run the task's command and return its exit code. Raise LockLost if it was stopped."""
     due = run.due.isoformat(timespec="seconds")
-    child = under_lock.begin(run.lock, command, own_process_group=True, HEROCTL_TASK_DUE=due)
+    child = under_lock.start_command(
+        run.lock, command, own_process_group=True, HEROCTL_TASK_DUE=due
+    )
 
     def wait_for_child(seconds: float) -> None:
         with suppress(subprocess.TimeoutExpired):
             child.wait(seconds)
 
-    return under_lock.code_of(child, run.lock, partial(os.killpg, child.pid), wait_for_child)
+    return under_lock.supervise_command(
+        child, run.lock, partial(os.killpg, child.pid), wait_for_child
+    )
 
 
 command = click.Group(

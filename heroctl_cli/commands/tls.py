@@ -32,10 +32,10 @@ _DIRECTORY = click.Path(path_type=Path, file_okay=False)
     default=".",
     help=f"Directory for {CA_CERTIFICATE} and {CA_KEY}.",
 )
-@output.output_option
+@output.add_output_option
 def _create_ca(cluster: str, out: Path) -> None:
     issued = create_ca(out, cluster)
-    output.say(
+    output.print_notice(
         f"keep {issued.key_file} off the nodes: anyone who has it can add a node to the cluster"
     )
     _print_certificate({"cluster": cluster}, issued)
@@ -60,10 +60,10 @@ def _create_ca(cluster: str, out: Path) -> None:
     type=_DIRECTORY,
     help="Directory for NODE.crt and NODE.key (default: the CA directory).",
 )
-@output.output_option
+@output.add_output_option
 def _issue_certificate(node: str, addresses: tuple[str, ...], ca: Path, out: Path | None) -> None:
     issued = issue_certificate(ca, node, addresses=addresses, out=out)
-    output.say(
+    output.print_notice(
         f"copy {issued.cert_file}, {issued.key_file} and {ca / CA_CERTIFICATE} to {node}, and make "
         "them readable by the user that runs the server"
     )
@@ -73,7 +73,7 @@ def _issue_certificate(node: str, addresses: tuple[str, ...], ca: Path, out: Pat
 def _print_certificate(subject: dict[str, str], issued: IssuedCertificate) -> None:
     expires_at = f"{issued.not_after:%Y-%m-%dT%H:%M:%SZ}"
     paths = {"cert_file": str(issued.cert_file), "key_file": str(issued.key_file)}
-    output.emit(
+    output.print_result(
         {**subject, **paths, "not_after": expires_at},
         text=lambda: click.echo(
             f"{issued.cert_file} and {issued.key_file}, valid until {expires_at}"

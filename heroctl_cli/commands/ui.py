@@ -31,16 +31,19 @@ _REDIRECT_PAGE: Final = (
     type=click.IntRange(1, 65_535),
     help="Port to listen on at 127.0.0.1 (default: a free port).",
 )
-@connection.online
-def command(addr: str | None, port: int | None) -> None:
+@connection.add_connection_options
+def serve_console(addr: str | None, port: int | None) -> None:
     from ..console import web  # Imported here so that other commands start faster.
 
-    signal_queue = signals.queue_of(signal.SIGTERM, signal.SIGINT)
-    with web.serve_console(connection.connects(addr), port or 0) as link:
-        output.emit({"link": link}, text=lambda: output.line(link))
+    signal_queue = signals.create_signal_queue(signal.SIGTERM, signal.SIGINT)
+    with web.serve_console(connection.build_client_factory(addr), port or 0) as link:
+        output.print_result({"link": link}, text=lambda: output.print_line(link))
         with _open_in_browser(link):
-            output.say("press Ctrl-C to stop the console")
-            while signals.next_of(signal_queue, _POLL_INTERVAL_S) is None and streams.has_reader():
+            output.print_notice("press Ctrl-C to stop the console")
+            while (
+                signals.wait_for_signal(signal_queue, _POLL_INTERVAL_S) is None
+                and streams.stdout_has_reader()
+            ):
                 pass  # Also stop when the terminal goes away, as when an SSH session ends.
 
 
@@ -60,10 +63,13 @@ def _open_in_browser(link: str) -> Iterator[None]:
                 write_atomic(page, _REDIRECT_PAGE.format(link).encode())
                 webbrowser.open(page.as_uri())
             except (OSError, HeroctlError) as error:  # The link is also printed on the terminal.
-                output.say(f"could not open a browser: {error}")
+                output.print_notice(f"could not open a browser: {error}")
         yield
 
 
 def _has_display() -> bool:
     """Check for a graphical display. A text browser would take over this terminal."""
     return any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY"))
+
+
+command = serve_console

@@ -12,13 +12,16 @@ _COMPONENTS = ("python", "pysyncobj", "protocol", "command_schema", "state_machi
 
 
 @click.command("version", help="Show version information.")
-@output.output_option
-def command() -> None:
+@output.add_output_option
+def show_version() -> None:
     versions = get_release_info()
-    output.emit(versions, text=lambda: _print_versions(versions))
+    output.print_result(versions, text=lambda: _print_versions(versions))
 
 
 def _print_versions(versions: dict[str, str | int]) -> None:
-    output.line(f"heroctl {versions['version']}")
+    output.print_line(f"heroctl {versions['version']}")
     for name in _COMPONENTS:
-        output.line(f"{name.replace('_', ' '):<14}  {versions[name]}")
+        output.print_line(f"{name.replace('_', ' '):<14}  {versions[name]}")
+
+
+command = show_version

@@ -31,7 +31,7 @@ def _format_ago_filter(context: jinja2.runtime.Context, text: str) -> str:
 
 
 def _escape_control_characters(value: object) -> object:
-    return output.visible(value) if type(value) is str else value
+    return output.escape_control_characters(value) if type(value) is str else value
 
 
 def _create_environment() -> jinja2.Environment:

@@ -17,12 +17,12 @@ from heroctl_core import limits
 from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.errors import ArchiveError, CommandRejected, HeroctlError
 
-from ..cluster.rows import Row, Rows, Told, read_rows, silent
+from ..cluster.rows import BatchReadResult, ProgressCallback, RowKey, ignore_progress, read_rows
 from . import checks, owned, reading
-from .checks import write_one
-from .plan import Step, in_order, step_for
-from .reading import Document
-from .records import Owned, Record
+from .checks import write_document
+from .plan import PlanStep, plan_step, sort_by_dependency
+from .reading import ResourceDocument
+from .records import SetRecord, SetRecordUpdater
 
 _TRANSACTIONAL_KINDS: Final = frozenset({"node", "job", "secret", "setting", "ingress"})
 # The rows of one transaction span at most this many parts of the set's record.
@@ -31,13 +31,13 @@ _OPERATION_PREFIX: Final = re.compile(r"operation (\d+): ")
 
 
 @dataclass(slots=True)
-class Done:
+class ApplyResult:
     """The writes completed so far: each row's revision in write order, and new token secrets."""
 
-    rows: dict[Row, int] = field(default_factory=dict)
+    rows: dict[RowKey, int] = field(default_factory=dict)
     tokens: dict[str, str] = field(default_factory=dict)
 
-    def add(self, step: Step, response: dict[str, Any]) -> None:
+    def add(self, step: PlanStep, response: dict[str, Any]) -> None:
         """Record a completed step, given the API's response to it."""
         self.rows[step.kind, step.name] = response["revision"]
         if "token" in response:
@@ -46,11 +46,11 @@ class Done:
 
 def plan_steps(
     client: Client,
-    documents: Sequence[Document],
-    record: Owned | None = None,
+    documents: Sequence[ResourceDocument],
+    record: SetRecord | None = None,
     unread: Sequence[str] = (),
-    on_progress: Told = silent,
-) -> list[Step]:
+    on_progress: ProgressCallback = ignore_progress,
+) -> list[PlanStep]:
     """Compare `documents` with the cluster and return the ordered steps to apply them.
 
     If the `record` of a set is given, also plan to delete its rows that no longer have a document.
@@ -60,11 +60,11 @@ def plan_steps(
     rows = read_rows(client, keys, on_progress)
     steps = [_plan_document(rows, document) for document in documents]
     if record is not None:
-        steps = list(owned.with_prune(client, record, steps, unread))
-    return in_order(steps)
+        steps = list(owned.add_prune_steps(client, record, steps, unread))
+    return sort_by_dependency(steps)
 
 
-def plan_missing(client: Client, documents: Sequence[Document]) -> list[Step]:
+def plan_missing(client: Client, documents: Sequence[ResourceDocument]) -> list[PlanStep]:
     """Plan to create the documents whose objects do not exist, and leave the others alone.
 
     Raises CommandRejected denied if the caller may not find out whether one exists.
@@ -74,56 +74,61 @@ def plan_missing(client: Client, documents: Sequence[Document]) -> list[Step]:
     for document in documents:
         with suppress(ArchiveError):  # it exists, although its value cannot be decrypted
             if rows.get((document.kind, document.name)) is None:
-                steps.append(step_for(document, None))
-    return in_order(steps)
+                steps.append(plan_step(document, None))
+    return sort_by_dependency(steps)
 
 
-def _plan_document(rows: Rows, document: Document) -> Step:
+def _plan_document(rows: BatchReadResult, document: ResourceDocument) -> PlanStep:
     key = document.kind, document.name
     if document.kind == "metrics":
-        return Step("create", *key, document=document, why="samples are added")
+        return PlanStep("create", *key, document=document, reason="samples are added")
     try:
-        return step_for(document, rows.get(key))
+        return plan_step(document, rows.get(key))
     except ArchiveError:
-        return Step("change", *key, document=document, why="its stored value cannot be decrypted")
+        return PlanStep(
+            "change", *key, document=document, reason="its stored value cannot be decrypted"
+        )
     except CommandRejected as error:
         if error.reason != "denied":
             raise
-        return Step(
-            "change", *key, document=document, why="no read permission, so it is always written"
+        return PlanStep(
+            "change", *key, document=document, reason="no read permission, so it is always written"
         )
 
 
-def to_do(steps: Sequence[Step]) -> list[Step]:
+def select_write_steps(steps: Sequence[PlanStep]) -> list[PlanStep]:
     """Return the steps that write to the cluster."""
     return [step for step in steps if step.action not in ("unchanged", "keep")]
 
 
-def check(
-    client: Client, steps: Sequence[Step], record: Owned | None = None, on_progress: Told = silent
+def validate_plan(
+    client: Client,
+    steps: Sequence[PlanStep],
+    record: SetRecord | None = None,
+    on_progress: ProgressCallback = ignore_progress,
 ) -> None:
     """Check that the cluster would accept the steps and the update of the set's record.
 
     Raise an error that lists the rejected steps otherwise.
     """
-    writes = to_do(steps)
-    record_steps = Record(record, steps).probes(writes) if record else []
-    checks.check(client, [*writes, *record_steps], on_progress)
+    writes = select_write_steps(steps)
+    record_steps = SetRecordUpdater(record, steps).build_validation_steps(writes) if record else []
+    checks.validate_steps(client, [*writes, *record_steps], on_progress)
 
 
-def execute(
+def execute_plan(
     client: Client,
-    steps: Sequence[Step],
-    result: Done,
-    record: Owned | None = None,
-    on_progress: Told = silent,
+    steps: Sequence[PlanStep],
+    result: ApplyResult,
+    record: SetRecord | None = None,
+    on_progress: ProgressCallback = ignore_progress,
 ) -> None:
     """Apply the steps to the cluster, recording each completed write in `result`.
 
     If a step fails, the error identifies its resource, and `result` holds the earlier writes.
     """
-    writes = to_do(steps)
-    updater = Record(record, steps) if record else None
+    writes = select_write_steps(steps)
+    updater = SetRecordUpdater(record, steps) if record else None
     transactional = [step for step in writes if step.kind in _TRANSACTIONAL_KINDS]
     batch_size = limits.TRANSACTION_OPERATIONS - _RECORD_PARTS_PER_TRANSACTION * bool(updater)
     try:
@@ -131,7 +136,7 @@ def execute(
             if step.kind not in _TRANSACTIONAL_KINDS:
                 _write_step(client, step, result)
                 if updater:
-                    updater.was_written([step], result.rows[step.kind, step.name])
+                    updater.mark_written([step], result.rows[step.kind, step.name])
                 on_progress(1)
         for first in range(0, len(transactional), batch_size):
             batch = transactional[first : first + batch_size]
@@ -144,26 +149,26 @@ def execute(
     _flush_set_record(client, updater)
 
 
-def _write_step(client: Client, step: Step, result: Done) -> None:
+def _write_step(client: Client, step: PlanStep, result: ApplyResult) -> None:
     """Apply one step outside a transaction."""
     try:
         if step.document is None:
-            path = reading.place(step.kind, step.name)
+            path = reading.get_resource_path(step.kind, step.name)
             result.add(step, client.write("DELETE", path, expect=step.expect).body)
         else:
-            result.add(step, write_one(client, step.document, expect=step.expect))
+            result.add(step, write_document(client, step.document, expect=step.expect))
     except HeroctlError as error:
         raise _add_error_location(step, error) from error
 
 
 def _write_batch(
-    client: Client, steps: Sequence[Step], result: Done, updater: Record | None
+    client: Client, steps: Sequence[PlanStep], result: ApplyResult, updater: SetRecordUpdater | None
 ) -> None:
     """Apply the steps and the matching update of the set's record in one transaction.
 
     If the transaction is too large for one Raft log entry, it is split.
     """
-    record_steps = updater.steps_with(steps) if updater else []
+    record_steps = updater.build_updates_for(steps) if updater else []
     try:
         response = _commit_transaction(client, [*steps, *record_steps])
     except HeroctlError as error:
@@ -180,17 +185,17 @@ def _write_batch(
     for step in steps:
         result.add(step, response)
     if updater:
-        updater.was_written([*steps, *record_steps], response["revision"])
+        updater.mark_written([*steps, *record_steps], response["revision"])
 
 
-def _flush_set_record(client: Client, updater: Record | None) -> None:
+def _flush_set_record(client: Client, updater: SetRecordUpdater | None) -> None:
     """Update the set's record for rows that were written without it."""
     if updater:
-        for step in updater.rest():
-            updater.was_written([step], _commit_transaction(client, [step])["revision"])
+        for step in updater.build_remaining_updates():
+            updater.mark_written([step], _commit_transaction(client, [step])["revision"])
 
 
-def _commit_transaction(client: Client, steps: Sequence[Step]) -> dict[str, Any]:
+def _commit_transaction(client: Client, steps: Sequence[PlanStep]) -> dict[str, Any]:
     """Commit the steps as one transaction and return the response.
 
     An error identifies the step that caused it.
@@ -207,15 +212,15 @@ def _commit_transaction(client: Client, steps: Sequence[Step]) -> dict[str, Any]
     return response
 
 
-def _build_operation(step: Step) -> dict[str, Any]:
+def _build_operation(step: PlanStep) -> dict[str, Any]:
     action = "put" if step.document else "delete"
     body = step.document.body if step.document else {}
     return {**body, "action": action, "kind": step.kind, "name": step.name, "expect": step.expect}
 
 
-def _add_error_location(step: Step, error: HeroctlError) -> HeroctlError:
+def _add_error_location(step: PlanStep, error: HeroctlError) -> HeroctlError:
     """Prefix the error's message with the step's location, and return the error."""
-    error.message = f"{step.place}: {error.message}"
+    error.message = f"{step.location}: {error.message}"
     if error.reason == "conflict":
         error.hint = "it was modified concurrently: run apply again"
     return error

@@ -17,10 +17,10 @@ from heroctl_core.client.http_client import Client, build_path
 from heroctl_core.client.wire import parse_problem
 from heroctl_core.errors import CommandRejected, HeroctlError
 
-from ..cluster.rows import Row, Told, silent
+from ..cluster.rows import ProgressCallback, RowKey, ignore_progress
 from ..terminal import output
 from . import reading
-from .plan import Step
+from .plan import PlanStep
 
 _MAX_ERRORS_SHOWN: Final = 20
 _REQUEST_BYTES: Final = limits.API_BODY_BYTES - limits.KIB
@@ -38,7 +38,9 @@ _PLACEHOLDER_BODIES: Final[dict[str, dict[str, Any]]] = {
 }
 
 
-def check(client: Client, steps: Sequence[Step], on_progress: Told = silent) -> None:
+def validate_steps(
+    client: Client, steps: Sequence[PlanStep], on_progress: ProgressCallback = ignore_progress
+) -> None:
     """Check that the cluster would accept all steps in this order.
 
     Otherwise raise the first rejected step's error, with a message that lists the rejected steps.
@@ -56,7 +58,9 @@ def check(client: Client, steps: Sequence[Step], on_progress: Told = silent) -> 
         )
         return
     if rejected:
-        lines = [f"{step.place}: {_strip_resource_prefix(step, error)}" for step, error in rejected]
+        lines = [
+            f"{step.location}: {_strip_resource_prefix(step, error)}" for step, error in rejected
+        ]
         omitted = len(lines) - _MAX_ERRORS_SHOWN
         more = [f"... and {omitted} more"] if omitted > 0 else []
         first = rejected[0][1]
@@ -64,14 +68,14 @@ def check(client: Client, steps: Sequence[Step], on_progress: Told = silent) -> 
         raise first
 
 
-def _strip_resource_prefix(step: Step, error: HeroctlError) -> str:
+def _strip_resource_prefix(step: PlanStep, error: HeroctlError) -> str:
     """Return the error's message without its leading resource kind and name."""
     return error.message.removeprefix(f"{step.kind} {step.name}: ").removeprefix(f"{step.kind}: ")
 
 
 def _find_rejected_steps(
-    client: Client, steps: Sequence[Step], on_progress: Told
-) -> Iterator[tuple[Step, HeroctlError]]:
+    client: Client, steps: Sequence[PlanStep], on_progress: ProgressCallback
+) -> Iterator[tuple[PlanStep, HeroctlError]]:
     """Yield each step that the cluster would reject, using several requests if needed."""
     planned_rows = {(step.kind, step.name) for step in steps if step.document}
     for batch in _split_into_batches(steps):
@@ -81,7 +85,7 @@ def _find_rejected_steps(
         on_progress(len(batch))
 
 
-def _split_into_batches(steps: Sequence[Step]) -> Iterator[Sequence[Step]]:
+def _split_into_batches(steps: Sequence[PlanStep]) -> Iterator[Sequence[PlanStep]]:
     """Split the steps into batches that each fit in one request.
 
     If there are several batches, each uses at most half of the size limit, which leaves room for
@@ -99,8 +103,8 @@ def _split_into_batches(steps: Sequence[Step]) -> Iterator[Sequence[Step]]:
 
 
 def _validate_batch(
-    client: Client, steps: Sequence[Step], planned_rows: Set[Row], *, is_whole_plan: bool
-) -> Iterator[tuple[Step, HeroctlError]]:
+    client: Client, steps: Sequence[PlanStep], planned_rows: Set[RowKey], *, is_whole_plan: bool
+) -> Iterator[tuple[PlanStep, HeroctlError]]:
     """Yield the rejected steps of one batch, assuming that the `planned_rows` exist."""
     placeholders = [] if is_whole_plan else list(_build_placeholders(steps, planned_rows))
     operations = [*placeholders, *map(_build_operation, steps)]
@@ -122,13 +126,15 @@ def _validate_batch(
             yield steps[number], parse_problem(problem)
 
 
-def _build_operation(step: Step) -> dict[str, Any]:
+def _build_operation(step: PlanStep) -> dict[str, Any]:
     if step.document is None:
         return {"action": "delete", "kind": step.kind, "name": step.name}
     return {**step.document.body, "action": "put"}
 
 
-def _build_placeholders(steps: Sequence[Step], planned_rows: Set[Row]) -> Iterator[dict[str, Any]]:
+def _build_placeholders(
+    steps: Sequence[PlanStep], planned_rows: Set[RowKey]
+) -> Iterator[dict[str, Any]]:
     """Yield placeholder operations for the `planned_rows` that these steps refer to."""
     referenced = {
         (kind, str(name))
@@ -145,9 +151,9 @@ def _ensure_list(value: object) -> list[Any]:
     return value if isinstance(value, list) else [value]
 
 
-def put_all(
+def put_documents(
     client: Client,
-    documents: Sequence[reading.Document],
+    documents: Sequence[reading.ResourceDocument],
     on_written: Callable[[list[dict[str, Any]]], None],
     *,
     expect: int | None = None,
@@ -158,30 +164,32 @@ def put_all(
     writes even then, because they may include a new token's secret, which is never shown again.
     """
     if len(documents) > 1:
-        check(client, [Step("create", d.kind, d.name, document=d) for d in documents])
+        validate_steps(client, [PlanStep("create", d.kind, d.name, document=d) for d in documents])
     written: list[dict[str, Any]] = []
     try:
         for document in documents:
-            written.append(write_one(client, document, expect=expect))
+            written.append(write_document(client, document, expect=expect))
     except HeroctlError as error:
         if len(documents) > 1:
             error.message = (
                 f"{document}: {error.message} ({format_count(len(written), 'document')} written)"
             )
         elif error.reason == "invalid":
-            error.message = f"{document.place}: {error.message}"
+            error.message = f"{document.location}: {error.message}"
         raise
     finally:
         if written:
             on_written(written)
 
 
-def write_one(client: Client, document: reading.Document, *, expect: int | None) -> dict[str, Any]:
+def write_document(
+    client: Client, document: reading.ResourceDocument, *, expect: int | None
+) -> dict[str, Any]:
     """Write a document and return its kind, name, revision and, for a new token, secret."""
     if document.kind == "metrics":
-        path, method = reading.collection(document.kind), "POST"
+        path, method = reading.get_collection_path(document.kind), "POST"
     else:
-        path, method = reading.place(document.kind, document.name), "PUT"
+        path, method = reading.get_resource_path(document.kind, document.name), "PUT"
     # Only the first response for a new token contains its secret, so do not retry.
     retry = document.kind != "token"
     response = client.write(method, path, document.body, expect=expect, retry=retry)

@@ -27,28 +27,30 @@ Identity = tuple[int, int]  # A file's device and inode numbers.
 
 
 @dataclass(frozen=True, slots=True)
-class Skipped:
+class SkippedPath:
     """A file or directory that was not read, with the reason."""
 
     file: str
-    why: str
-    may_hold: bool = True
+    reason: str
+    may_contain_documents: bool = True
 
     def __str__(self) -> str:
-        return f"{self.file} ({self.why})"
+        return f"{self.file} ({self.reason})"
 
 
-def summary(files: int, skipped: Sequence[Skipped]) -> str:
+def summarize_files(files: int, skipped: Sequence[SkippedPath]) -> str:
     """Summarize the files read and skipped, listing those that affect --prune first."""
     text = f"{format_count(files, 'file')} read"
     if not skipped:
         return text
-    names = [str(entry) for entry in sorted(skipped, key=lambda entry: not entry.may_hold)]
+    names = [
+        str(entry) for entry in sorted(skipped, key=lambda entry: not entry.may_contain_documents)
+    ]
     more = f" and {len(names) - _MAX_SKIPPED_SHOWN} more" if len(names) > _MAX_SKIPPED_SHOWN else ""
     return f"{text}, {len(names)} skipped: {', '.join(names[:_MAX_SKIPPED_SHOWN])}{more}"
 
 
-def files_of(root: Path) -> Iterator[Path | Skipped]:
+def find_document_files(root: Path) -> Iterator[Path | SkippedPath]:
     """Yield each file under `root` once, following symbolic links.
 
     Raises:
@@ -59,14 +61,14 @@ def files_of(root: Path) -> Iterator[Path | Skipped]:
 
 def _walk_directory(
     directory: Path, ancestors: Mapping[Identity, Path], seen: set[Identity]
-) -> Iterator[Path | Skipped]:
+) -> Iterator[Path | SkippedPath]:
     try:
         paths = sorted(directory.iterdir())
     except OSError as error:
-        yield Skipped(str(directory), _describe_os_error(error))
+        yield SkippedPath(str(directory), _describe_os_error(error))
         return
     if not paths:  # This may be an uninitialized submodule or an unmounted file system.
-        yield Skipped(str(directory), "empty directory")
+        yield SkippedPath(str(directory), "empty directory")
     for path in paths:
         if path.name.startswith((".", "#")) or path.name.endswith("~"):
             continue
@@ -75,7 +77,7 @@ def _walk_directory(
         except OSError as error:
             if error.errno == errno.ELOOP:
                 raise ConfigError(f"{path}: symbolic link loop") from error
-            yield Skipped(str(path), _describe_os_error(error))
+            yield SkippedPath(str(path), _describe_os_error(error))
             continue
         identity = _get_file_identity(status)
         if identity in ancestors:
@@ -89,12 +91,14 @@ def _walk_directory(
             yield _classify_file(path, status)
 
 
-def _classify_file(path: Path, status: os.stat_result) -> Path | Skipped:
+def _classify_file(path: Path, status: os.stat_result) -> Path | SkippedPath:
     if not stat.S_ISREG(status.st_mode):
-        return Skipped(str(path), "not a regular file")
+        return SkippedPath(str(path), "not a regular file")
     if path.suffix.lower() in _SUFFIXES:
         return path
-    return Skipped(str(path), "not .yaml, .yml or .json", may_hold=_may_contain_documents(path))
+    return SkippedPath(
+        str(path), "not .yaml, .yml or .json", may_contain_documents=_may_contain_documents(path)
+    )
 
 
 def _may_contain_documents(path: Path) -> bool:

@@ -30,7 +30,7 @@ _MIN_EDIT_DURATION_S: Final = (
 )
 
 
-class Text:
+class EditorDraft:
     """A temporary file that holds a document while the user edits it."""
 
     def __init__(self, resource: dict[str, Any]) -> None:
@@ -41,7 +41,7 @@ class Text:
         self._original_text = dump({key: value for key, value in resource.items() if key != "meta"})
         self._path.write_text(self._original_text, encoding="utf-8")
 
-    def edited(self) -> reading.Document:
+    def run_editor(self) -> reading.ResourceDocument:
         """Open the file in the user's editor and return the edited document."""
         editor = os.environ.get("VISUAL") or os.environ.get("EDITOR") or "vi"
         started_s = time.monotonic()
@@ -55,14 +55,14 @@ class Text:
             raise HeroctlError(f"{editor} exited with code {code}: nothing was written")
         if not self._is_changed() and time.monotonic() - started_s < _MIN_EDIT_DURATION_S:
             _wait_for_graphical_editor(editor)
-        edited = reading.read([str(self._path)], kind=self._kind).documents
+        edited = reading.load_documents([str(self._path)], kind=self._kind).documents
         if [document.name for document in edited] != [self._name]:
             raise UsageError(
                 f"the file must contain exactly one document, for {self._kind} {self._name}"
             )
         return edited[0]
 
-    def __enter__(self) -> Text:
+    def __enter__(self) -> EditorDraft:
         return self
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
@@ -71,7 +71,7 @@ class Text:
         elif isinstance(error, HeroctlError):
             error.hint = self._build_retry_hint(is_conflict=error.reason == "conflict")
         else:
-            output.say(f"your edits are saved in {self._path}")
+            output.print_notice(f"your edits are saved in {self._path}")
 
     def _is_changed(self) -> bool:
         return (
@@ -98,10 +98,10 @@ class Text:
 def _wait_for_graphical_editor(editor: str) -> None:
     """Wait for the user to save the file if the editor opened a window and exited."""
     if sys.stdin.isatty():
-        output.say(f"{editor} exited immediately: press Enter after saving the file")
+        output.print_notice(f"{editor} exited immediately: press Enter after saving the file")
         sys.stdin.readline()
     else:
-        output.say(
+        output.print_notice(
             f"{editor} exited immediately; make a graphical editor wait, for example with "
             "EDITOR='code --wait'"
         )

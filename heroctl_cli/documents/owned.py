@@ -23,13 +23,13 @@ from heroctl_core.client.http_client import Client
 from heroctl_core.errors import UsageError
 
 from ..cluster.rows import read_rows
-from .plan import Step
-from .records import Owned, others
+from .plan import PlanStep
+from .records import SetRecord, read_other_sets_rows
 
 
-def with_prune(
-    client: Client, record: Owned, steps: Sequence[Step], unread: Sequence[str] = ()
-) -> Iterator[Step]:
+def add_prune_steps(
+    client: Client, record: SetRecord, steps: Sequence[PlanStep], unread: Sequence[str] = ()
+) -> Iterator[PlanStep]:
     """Yield `steps`, followed by steps for the set's rows that no longer have a document.
 
     Such rows are kept while there are `unread` files, which might contain their documents.
@@ -39,9 +39,9 @@ def with_prune(
         is_managed = rows.get((step.kind, step.name)) == step.expect
         if step.action == "unchanged" and not is_managed:
             # Rewrite the row unchanged, so that no other set considers it its own any longer.
-            step = replace(step, action="adopt", why=f"now managed by set {record.name}")
+            step = replace(step, action="adopt", reason=f"now managed by set {record.name}")
         yield step
-    get_other_sets_rows = cache(lambda: others(client, record.name))
+    get_other_sets_rows = cache(lambda: read_other_sets_rows(client, record.name))
     removed = sorted(rows.keys() - {(step.kind, step.name) for step in steps})
     current = read_rows(client, removed)
     for kind, name in removed:
@@ -50,19 +50,19 @@ def with_prune(
             continue
         revision = row["meta"]["revision"]
         if unread:
-            yield Step(
-                "keep", kind, name, revision, why=f"it may be in {unread[0]}, which was not read"
+            yield PlanStep(
+                "keep", kind, name, revision, reason=f"it may be in {unread[0]}, which was not read"
             )
         elif revision == rows[kind, name]:
-            yield Step("delete", kind, name, revision, why="no longer in the applied files")
+            yield PlanStep("delete", kind, name, revision, reason="no longer in the applied files")
         elif ((kind, name), revision) not in get_other_sets_rows():
             # The row stays in the record and is reported every time. Otherwise anyone who can write
             # a row could exempt it from all later pruning.
             why = "modified outside this set: delete it manually if it is no longer needed"
-            yield Step("keep", kind, name, revision, why=why)
+            yield PlanStep("keep", kind, name, revision, reason=why)
 
 
-def refuse_other_folder(record: Owned, steps: Sequence[Step]) -> None:
+def reject_unrelated_directory(record: SetRecord, steps: Sequence[PlanStep]) -> None:
     """Raise UsageError if the plan deletes several rows and retains none of the set's.
 
     In that case the directory is probably the wrong one, or two directories share a set name, so a

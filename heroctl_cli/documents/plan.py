@@ -16,8 +16,8 @@ from heroctl_core.base.clock import to_unix_ms
 from heroctl_core.base.json_text import HIDDEN, diff_fields, is_same_json
 from heroctl_core.base.text import from_base64
 
-from ..terminal.output import in_one_line
-from .reading import KINDS, Document
+from ..terminal.output import escape_to_single_line
+from .reading import KINDS, ResourceDocument
 
 Action = Literal["create", "change", "adopt", "delete", "keep", "unchanged"]
 
@@ -28,7 +28,7 @@ _IGNORED_FIELDS: Final = frozenset({"kind", "name", "meta", "accessor"})
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class PlanStep:
     """The planned action for one resource.
 
     Attributes:
@@ -46,12 +46,12 @@ class Step:
     kind: str
     name: str
     expect: int | None = None
-    document: Document | None = None
+    document: ResourceDocument | None = None
     fields: Mapping[str, tuple[Any, Any]] = field(default_factory=dict)
-    why: str = ""
+    reason: str = ""
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         """The resource's kind and name, preceded by its file and line if it has a document."""
         return str(self.document or f"{self.kind} {self.name}")
 
@@ -59,35 +59,37 @@ class Step:
         """Serialize the step for JSON or YAML output."""
         summary = {"action": self.action, "kind": self.kind, "name": self.name}
         fields = {path: list(pair) for path, pair in self.fields.items()}
-        return {**summary, "fields": fields, "why": self.why or None}
+        return {**summary, "fields": fields, "why": self.reason or None}
 
     def __str__(self) -> str:
         """Format the step as one human-readable line."""
         visible_fields = list(self.fields.items())[:_MAX_CHANGES_SHOWN]
-        parts = [changed(*field, max_length=_MAX_VALUE_LENGTH) for field in visible_fields]
+        parts = [
+            format_field_change(*field, max_length=_MAX_VALUE_LENGTH) for field in visible_fields
+        ]
         if len(self.fields) > _MAX_CHANGES_SHOWN:
             parts.append(f"{len(self.fields) - _MAX_CHANGES_SHOWN} more")
-        details = ", ".join(parts) or self.why
+        details = ", ".join(parts) or self.reason
         return f"{self.action:<7} {self.kind} {self.name}" + (f": {details}" if details else "")
 
 
-def step_for(document: Document, current: Mapping[str, Any] | None) -> Step:
+def plan_step(document: ResourceDocument, current: Mapping[str, Any] | None) -> PlanStep:
     """Return the step that makes the resource `current` match `document`.
 
     `current` is None if the resource does not exist.
     """
     key = document.kind, document.name
     if current is None:
-        return Step("create", *key, 0, document)
-    before, after = meaning(current), meaning(document.body)
+        return PlanStep("create", *key, 0, document)
+    before, after = normalize_document(current), normalize_document(document.body)
     revision = current["meta"]["revision"]
     if is_same_json(before, after) and "problem" not in current["meta"]:
-        return Step("unchanged", *key, revision, document)
+        return PlanStep("unchanged", *key, revision, document)
     fields = diff_fields(before, after, hidden=("value",) if document.kind == "secret" else ())
-    return Step("change", *key, revision, document, fields)
+    return PlanStep("change", *key, revision, document, fields)
 
 
-def in_order(steps: list[Step]) -> list[Step]:
+def sort_by_dependency(steps: list[PlanStep]) -> list[PlanStep]:
     """Sort steps so that referenced resources are written first and deleted last."""
     puts = [step for step in steps if step.action != "delete"]
     deletes = [step for step in steps if step.action == "delete"]
@@ -96,7 +98,7 @@ def in_order(steps: list[Step]) -> list[Step]:
     return puts + deletes
 
 
-def meaning(body: Mapping[str, Any]) -> dict[str, Any]:
+def normalize_document(body: Mapping[str, Any]) -> dict[str, Any]:
     """Normalize a document for comparison.
 
     Server-generated fields and defaults are removed, and values are converted to a canonical form.
@@ -146,7 +148,7 @@ def _normalize_timestamp(text: Any) -> Any:
         return to_unix_ms(text) // 1000 if isinstance(text, int) else text
 
 
-def changed(path: str, pair: tuple[Any, Any], *, max_length: int | None = None) -> str:
+def format_field_change(path: str, pair: tuple[Any, Any], *, max_length: int | None = None) -> str:
     """Format a field's old and new values, each truncated to `max_length` characters.
 
     The path is escaped too, because the field names of a job are user input.
@@ -156,7 +158,7 @@ def changed(path: str, pair: tuple[Any, Any], *, max_length: int | None = None) 
         if HIDDEN in pair
         else " -> ".join(_format_truncated_value(value, max_length) for value in pair)
     )
-    return f"{in_one_line(path)} {arrow}"
+    return f"{escape_to_single_line(path)} {arrow}"
 
 
 def _format_truncated_value(value: Any, max_length: int | None) -> str:

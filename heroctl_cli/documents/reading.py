@@ -21,7 +21,7 @@ from heroctl_core.client.http_client import build_path
 from heroctl_core.errors import ConfigError
 
 from ..terminal import output
-from .directories import Skipped, files_of, summary
+from .directories import SkippedPath, find_document_files, summarize_files
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -54,12 +54,12 @@ _COLLECTIONS: Final = {
     "lock": ("locks",),
 }
 _REQUIRED_KEYS: Final = frozenset({"kind", "name", "series"})
-LABELLED: Final = ("job", "node")
-VERSIONED: Final = ("job", "secret", "setting")
+LABELED_KINDS: Final = ("job", "node")
+VERSIONED_KINDS: Final = ("job", "secret", "setting")
 
 
 @dataclass(frozen=True, slots=True)
-class Document:
+class ResourceDocument:
     """A resource document and its origin: the file, its text and the index within it."""
 
     file: str
@@ -70,7 +70,7 @@ class Document:
     number: int = 0
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         """The document's location, as `file:line` if the line is known."""
         return (
             f"{self.file}:{_find_document_lines(self.text)[self.number]}"
@@ -79,24 +79,24 @@ class Document:
         )
 
     def __str__(self) -> str:
-        return f"{self.place}: {self.kind} {self.name}"
+        return f"{self.location}: {self.kind} {self.name}"
 
 
 @dataclass(slots=True)
-class Found:
+class LoadedDocuments:
     """The documents that were read, the number of files, and the entries that were skipped."""
 
-    documents: list[Document] = field(default_factory=list)
+    documents: list[ResourceDocument] = field(default_factory=list)
     files: int = 0
-    skipped: list[Skipped] = field(default_factory=list)
+    skipped: list[SkippedPath] = field(default_factory=list)
 
     @property
     def unread(self) -> list[str]:
         """Skipped files that may contain documents, which pruning must not treat as removed."""
-        return [entry.file for entry in self.skipped if entry.may_hold]
+        return [entry.file for entry in self.skipped if entry.may_contain_documents]
 
 
-def source_option(*, metavar: str) -> Callable[[F], F]:
+def add_source_option(*, metavar: str) -> Callable[[F], F]:
     """Add the repeatable -f option, which names the files to read documents from."""
     help_text = "YAML or JSON with one document, a list, or several documents separated by ---."
     # The type enables shell completion. Errors are reported when the file is read.
@@ -107,27 +107,27 @@ def source_option(*, metavar: str) -> Callable[[F], F]:
     )  # fmt: skip
 
 
-def collection(kind: str) -> str:
+def get_collection_path(kind: str) -> str:
     """Return the API path of the collection of resources of `kind`."""
     return build_path(*_COLLECTIONS[kind])
 
 
-def watched(kind: str) -> str:
+def get_watch_name(kind: str) -> str:
     """Return the name that identifies resources of `kind` in a watch prefix."""
     return _COLLECTIONS[kind][-1]
 
 
-def place(kind: str, name: str) -> str:
+def get_resource_path(kind: str, name: str) -> str:
     """Return the API path of one resource."""
     return build_path(*_COLLECTIONS[kind], name)
 
 
-def read(
+def load_documents(
     sources: Sequence[str],
     *,
     kind: str | None = None,
     progress: AbstractContextManager[Callable[[int], None]] | None = None,
-) -> Found:
+) -> LoadedDocuments:
     """Read documents from files, directories (recursively) and stdin (`-`).
 
     If a source is a directory, print a summary of the files that were read and skipped.
@@ -140,7 +140,7 @@ def read(
     Raises:
         ConfigError: The input is invalid. The message lists all errors in all files.
     """
-    loaded = Found()
+    loaded = LoadedDocuments()
     errors: list[str] = []
     with progress or nullcontext(lambda _: None) as on_progress:
         for source in sources:
@@ -151,14 +151,14 @@ def read(
                 errors.append(f"{_format_source_name(source)}: contains no documents")
     errors += _find_duplicates(loaded.documents)
     if any(source != "-" and Path(source).is_dir() for source in sources):
-        output.say(summary(loaded.files, loaded.skipped))
+        output.print_notice(summarize_files(loaded.files, loaded.skipped))
     if errors:
         raise ConfigError("\n".join(errors))
     return loaded
 
 
 def _load_file(
-    loaded: Found, file: str, kind: str | None, on_progress: Callable[[int], None]
+    loaded: LoadedDocuments, file: str, kind: str | None, on_progress: Callable[[int], None]
 ) -> list[str]:
     """Add a file's documents to `loaded` and return any error messages."""
     try:
@@ -169,22 +169,22 @@ def _load_file(
             loaded.documents += documents
             on_progress(len(documents))
         else:
-            loaded.skipped.append(Skipped(file, "empty"))
+            loaded.skipped.append(SkippedPath(file, "empty"))
     except ConfigError as error:
         return [error.message]
     return []
 
 
-def _find_duplicates(documents: Sequence[Document]) -> Iterator[str]:
+def _find_duplicates(documents: Sequence[ResourceDocument]) -> Iterator[str]:
     """Yield an error for each resource defined twice, since the last would silently win."""
-    seen: dict[tuple[str, str], Document] = {}
+    seen: dict[tuple[str, str], ResourceDocument] = {}
     for document in documents:
         first = seen.setdefault((document.kind, document.name), document)
         if first is not document and document.kind != "metrics":
-            yield f"{document} is also defined in {first.place}"
+            yield f"{document} is also defined in {first.location}"
 
 
-def read_map(sources: Sequence[str]) -> dict[str, Any]:
+def load_mapping(sources: Sequence[str]) -> dict[str, Any]:
     """Read a single mapping from a file or stdin (`-`). Raise ConfigError otherwise."""
     from heroctl_core.config.documents import parse_values
 
@@ -206,14 +206,14 @@ def _format_source_name(source: str) -> str:
     return "stdin" if source == "-" else source
 
 
-def _expand_source(source: str, skipped: list[Skipped]) -> Iterator[str]:
+def _expand_source(source: str, skipped: list[SkippedPath]) -> Iterator[str]:
     """Yield the files of a source, adding unusable directory entries to `skipped`."""
     root = Path(source)
     if source == "-" or not root.is_dir():
         yield source
         return
-    for path in files_of(root):
-        if isinstance(path, Skipped):
+    for path in find_document_files(root):
+        if isinstance(path, SkippedPath):
             skipped.append(path)
         else:
             yield str(path)
@@ -226,14 +226,14 @@ def _read_source_text(source: str) -> str:
     if source != "-":
         return read_text_file(source)
     if sys.stdin.isatty():
-        output.say("enter the documents, then press Ctrl-D on an empty line")
+        output.print_notice("enter the documents, then press Ctrl-D on an empty line")
     return read_text_stream(sys.stdin.buffer, name=_format_source_name(source))
 
 
-def _parse_documents(name: str, text: str, expected_kind: str | None) -> list[Document]:
+def _parse_documents(name: str, text: str, expected_kind: str | None) -> list[ResourceDocument]:
     from heroctl_core.config.documents import parse_values
 
-    documents: list[Document] = []
+    documents: list[ResourceDocument] = []
     errors: dict[str, list[int]] = {}
     values = parse_values(text, name=name, has_secrets=expected_kind == "secret", warn=output.warn)
     for number, value in enumerate(values):
@@ -273,7 +273,7 @@ def _find_document_lines(text: str) -> list[int]:
 
 def _build_document(
     value: object, expected_kind: str | None, file: str, text: str, number: int
-) -> Document:
+) -> ResourceDocument:
     """Validate a parsed value and return it as a Document. Raise ValueError if invalid."""
     if not isinstance(value, dict):
         from heroctl_core.config.yaml_hints import describe_non_mapping
@@ -301,7 +301,7 @@ def _build_document(
     if kind == "secret" and " " in name and not {"value", "value_base64"} & value.keys():
         # Every later message would quote the name, which has probably swallowed the value.
         raise ValueError("secret: value is missing; check the comma or line break after the name")
-    return Document(file, kind, name, {**value, "kind": kind}, text, number)
+    return ResourceDocument(file, kind, name, {**value, "kind": kind}, text, number)
 
 
 def _quote_safely(value: object) -> str:

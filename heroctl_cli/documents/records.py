@@ -19,10 +19,10 @@ from heroctl_core import limits
 from heroctl_core.client.http_client import Client
 from heroctl_core.errors import UsageError
 
-from ..cluster.pages import all_items
-from ..cluster.rows import Row, read_rows
-from .plan import Step
-from .reading import Document
+from ..cluster.pages import fetch_all_items
+from ..cluster.rows import RowKey, read_rows
+from .plan import PlanStep
+from .reading import ResourceDocument
 
 _PART_NAME: Final = re.compile(r"(.+)\.applied(?:\.[0-9]+)?")
 _SINGLE_PART_MAX_BYTES: Final = (
@@ -35,28 +35,28 @@ _SAME_REVISION_AS_RECORD: Final = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class SetRecordPart:
     """One secret of a set's record. A revision of 0 means that it does not exist yet."""
 
     revision: int = 0
-    rows: Mapping[Row, int] = field(default_factory=dict)
+    rows: Mapping[RowKey, int] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
-class Owned:
+class SetRecord:
     """A set's record as read from the cluster. `count` is its declared number of parts."""
 
     name: str
-    parts: Sequence[Part]
+    parts: Sequence[SetRecordPart]
     count: int = 1
 
     @property
-    def rows(self) -> dict[Row, int]:
+    def rows(self) -> dict[RowKey, int]:
         """All rows of the set, each with the revision at which it was written."""
         return {row: revision for part in self.parts for row, revision in part.rows.items()}
 
 
-def read(client: Client, name: str, rows: Set[Row] = frozenset()) -> Owned:
+def read_set_record(client: Client, name: str, rows: Set[RowKey] = frozenset()) -> SetRecord:
     """Read the record of the set `name`, with enough parts to hold `rows` as well.
 
     Raises:
@@ -70,16 +70,16 @@ def read(client: Client, name: str, rows: Set[Row] = frozenset()) -> Owned:
     key = "secret", _format_part_name(name, 0)
     first = read_rows(client, [key]).get(key)
     count = int(first["metadata"].get("parts", 1)) if first else 1
-    record = Owned(name, [_parse_part(first, key[1])], count)
+    record = SetRecord(name, [_parse_part(first, key[1])], count)
     while (needed := max(count, _count_required_parts(record, rows))) > len(record.parts):
         keys = [("secret", _format_part_name(name, n)) for n in range(len(record.parts), needed)]
         secrets = read_rows(client, keys)
         new_parts = [_parse_part(secrets.get(key), key[1]) for key in keys]
-        record = Owned(name, [*record.parts, *new_parts], count)
+        record = SetRecord(name, [*record.parts, *new_parts], count)
     return record
 
 
-def _count_required_parts(record: Owned, rows: Set[Row]) -> int:
+def _count_required_parts(record: SetRecord, rows: Set[RowKey]) -> int:
     """Return the number of parts needed for the recorded rows plus `rows`."""
     all_rows = record.rows.keys() | rows
     longest = _serialize_rows(dict.fromkeys(all_rows, _REVISION_MAX))
@@ -88,12 +88,12 @@ def _count_required_parts(record: Owned, rows: Set[Row]) -> int:
     return -(-len(all_rows) // _ROWS_PER_PART)
 
 
-def others(client: Client, name: str) -> set[tuple[Row, int]]:
+def read_other_sets_rows(client: Client, name: str) -> set[tuple[RowKey, int]]:
     """Return the (row, revision) pairs of all readable sets other than `name`."""
-    names = (secret["name"] for secret in all_items(client, "secret"))
+    names = (secret["name"] for secret in fetch_all_items(client, "secret"))
     record_names = [n for n in names if (match := _PART_NAME.fullmatch(n)) and match[1] != name]
     secrets = read_rows(client, [("secret", n) for n in record_names])
-    rows: set[tuple[Row, int]] = set()
+    rows: set[tuple[RowKey, int]] = set()
     for (_, secret), document in secrets.documents.items():
         try:
             rows.update(_parse_part(document, secret).rows.items())
@@ -102,9 +102,9 @@ def others(client: Client, name: str) -> set[tuple[Row, int]]:
     return rows
 
 
-def _parse_part(secret: Mapping[str, Any] | None, name: str) -> Part:
+def _parse_part(secret: Mapping[str, Any] | None, name: str) -> SetRecordPart:
     if secret is None:
-        return Part()
+        return SetRecordPart()
     try:
         stored = json.loads(secret["value"])
         revision = secret["meta"]["revision"]
@@ -118,19 +118,19 @@ def _parse_part(secret: Mapping[str, Any] | None, name: str) -> Part:
             f"the secret {name} was not created by apply --prune",
             hint="choose another name for the set",
         ) from error
-    return Part(revision, rows)
+    return SetRecordPart(revision, rows)
 
 
-class Record:
+class SetRecordUpdater:
     """The state needed to keep a set's record up to date while a plan is applied."""
 
-    def __init__(self, record: Owned, plan: Sequence[Step]) -> None:
+    def __init__(self, record: SetRecord, plan: Sequence[PlanStep]) -> None:
         self._name = record.name
         self._parts = list(record.parts)
         self._count = record.count
         self._revisions = record.rows
         self._part_by_row = {row: n for n, part in enumerate(record.parts) for row in part.rows}
-        self._rows: list[list[Row]] = [[] for _ in record.parts]  # The plan's rows, by part.
+        self._rows: list[list[RowKey]] = [[] for _ in record.parts]  # The plan's rows, by part.
         row_counts, free_part = Counter(self._part_by_row.values()), 0
         for row in (_get_row_key(step) for step in plan if step.kind != "metrics"):
             if row not in self._part_by_row:
@@ -142,7 +142,7 @@ class Record:
         self._deletes = {_get_row_key(step) for step in plan if step.action == "delete"}
         self._stale_parts: set[int] = set()  # Parts that do not yet list a row that was written.
 
-    def probes(self, steps: Sequence[Step]) -> list[Step]:
+    def build_validation_steps(self, steps: Sequence[PlanStep]) -> list[PlanStep]:
         """Return steps for validating in advance that the affected parts can be written."""
         rows = set(map(_get_row_key, steps))
         numbers = range(len(self._parts))
@@ -152,7 +152,7 @@ class Record:
             if self._compute_part_rows(n, rows) != self._parts[n].rows
         ]
 
-    def steps_with(self, steps: Sequence[Step]) -> list[Step]:
+    def build_updates_for(self, steps: Sequence[PlanStep]) -> list[PlanStep]:
         """Return the record updates to write in the same transaction as `steps`."""
         rows = set(map(_get_row_key, steps))
         numbers = self._stale_parts | {
@@ -162,13 +162,13 @@ class Record:
             numbers.add(0)
         return [self._build_part_step(n, self._compute_part_rows(n, rows)) for n in sorted(numbers)]
 
-    def rest(self) -> Iterator[Step]:
+    def build_remaining_updates(self) -> Iterator[PlanStep]:
         """Yield a separate step for each part that is still out of date."""
         for number, part in enumerate(self._parts):
             if (rows := self._compute_part_rows(number, set())) != part.rows:
                 yield self._build_part_step(number, rows)
 
-    def was_written(self, steps: Sequence[Step], revision: int) -> None:
+    def mark_written(self, steps: Sequence[PlanStep], revision: int) -> None:
         """Record that `steps`, which may include record updates, committed at `revision`."""
         part_numbers = {
             _format_part_name(self._name, number): number for number in range(len(self._parts))
@@ -181,12 +181,14 @@ class Record:
                     del self._revisions[row]
         for step in steps:
             if step.kind == "secret" and (number := part_numbers.get(step.name)) is not None:
-                self._parts[number] = Part(revision, self._compute_part_rows(number, set()))
+                self._parts[number] = SetRecordPart(
+                    revision, self._compute_part_rows(number, set())
+                )
                 self._stale_parts.discard(number)
                 if number == 0:
                     self._count = len(self._parts)
 
-    def _compute_part_rows(self, number: int, batch_rows: Set[Row]) -> dict[Row, int]:
+    def _compute_part_rows(self, number: int, batch_rows: Set[RowKey]) -> dict[RowKey, int]:
         """Return the rows and revisions of a part, assuming that `batch_rows` commit with it."""
         return {
             row: _SAME_REVISION_AS_RECORD if row in batch_rows else self._revisions[row]
@@ -194,7 +196,7 @@ class Record:
             if (row not in self._deletes if row in batch_rows else row in self._revisions)
         }
 
-    def _build_part_step(self, number: int, rows: Mapping[Row, int]) -> Step:
+    def _build_part_step(self, number: int, rows: Mapping[RowKey, int]) -> PlanStep:
         name = _format_part_name(self._name, number)
         metadata = {"heroctl": "what apply --prune wrote"}
         if number == 0 and len(self._parts) > 1:
@@ -205,11 +207,11 @@ class Record:
             "value": _serialize_rows(rows),
             "metadata": metadata,
         }
-        document = Document(f"set {self._name}", "secret", name, body)
-        return Step("change", "secret", name, self._parts[number].revision, document)
+        document = ResourceDocument(f"set {self._name}", "secret", name, body)
+        return PlanStep("change", "secret", name, self._parts[number].revision, document)
 
 
-def _get_row_key(step: Step) -> Row:
+def _get_row_key(step: PlanStep) -> RowKey:
     return step.kind, step.name
 
 
@@ -217,7 +219,7 @@ def _format_part_name(name: str, number: int) -> str:
     return f"{name}.applied.{number + 1}" if number else f"{name}.applied"
 
 
-def _serialize_rows(rows: Mapping[Row, int]) -> str:
+def _serialize_rows(rows: Mapping[RowKey, int]) -> str:
     by_kind: dict[str, dict[str, int]] = {}
     for (kind, name), revision in sorted(rows.items()):
         by_kind.setdefault(kind, {})[name] = revision

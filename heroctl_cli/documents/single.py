@@ -24,7 +24,7 @@ from heroctl_core.errors import CommandRejected, UsageError
 
 from ..cluster import connection
 from ..terminal import output
-from .reading import Document, collection
+from .reading import ResourceDocument, get_collection_path
 
 _NEGATIVE_NUMBER: Final = re.compile(r"-[0-9][0-9.eE+-]*")
 _JSON_LITERALS: Final = {"true": "true", "false": "false", "null": "null", "none": "null"}
@@ -34,7 +34,7 @@ _JSON_WRAPPING: Final = re.compile(
 )
 
 
-class Put(click.Command):
+class PutCommand(click.Command):
     """A `put` command that treats a negative number as a value instead of an option."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -43,7 +43,7 @@ class Put(click.Command):
         return super().parse_args(ctx, args)
 
 
-def add_options(put: click.Command, kind: str) -> None:
+def add_inline_value_options(put: click.Command, kind: str) -> None:
     """Let `put` accept a secret or setting by name, as an alternative to -f."""
     (source,) = (param for param in put.params if param.name == "sources")
     source.required = False
@@ -62,9 +62,9 @@ def add_options(put: click.Command, kind: str) -> None:
     )
 
 
-def single(
+def build_inline_document(
     kind: str, sources: Sequence[str], arguments: Mapping[str, str | None]
-) -> Document | None:
+) -> ResourceDocument | None:
     """Return the document given by the arguments, or None if -f is used instead.
 
     Raises:
@@ -93,10 +93,10 @@ def _check_secret_source(source: str) -> None:
         check_is_path(source)
 
 
-def _build_setting_document(name: str, text: str) -> Document:
+def _build_setting_document(name: str, text: str) -> ResourceDocument:
     if text == "-":
         text = _read_stdin()
-    return Document(
+    return ResourceDocument(
         "VALUE", "setting", name, {"kind": "setting", "value": _parse_setting_value(text)}
     )
 
@@ -106,7 +106,7 @@ def _read_stdin() -> str:
     from heroctl_core.config.documents import read_text_stream
 
     if sys.stdin.isatty():
-        output.say("enter the value, then press Ctrl-D on an empty line")
+        output.print_notice("enter the value, then press Ctrl-D on an empty line")
     text = read_text_stream(sys.stdin.buffer, name="stdin")
     if not text:
         raise UsageError(
@@ -161,12 +161,12 @@ def _is_wrapped_json(text: str) -> bool:
     return True
 
 
-def _build_secret_document(name: str, file: str) -> Document:
+def _build_secret_document(name: str, file: str) -> ResourceDocument:
     _check_secret_source(file)
     value = _read_secret_value(file)
     if value.count(b"\n") == 1 and value.endswith(b"\n"):
-        output.say("the newline at the end of the file is part of the value")
-    return Document(
+        output.print_notice("the newline at the end of the file is part of the value")
+    return ResourceDocument(
         file, "secret", name, {"kind": "secret", "value_base64": b64encode(value).decode()}
     )
 
@@ -186,14 +186,16 @@ def _read_secret_value(file: str) -> bytes:
     return value
 
 
-def keep_metadata(client: Client, secret: Document) -> None:
+def preserve_secret_metadata(client: Client, secret: ResourceDocument) -> None:
     """Copy the existing secret's metadata into the document, so that it is preserved.
 
     If the caller may not read the metadata, the secret is written without any.
     """
     query = {"prefix": secret.name, "limit": 1}
     try:
-        items = connection.read(client, collection("secret"), query).body["items"]
+        items = connection.read_with_stale_fallback(
+            client, get_collection_path("secret"), query
+        ).body["items"]
     except CommandRejected as error:
         if error.reason != "denied":
             raise

@@ -21,7 +21,7 @@ from heroctl_core.base.log_handler import NonBlockingLogHandler
 from heroctl_core.base.redaction import redact
 from heroctl_core.config.model import Log
 
-from .output import in_one_line
+from .output import escape_to_single_line
 
 _PRIORITIES: Final = {"DEBUG": 7, "INFO": 6, "WARNING": 4, "ERROR": 3, "CRITICAL": 2}
 _STANDARD_RECORD_FIELDS: Final = frozenset(vars(logging.makeLogRecord({}))) | {
@@ -50,7 +50,7 @@ class _TextLogFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         fields = "".join(f" {name}={value}" for name, value in _get_extra_fields(record).items())
-        line = in_one_line(redact(super().format(record) + fields))
+        line = escape_to_single_line(redact(super().format(record) + fields))
         return _add_priority_prefix(record, line) if self._journal else line
 
 
@@ -81,16 +81,16 @@ class _JsonLogFormatter(logging.Formatter):
         return _add_priority_prefix(record, line) if self._journal else line
 
 
-def to_stderr() -> None:
+def log_to_stderr() -> None:
     """Send this process's logs to stderr, using the default level and format."""
     logging.basicConfig(handlers=[NonBlockingLogHandler()], force=True)
-    use(Log(), node="")
+    apply_log_config(Log(), node="")
 
 
 @contextmanager
 def server_logging() -> Iterator[None]:
     """Log to stderr in this block, so that a blocked reader stops neither the node nor its exit."""
-    to_stderr()
+    log_to_stderr()
     # By default, warnings and the exceptions of threads are written directly to stderr.
     logging.captureWarnings(True)
     previous_hook, threading.excepthook = threading.excepthook, _log_thread_exception
@@ -118,7 +118,7 @@ def _discard_stderr_if_blocked() -> None:
             os.dup2(null.fileno(), 2)
 
 
-def use(log: Log, *, node: str) -> None:
+def apply_log_config(log: Log, *, node: str) -> None:
     """Apply the configured log level and format to all subsequent records.
 
     Third-party libraries never log below `info`, because their debug output contains tokens and

@@ -22,9 +22,9 @@ from heroctl_core.base.redaction import redact
 from heroctl_core.errors import HeroctlError, UsageError
 
 from . import streams
-from .tables import NO_VALUE, Layout
+from .tables import NO_VALUE, TableLayout
 
-FORMS: Final = ("table", "json", "yaml")
+OUTPUT_FORMATS: Final = ("table", "json", "yaml")
 _CONTROL_CATEGORIES: Final = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
 _NOT_CONFIRMED: Final = "not confirmed: nothing was changed"
 F = TypeVar("F", bound=Callable[..., Any])
@@ -33,51 +33,51 @@ _MILLISECONDS: Final = re.compile(r"(?<=T\d\d:\d\d:\d\d)\.\d{3}(?=Z)")  # Tables
 
 
 @dataclass(slots=True)
-class Settings:
+class CliSettings:
     """Options that apply to the whole invocation. Click carries them as `ctx.obj`."""
 
-    form: str = "table"
+    output_format: str = "table"
     context: str | None = None  # The name of a cluster in the client configuration file.
     progress: str | None = None  # The value of --progress.
 
-    def choose(self, output_format: str | None) -> None:
+    def set_output_format(self, output_format: str | None) -> None:
         """Set the output format unless it is None. Raise UsageError if it is unknown."""
         if output_format is None:
             return
-        if output_format not in FORMS:
+        if output_format not in OUTPUT_FORMATS:
             raise UsageError(
-                f"unknown output format {output_format!r}; allowed: {', '.join(FORMS)}"
+                f"unknown output format {output_format!r}; allowed: {', '.join(OUTPUT_FORMATS)}"
             )
-        self.form = output_format
+        self.output_format = output_format
 
 
-def asked_for(arguments: Sequence[str]) -> str | None:
+def detect_output_format(arguments: Sequence[str]) -> str | None:
     """Return the output format requested by the arguments or by HEROCTL_OUTPUT.
 
     This runs before click parses the arguments, so that usage errors use the requested format too.
     """
     for option, value in pairwise(arguments):
-        if option in ("-o", "--output") and value in FORMS:
+        if option in ("-o", "--output") and value in OUTPUT_FORMATS:
             return value
     for argument in arguments:
         name, _, value = argument.partition("=")
-        if name == "--output" and value in FORMS:
+        if name == "--output" and value in OUTPUT_FORMATS:
             return value
     return os.environ.get("HEROCTL_OUTPUT") or None
 
 
-def output_option(function: F) -> F:
+def add_output_option(function: F) -> F:
     """Add the `-o` option to a command that prints a result."""
 
     def store_output_format(
         context: click.Context, _: click.Parameter, output_format: str | None
     ) -> None:
-        context.find_object(Settings).choose(output_format)  # type: ignore[union-attr]
+        context.find_object(CliSettings).set_output_format(output_format)  # type: ignore[union-attr]
 
     return click.option(
         "-o",
         "--output",
-        type=click.Choice(FORMS),
+        type=click.Choice(OUTPUT_FORMATS),
         expose_value=False,
         is_eager=True,
         callback=store_output_format,
@@ -85,11 +85,11 @@ def output_option(function: F) -> F:
     )(function)
 
 
-def emit(value: Any, *, text: Callable[[], None] | None = None) -> None:
+def print_result(value: Any, *, text: Callable[[], None] | None = None) -> None:
     """Print a command's result as JSON or YAML, or call `text` to print it for humans."""
-    output_format = settings().form
+    output_format = get_settings().output_format
     if output_format == "json":
-        line(json.dumps(value, ensure_ascii=False, indent=2))
+        print_line(json.dumps(value, ensure_ascii=False, indent=2))
     elif output_format == "yaml" or text is None:
         from heroctl_core.config.yaml_text import dump
 
@@ -98,25 +98,25 @@ def emit(value: Any, *, text: Callable[[], None] | None = None) -> None:
         text()
 
 
-def emit_one(value: Any, *, text: Callable[[Any], str]) -> None:
+def print_stream_item(value: Any, *, text: Callable[[Any], str]) -> None:
     """Print one item of a stream as a text line, a JSON line or a YAML document.
 
     Exit the command if the reader of stdout has gone away.
     """
-    output_format = settings().form
+    output_format = get_settings().output_format
     if output_format == "json":
-        line(json.dumps(value, ensure_ascii=False))
+        print_line(json.dumps(value, ensure_ascii=False))
     elif output_format == "yaml":
         from heroctl_core.config.yaml_text import dump
 
         click.echo("---\n" + dump(value), nl=False)
     else:
-        line(text(value))
-    if not streams.has_reader():
+        print_line(text(value))
+    if not streams.stdout_has_reader():
         click.get_current_context().exit()
 
 
-def emit_pages(
+def print_pages(
     pages: Iterable[Sequence[Any]],
     columns: Sequence[str],
     row: Callable[[Any], Sequence[object]],
@@ -128,27 +128,29 @@ def emit_pages(
     `row` returns the table cells of an item. No more pages are fetched once the reader of stdout
     has gone away.
     """
-    output_format = settings().form
-    layout = Layout(columns, _get_terminal_width())
+    output_format = get_settings().output_format
+    layout = TableLayout(columns, _get_terminal_width())
     has_output = False
     for page in filter(None, pages):
         if output_format == "json":
             text = json.dumps(page, ensure_ascii=False, indent=2)
-            line(("," if has_output else "[") + text[1:-2], nl=False)
+            print_line(("," if has_output else "[") + text[1:-2], nl=False)
         elif output_format == "yaml":
-            emit(page)
+            print_result(page)
         else:
-            click.echo("\n".join(layout.lines([[*map(cell, row(item))] for item in page])))
+            click.echo(
+                "\n".join(layout.format_rows([[*map(format_cell, row(item))] for item in page]))
+            )
         has_output = True
-        if not streams.has_reader():
+        if not streams.stdout_has_reader():
             return
     if has_output and output_format == "json":
-        line("\n]")
+        print_line("\n]")
     elif not has_output:
-        emit([], text=lambda: say(empty_message))
+        print_result([], text=lambda: print_notice(empty_message))
 
 
-def table(
+def print_table(
     columns: Sequence[str], rows: Sequence[Sequence[object]], *, empty_message: str = ""
 ) -> None:
     """Print a table, truncating cells to fit a terminal but never in a pipe.
@@ -156,10 +158,10 @@ def table(
     If there are no rows, print `empty_message` to stderr instead, provided that it is set.
     """
     if empty_message and not rows:
-        say(empty_message)
+        print_notice(empty_message)
         return
-    cells = [columns, *([cell(value) for value in row] for row in rows)]
-    click.echo("\n".join(table_lines(cells, _get_terminal_width())))
+    cells = [columns, *([format_cell(value) for value in row] for row in rows)]
+    click.echo("\n".join(format_table(cells, _get_terminal_width())))
 
 
 def _get_terminal_width() -> int | None:
@@ -168,7 +170,7 @@ def _get_terminal_width() -> int | None:
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else None
 
 
-def cell(value: object) -> str:
+def format_cell(value: object) -> str:
     """Format a value as a table cell.
 
     Lists are joined with commas, mappings become key=value pairs, and empty values become a dash.
@@ -181,20 +183,20 @@ def cell(value: object) -> str:
         value = ",".join(f"{key}={item}" for key, item in value.items())
     elif isinstance(value, list | tuple):
         value = ",".join(str(item) for item in value)
-    text = _MILLISECONDS.sub("", in_one_line(str(value)))
+    text = _MILLISECONDS.sub("", escape_to_single_line(str(value)))
     return text.replace("\t", "\\t")
 
 
-def line(text: str = "", *, err: bool = False, nl: bool = True) -> None:
+def print_line(text: str = "", *, err: bool = False, nl: bool = True) -> None:
     """Print possibly untrusted text, escaping control characters.
 
     Characters that could move the cursor or change colors or text direction are written as JSON
     escapes, so JSON output remains valid.
     """
-    click.echo(visible(text), err=err, nl=nl)
+    click.echo(escape_control_characters(text), err=err, nl=nl)
 
 
-def visible(text: str) -> str:
+def escape_control_characters(text: str) -> str:
     """Replace terminal control characters, except newline and tab, with JSON escapes."""
     # This is fast even for megabytes of JSON.
     if text.replace("\n", "").replace("\t", "").isprintable():
@@ -207,17 +209,17 @@ def visible(text: str) -> str:
     )
 
 
-def in_one_line(text: str) -> str:
+def escape_to_single_line(text: str) -> str:
     """Escape control characters and newlines, so that the text cannot forge other lines."""
-    return visible(text).replace("\n", "\\n")
+    return escape_control_characters(text).replace("\n", "\\n")
 
 
-def say(message: str) -> None:
+def print_notice(message: str) -> None:
     """Print a progress message or a notice to stderr."""
-    line(message, err=True)
+    print_line(message, err=True)
 
 
-def warn_of_problem(document: Mapping[str, Any]) -> None:
+def warn_if_incomplete(document: Mapping[str, Any]) -> None:
     """Print a warning if the node could not show the document completely."""
     if problem := document.get("meta", {}).get("problem"):
         warn(f"{document['kind']} {document['name']}: {problem}")
@@ -226,10 +228,10 @@ def warn_of_problem(document: Mapping[str, Any]) -> None:
 def warn(message: str) -> None:
     """Print a warning to stderr, as JSON if the output format is JSON."""
     message = redact(message)
-    if settings().form == "json":
-        line(json.dumps({"type": "warning", "message": message}), err=True)
+    if get_settings().output_format == "json":
+        print_line(json.dumps({"type": "warning", "message": message}), err=True)
     else:
-        line(f"warning: {message}", err=True)
+        print_line(f"warning: {message}", err=True)
 
 
 def confirm(question: str, *, yes: bool) -> None:
@@ -243,11 +245,11 @@ def confirm(question: str, *, yes: bool) -> None:
         return
     if not sys.stdin.isatty():
         raise UsageError("cannot ask for confirmation without a terminal: pass --yes")
-    if not answer(lambda: click.confirm(question, err=True)):
+    if not run_prompt(lambda: click.confirm(question, err=True)):
         raise HeroctlError(_NOT_CONFIRMED)
 
 
-def answer(prompt: Callable[[], T]) -> T:
+def run_prompt(prompt: Callable[[], T]) -> T:
     """Call `prompt` and return the user's input.
 
     Ctrl-C and Ctrl-D both end the prompt's line. Ctrl-D counts as declining.
@@ -255,15 +257,15 @@ def answer(prompt: Callable[[], T]) -> T:
     try:
         return prompt()
     except click.Abort as abort:
-        line(err=True)
+        print_line(err=True)
         if isinstance(abort.__context__, EOFError):
             raise HeroctlError(_NOT_CONFIRMED) from abort
         raise
 
 
-def fail(error: HeroctlError, settings: Settings) -> int:
+def print_error(error: HeroctlError, settings: CliSettings) -> int:
     """Print an error to stderr and return its exit code."""
-    if settings.form == "json":
+    if settings.output_format == "json":
         problem = {
             "type": "error",
             "code": error.exit_code,
@@ -271,19 +273,19 @@ def fail(error: HeroctlError, settings: Settings) -> int:
             "message": error.message,
             "hint": error.hint,
         }
-        line(json.dumps(problem, ensure_ascii=False), err=True)
+        print_line(json.dumps(problem, ensure_ascii=False), err=True)
     else:
-        line(f"error: {error.message}", err=True)
+        print_line(f"error: {error.message}", err=True)
         if error.hint:
-            line(f"hint: {error.hint}", err=True)
+            print_line(f"hint: {error.hint}", err=True)
     return error.exit_code
 
 
-def settings() -> Settings:
+def get_settings() -> CliSettings:
     """Return the settings of the current invocation."""
-    return click.get_current_context().find_object(Settings) or Settings()
+    return click.get_current_context().find_object(CliSettings) or CliSettings()
 
 
-def table_lines(rows: Sequence[Sequence[str]], width: int | None) -> list[str]:
+def format_table(rows: Sequence[Sequence[str]], width: int | None) -> list[str]:
     """Format a complete table as lines. The first row holds the headings."""
-    return Layout(rows[0], width).lines(rows[1:])
+    return TableLayout(rows[0], width).format_rows(rows[1:])

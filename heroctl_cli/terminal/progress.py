@@ -26,13 +26,13 @@ _ERASE_LINE: Final = "\r\x1b[K"
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-def option(function: F) -> F:
+def add_progress_option(function: F) -> F:
     """Add the `--progress json` option to a command."""
 
     def store_progress_format(
         context: click.Context, _: click.Parameter, progress_format: str | None
     ) -> None:
-        context.find_object(output.Settings).progress = progress_format  # type: ignore[union-attr]
+        context.find_object(output.CliSettings).progress = progress_format  # type: ignore[union-attr]
 
     return click.option(
         "--progress",
@@ -44,34 +44,36 @@ def option(function: F) -> F:
 
 
 @contextmanager
-def shown(label: str, total: int | None = None, *, unit: str = "bytes") -> Iterator[Progress]:
+def track_progress(
+    label: str, total: int | None = None, *, unit: str = "bytes"
+) -> Iterator[ProgressCounter]:
     """Display the progress of the operation `label` until the block exits.
 
     Call the yielded object with the amount of newly completed work, measured in `unit`.
     """
     renderer = _choose_renderer()
-    progress = Progress(label, total, renderer, unit)
-    progress.tell()
+    progress = ProgressCounter(label, total, renderer, unit)
+    progress.render()
     try:
         yield progress
     finally:
-        progress.tell()
+        progress.render()
         if renderer is _draw_progress_bar:
             _write_stderr(_ERASE_LINE)
 
 
-def step(label: str) -> None:
+def report_step(label: str) -> None:
     """Report the start of a step whose progress cannot be measured."""
-    if output.settings().progress == "json":
-        output.line(json.dumps({"type": "progress", "what": label}), err=True)
+    if output.get_settings().progress == "json":
+        output.print_line(json.dumps({"type": "progress", "what": label}), err=True)
     elif sys.stderr.isatty():
-        output.say(f"{label} ...")
+        output.print_notice(f"{label} ...")
 
 
-class Counted:
+class CountingStream:
     """A stream wrapper that reports the bytes read or written as progress."""
 
-    def __init__(self, stream: Any, progress: Progress) -> None:
+    def __init__(self, stream: Any, progress: ProgressCounter) -> None:
         self.name = getattr(stream, "name", "a stream")  # Error messages use this name.
         self._stream = stream
         self._progress = progress
@@ -88,17 +90,17 @@ class Counted:
         return self._stream.write(data)
 
 
-class Progress:
+class ProgressCounter:
     """A counter of completed work, in bytes or another unit."""
 
     def __init__(
         self,
         label: str,
         total: int | None,
-        renderer: Callable[[Progress], None] | None,
+        renderer: Callable[[ProgressCounter], None] | None,
         unit: str = "bytes",
     ) -> None:
-        self.what = label
+        self.label = label
         self.unit = unit
         self.total = total
         self.done = 0
@@ -112,68 +114,74 @@ class Progress:
             self._first_progress_at_s = time.monotonic()
         self.done += count
         if time.monotonic() - self._rendered_at_s >= _REFRESH_INTERVAL_S:
-            self.tell()
+            self.render()
 
-    def expect(self, total: int) -> None:
+    def set_total(self, total: int) -> None:
         """Set the total amount of work, if it becomes known only after the start."""
         self.total = total
 
-    def counted(self, stream: Any) -> Counted:
+    def wrap_stream(self, stream: Any) -> CountingStream:
         """Wrap `stream` so that its reads and writes count as progress."""
-        return Counted(stream, self)
+        return CountingStream(stream, self)
 
     @property
-    def per_s(self) -> int:
+    def rate_per_s(self) -> int:
         """The average rate per second since the first unit of work was completed."""
         return int(self.done / max(time.monotonic() - self._first_progress_at_s, 0.001))
 
-    def tell(self) -> None:
+    def render(self) -> None:
         """Display the current progress immediately."""
         self._rendered_at_s = time.monotonic()
         if self._renderer is not None:
             self._renderer(self)
 
 
-def _choose_renderer() -> Callable[[Progress], None] | None:
+def _choose_renderer() -> Callable[[ProgressCounter], None] | None:
     """Return the function that displays progress, or None if it should be hidden."""
-    if output.settings().progress == "json":
+    if output.get_settings().progress == "json":
         return _print_json_progress
     is_terminal = sys.stderr.isatty() and os.environ.get("TERM", "dumb") != "dumb"
-    return _draw_progress_bar if is_terminal and output.settings().form != "json" else None
+    return (
+        _draw_progress_bar
+        if is_terminal and output.get_settings().output_format != "json"
+        else None
+    )
 
 
-def _print_json_progress(progress: Progress) -> None:
+def _print_json_progress(progress: ProgressCounter) -> None:
     fields = {
         "type": "progress",
-        "what": progress.what,
+        "what": progress.label,
         f"done_{progress.unit}": progress.done,
         f"total_{progress.unit}": progress.total,
         "elapsed_s": round(time.monotonic() - progress.started_s, 3),
     }
-    output.line(json.dumps(fields, ensure_ascii=False), err=True)
+    output.print_line(json.dumps(fields, ensure_ascii=False), err=True)
 
 
-def _draw_progress_bar(progress: Progress) -> None:
+def _draw_progress_bar(progress: ProgressCounter) -> None:
     columns = shutil.get_terminal_size().columns - 1
-    _write_stderr(_ERASE_LINE + output.visible(line_of(progress))[:columns])
+    _write_stderr(
+        _ERASE_LINE + output.escape_control_characters(format_progress_line(progress))[:columns]
+    )
 
 
-def line_of(progress: Progress) -> str:
+def format_progress_line(progress: ProgressCounter) -> str:
     """Format progress as a line of text.
 
     For example: `download  [######------]  50%  13.6 MB of 27.1 MB  8.1 MB/s`.
     """
     done, total = progress.done, progress.total
     if not done:
-        return f"{progress.what} ..."
+        return f"{progress.label} ..."
     format_amount = size_in_bytes if progress.unit == "bytes" else "{:,}".format
-    rate = f"{format_amount(progress.per_s)}/s"
+    rate = f"{format_amount(progress.rate_per_s)}/s"
     if not total:
-        return f"{progress.what}  {format_amount(done)}  {rate}"
+        return f"{progress.label}  {format_amount(done)}  {rate}"
     fraction = min(done / total, 1.0)
     bar = ("#" * int(fraction * _BAR_WIDTH)).ljust(_BAR_WIDTH, "-")
     amount = f"{format_amount(done)} of {format_amount(total)}"
-    return f"{progress.what}  [{bar}]  {fraction:4.0%}  {amount}  {rate}"
+    return f"{progress.label}  [{bar}]  {fraction:4.0%}  {amount}  {rate}"
 
 
 def _write_stderr(text: str) -> None:

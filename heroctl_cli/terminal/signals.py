@@ -6,7 +6,7 @@ import signal
 from queue import Empty, SimpleQueue
 
 
-def queue_of(*signals: signal.Signals) -> SimpleQueue[int]:
+def create_signal_queue(*signals: signal.Signals) -> SimpleQueue[int]:
     """Install handlers for `signals` and return a queue that receives their numbers.
 
     An Event would not be safe here. Its lock is held briefly during each wait, and a handler that
@@ -18,7 +18,7 @@ def queue_of(*signals: signal.Signals) -> SimpleQueue[int]:
     return signal_queue
 
 
-def next_of(signal_queue: SimpleQueue[int], timeout_s: float) -> int | None:
+def wait_for_signal(signal_queue: SimpleQueue[int], timeout_s: float) -> int | None:
     """Return the next signal number, or None if no signal arrives within `timeout_s`."""
     try:
         return signal_queue.get(timeout=timeout_s)

@@ -24,7 +24,7 @@ class _BrokenPipeTolerantFile(io.FileIO):
             return memoryview(data).nbytes
 
 
-def prepare() -> None:
+def prepare_standard_streams() -> None:
     """Make the standard streams of this process safe to use.
 
     A stream that was closed at startup is opened on /dev/null. Otherwise one of our files could get
@@ -42,7 +42,7 @@ def prepare() -> None:
     sys.stderr = _wrap_output_stream(sys.stderr)
 
 
-def has_reader() -> bool:
+def stdout_has_reader() -> bool:
     """Check whether stdout still has a reader. A pipe without one polls as an error."""
     poll = select.poll()
     poll.register(_STDOUT, 0)

@@ -18,7 +18,7 @@ _ELLIPSIS: Final = "…"
 Row = Sequence[str]
 
 
-class Layout:
+class TableLayout:
     """The column layout of a table whose rows may arrive in batches.
 
     Later batches use the same columns as the first, and the columns never shrink to fit shorter
@@ -33,7 +33,7 @@ class Layout:
         self._columns: Sequence[int] = ()  # The indexes of the visible columns.
         self._widths: Sequence[int] = ()
 
-    def lines(self, rows: Sequence[Row]) -> list[str]:
+    def format_rows(self, rows: Sequence[Row]) -> list[str]:
         """Format a batch of rows as lines, preceded by the headings in the first batch."""
         rows = [self._headings, *rows]
         is_first = not self._columns

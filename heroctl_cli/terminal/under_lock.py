@@ -21,7 +21,7 @@ _POLL_INTERVAL_S: Final = 1.0
 _GUARD_PROGRAM: Final = "import os, sys; sys.stdin.read(1); os.killpg(int(sys.argv[1]), 9)"
 
 
-def begin(
+def start_command(
     lock: Lock, command: Sequence[str], *, own_process_group: bool, **extra_env: str
 ) -> subprocess.Popen[bytes]:
     """Start `command` with the lock's fencing token and `extra_env` in its environment.
@@ -36,7 +36,7 @@ def begin(
     )
 
 
-def code_of(
+def supervise_command(
     child: subprocess.Popen[bytes],
     lock: Lock,
     send: Callable[[int], None],

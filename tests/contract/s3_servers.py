@@ -19,7 +19,7 @@ import boto3
 import pytest
 from botocore.config import Config
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.crypto import pki
 from tests.harness.s3_server import S3Server
 
@@ -66,7 +66,7 @@ def ceph_gateway(folder: Path) -> Iterator[S3Server]:
     """A gateway with an empty bucket. Its objects are nowhere on the disk."""
     pki.create_ca(folder, "ceph")
     issued = pki.issue_certificate(folder, "s3", addresses=["127.0.0.1"])
-    port, mon_port = free_ports(2)
+    port, mon_port = find_free_ports(2)
     (folder / "mon").mkdir()
     (folder / "osd").mkdir()
     config = folder / "ceph.conf"

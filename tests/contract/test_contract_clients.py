@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core import (
     AsyncClient,
     Client,
@@ -38,7 +38,7 @@ def flip(_: object, payload: bytes, __: object) -> dict[str, bytes] | Refusal:
 def planes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
     """One of each kind. The clients talk to the member."""
     folder = tmp_path_factory.mktemp("planes")
-    address, raft = (f"127.0.0.1:{port}" for port in free_ports(2))
+    address, raft = (f"127.0.0.1:{port}" for port in find_free_ports(2))
     config = folder / "node.yaml"
     config.write_text(
         f"node: {{data_dir: {folder}/member}}\nraft: {{listen: '{raft}'}}\n"

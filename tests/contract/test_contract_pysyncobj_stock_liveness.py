@@ -38,7 +38,7 @@ from stock_pysyncobj import (
     snapshot_parts,
 )
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 
 DEADLINE_S = 20.0
 
@@ -92,7 +92,7 @@ def test_row_22_a_removed_node_never_learns_it_and_deposes_the_leader(bench: Ben
 
 def test_row_23_a_candidate_that_is_not_known_is_hung_up_on() -> None:
     """A voter that has not heard of a new member does not even listen to its request for a vote."""
-    (mine,) = free_ports(1)
+    (mine,) = find_free_ports(1)
     voter = SyncObj(f"127.0.0.1:{mine}", [], SyncObjConf(autoTick=False))
     voter.doTick(0)
     content = zlib.compress(pickle.dumps("127.0.0.1:9"))

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.config.model import Api, Backup, Cluster, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
@@ -27,7 +27,7 @@ class ThreeNodes:
         self.folder = folder
         self.key_file = folder / "backup.key"
         generate_key_file(self.key_file)
-        ports = free_ports(6)
+        ports = find_free_ports(6)
         self.addresses = {f"n{i}": f"127.0.0.1:{port}" for i, port in enumerate(ports[:3])}
         self._api = {f"n{i}": f"127.0.0.1:{port}" for i, port in enumerate(ports[3:])}
         self.nodes: dict[str, ControlPlane] = {}

@@ -26,7 +26,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         three.start()
         three.wait_ready()
         three.make_token()
-        folder = three.folder
+        folder = three.directory
         (folder / "web.yaml").write_text(JOB)
         (folder / "policy.yaml").write_text("{name: none, rules: []}")
         (folder / "token.yaml").write_text("{name: weak, policies: [none]}")
@@ -66,9 +66,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 def test_a_command_ends_with_its_code(cluster: LocalCluster, code: int, line: str) -> None:
     """And an error is told on stderr, with the code in it."""
     node = cluster.nodes["node-1"]
-    words = line.format(cluster.folder, api=node.api).split()
+    words = line.format(cluster.directory, api=node.api).split()
     more = {"HEROCTL_CONFIG": str(node.config_file), "HEROCTL_OUTPUT": "json"}
-    done = heroctl(*words, **more, HEROCTL_TOKEN_FILE=str(cluster.folder / "weak"))
+    done = heroctl(*words, **more, HEROCTL_TOKEN_FILE=str(cluster.directory / "weak"))
     assert done.returncode == code, done.stderr
     if code and words[0] != "server":
         assert json.loads(done.stderr.splitlines()[-1])["code"] == code
@@ -95,7 +95,7 @@ def test_a_watch_goes_on_at_another_node_and_ends_with_130(cluster: LocalCluster
         cluster.kill("node-1")
         assert "resuming from 1." in watch.stderr.readline()
         cluster.wait_leader()
-        after = cluster.folder / "after.yaml"
+        after = cluster.directory / "after.yaml"
         after.write_text("{name: after, spec: {}}")
         put = heroctl("job", "put", "-f", after, HEROCTL_CONFIG=str(nodes["node-2"].config_file))
         assert put.returncode == 0, put.stderr
@@ -120,7 +120,7 @@ def test_an_answer_that_got_lost_is_15(cluster: LocalCluster) -> None:
         thread = threading.Thread(target=hang_up, daemon=True)
         thread.start()
         addr = f"127.0.0.1:{listener.getsockname()[1]}"
-        done = heroctl("job", "put", "-f", cluster.folder / "web.yaml", "--addr", addr)
+        done = heroctl("job", "put", "-f", cluster.directory / "web.yaml", "--addr", addr)
         thread.join(10)
     assert done.returncode == 15 and "request id" in done.stderr, done.stderr
 
@@ -130,7 +130,7 @@ def test_without_a_majority_a_write_is_4(cluster: LocalCluster) -> None:
     cluster.kill("node-2", "node-3")
     cluster.wait(lambda: cluster.status("node-1")["mode"] == "READ_ONLY", "READ_ONLY")
     at = {"HEROCTL_CONFIG": str(cluster.nodes["node-1"].config_file)}
-    put = heroctl("job", "put", "-f", cluster.folder / "web.yaml", **at)
+    put = heroctl("job", "put", "-f", cluster.directory / "web.yaml", **at)
     codes = [
         heroctl(*words, **at).returncode for words in (("status", "--exit-code"), ("job", "list"))
     ]

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from test_cli_server import WAIT_S, heroctl
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode, free_ports
+from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode, find_free_ports
 from heroctl_core.errors import NotApplied
 from tests.harness.forked import ForkedCluster
 
@@ -101,7 +101,7 @@ def test_an_empty_node_joins_by_the_address_of_a_member(
     member = cluster.nodes["node-1"]
     folder = tmp_path / "node-4"
     folder.mkdir()
-    api, raft = (f"127.0.0.1:{port}" for port in free_ports(2))
+    api, raft = (f"127.0.0.1:{port}" for port in find_free_ports(2))
     config = member.read_config()
     config["cluster"] = {"name": "local"}
     config["node"] = {"name": "node-4", "data_dir": str(folder / "data")}
@@ -116,7 +116,7 @@ def test_an_empty_node_joins_by_the_address_of_a_member(
     assert joined.returncode == 0, joined.stderr
     cluster.nodes["node-4"] = new
     cluster.start("node-4")
-    cluster.wait_whole()
+    cluster.wait_for_all_voters()
     assert run(new, "cluster", "join", member.raft).returncode == 9
 
 
@@ -130,7 +130,7 @@ def test_a_removed_server_ends_with_code_9_and_stays_away(cluster: LocalCluster)
     gone = cluster.nodes[leader]
     assert gone.process is not None
     assert gone.process.wait(WAIT_S) == 9
-    assert "was removed from cluster local at log index" in cluster.log_tail(leader)
+    assert "was removed from cluster local at log index" in cluster.read_log_tail(leader)
     again = start(gone)
     assert again.returncode == 9
     assert "was removed from cluster local" in again.stderr

@@ -171,7 +171,7 @@ def test_a_folder_of_a_running_node_is_not_restored(
     assert process is not None and f"pid {process.pid}" in done.stderr
     assert f"stop it first: {STOP_INSTRUCTIONS[has_systemd_unit()]}; or restore into" in done.stderr
     # Its socket is not in the folder: the hint must not send the operator in a circle.
-    data_dir, key_file = cluster.nodes["node-1"].data_dir, cluster.folder / "backup.key"
+    data_dir, key_file = cluster.nodes["node-1"].data_dir, cluster.directory / "backup.key"
     local = ("--data-dir", data_dir, "--key-file", key_file)
     forced = heroctl("snapshot", "restore", archive, "--force-bootstrap", *local)
     assert forced.returncode == 13, forced.stderr

@@ -27,7 +27,7 @@ from tests.harness.forked import ForkedCluster
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     with ForkedCluster(tmp_path_factory.mktemp("cluster"), name=CLUSTER) as nodes:
         nodes.start()
-        nodes.wait_whole()
+        nodes.wait_for_all_voters()
         yield nodes
 
 

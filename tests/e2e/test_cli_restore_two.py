@@ -56,7 +56,7 @@ def test_one_is_done_and_the_other_is_told(tmp_path: Path) -> None:
         words = {9: "this node has a quorum", 13: "another restore into this node is in progress"}
         assert words[told[0]] in said[told[1]]
         cluster.start("node-2", "node-3")
-        cluster.wait_whole()
+        cluster.wait_for_all_voters()
         for name in cluster.nodes:
             assert jobs(cluster, name) == states[done]
             assert cluster.status(name)["generation"] == 2

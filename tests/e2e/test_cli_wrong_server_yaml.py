@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from test_cli_server import heroctl
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode, free_ports
+from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode, find_free_ports
 from tests.harness.forked import ForkedCluster
 
 ELECTION_MS = 500
@@ -20,15 +20,15 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
     """Three nodes that serve."""
     with ForkedCluster(tmp_path / "cluster", election_timeout_ms=ELECTION_MS) as three:
         three.start()
-        three.wait_whole()
+        three.wait_for_all_voters()
         yield three
 
 
 def copied(cluster: LocalCluster, source: str, key: str) -> tuple[LocalNode, dict[str, Any]]:
     """A machine with the server.yaml of another one, at addresses of its own; not written yet."""
-    folder = cluster.folder / key
+    folder = cluster.directory / key
     folder.mkdir()
-    raft, api = (f"127.0.0.1:{port}" for port in free_ports(2))
+    raft, api = (f"127.0.0.1:{port}" for port in find_free_ports(2))
     node = cluster.nodes[key] = LocalNode(key, folder, api, raft)
     config = cluster.nodes[source].read_config()
     config["node"]["data_dir"] = str(node.data_dir)
@@ -92,7 +92,7 @@ def test_a_wrong_address_is_told_on_both_sides(cluster: LocalCluster) -> None:
     """node-3 listens at another port than its own entry in raft.peers says."""
     node = cluster.nodes["node-3"]
     config = node.read_config()
-    config["raft"]["listen"] = f"127.0.0.1:{free_ports(1)[0]}"
+    config["raft"]["listen"] = f"127.0.0.1:{find_free_ports(1)[0]}"
     cluster.stop("node-3")
     node.write_config(config)
     cluster.start("node-3")
@@ -102,18 +102,18 @@ def test_a_wrong_address_is_told_on_both_sides(cluster: LocalCluster) -> None:
     for name in ("node-1", "node-3"):
         told = heroctl("cluster", "members", HEROCTL_CONFIG=str(cluster.nodes[name].config_file))
         assert words in told.stderr, (name, told)
-    assert words in cluster.log_tail("node-1")
+    assert words in cluster.read_log_tail("node-1")
 
 
 def test_a_wrong_address_is_not_taken_over(cluster: LocalCluster) -> None:
     """The others know a better one of node-3, which goes on as a member; as the leader, too."""
-    node, wrong = cluster.nodes["node-3"], f"127.0.0.1:{free_ports(1)[0]}"
+    node, wrong = cluster.nodes["node-3"], f"127.0.0.1:{find_free_ports(1)[0]}"
     config = node.read_config()
     config["raft"]["peers"]["node-3"] = wrong
     cluster.stop("node-3")
     node.write_config(config)
     cluster.start("node-3")
-    cluster.wait_whole()
+    cluster.wait_for_all_voters()
     warned(cluster, cluster.wait_leader(), f"node-3 is unreachable at {wrong}: connection refused")
     config_file = str(cluster.nodes["node-1"].config_file)
     cluster.wait(
@@ -133,7 +133,7 @@ def test_a_wrong_address_is_not_taken_over(cluster: LocalCluster) -> None:
 def test_a_new_node_with_a_wrong_own_address_hears_of_it(cluster: LocalCluster) -> None:
     """It is not taken in: the leader does not reach it. Both say where."""
     new, config = copied(cluster, "node-3", "node-4")
-    wrong = f"127.0.0.1:{free_ports(1)[0]}"
+    wrong = f"127.0.0.1:{find_free_ports(1)[0]}"
     config["node"]["name"] = "node-4"
     config["raft"]["peers"] |= {"node-3": cluster.nodes["node-3"].raft, "node-4": wrong}
     new.write_config(config)

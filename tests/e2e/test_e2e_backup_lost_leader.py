@@ -24,7 +24,7 @@ def test_who_waits_for_a_lost_leader_gets_another_backup(tmp_path: Path) -> None
         backup = {"enabled": True, "schedule": "0 0 29 2 *", "storage": storage}
         with ForkedCluster(tmp_path / "nodes", blocks={"backup": backup}) as cluster:
             cluster.start()
-            cluster.wait_whole()
+            cluster.wait_for_all_voters()
 
             def runs(name: str) -> list[dict[str, Any]]:
                 with cluster.nodes[name].client() as client:

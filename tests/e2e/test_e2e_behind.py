@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from cluster_fixture import ThreeNodes, put
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.raft import core_callbacks
 from heroctl_core.server.http.api_server import ApiServer
 from tests.harness.polling import wait
@@ -49,7 +49,7 @@ def test_a_good_token_is_never_denied_by_a_node_that_starts(
         )
         monkeypatch.setattr(core_callbacks, "APPLY_SLICE_S", -1.0)  # one entry a turn
         three.start(away)
-        address = f"127.0.0.1:{free_ports(1)[0]}"
+        address = f"127.0.0.1:{find_free_ports(1)[0]}"
         found = set()
         with ApiServer(three.nodes[away], listen=address):
             for method, path in (("GET", "/v1/jobs/job-199"), ("PUT", "/v1/jobs/new")):

@@ -34,7 +34,7 @@ def test_nothing_is_lost_with_the_leader(tmp_path: Path) -> None:
 
     with ForkedCluster(tmp_path / "nodes", blocks={"backup": backup}) as cluster:
         cluster.start()
-        cluster.wait_whole()
+        cluster.wait_for_all_voters()
         leader = cluster.wait_leader()
         other = next(name for name in cluster.nodes if name != leader)
 

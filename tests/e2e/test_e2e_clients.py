@@ -17,7 +17,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, free_ports
+from heroctl_cli.cluster.local_cluster import LocalCluster, find_free_ports
 from heroctl_core import Client
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from tests.harness.polling import wait
@@ -34,7 +34,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalCl
     """Three nodes over TLS, and the environment that `heroctl dev` gives."""
     with LocalCluster(tmp_path / "cluster", tls=True) as nodes:
         nodes.start()
-        nodes.wait_whole()
+        nodes.wait_for_all_voters()
         addresses = ",".join(f"https://{node.api}" for node in nodes.nodes.values())
         monkeypatch.setenv("HEROCTL_ADDR", addresses)
         monkeypatch.setenv("HEROCTL_TOKEN_FILE", str(nodes.make_token()))
@@ -54,7 +54,7 @@ def printed(*command: object) -> str:
 def service(folder: Path, *command: str) -> Iterator[str]:
     """The address of an example service, which runs in a copy of its folder."""
     shutil.copytree(EXAMPLES / folder.name, folder)
-    address = f"127.0.0.1:{free_ports(1)[0]}"
+    address = f"127.0.0.1:{find_free_ports(1)[0]}"
     words = [word.format(*address.split(":"), address=address) for word in command]
     log = folder / "log"
     with (

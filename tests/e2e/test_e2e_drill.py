@@ -85,7 +85,7 @@ def heroctl(node: LocalNode, *words: str) -> dict[str, Any]:
 
 def over_tls(node: LocalNode, token: str) -> Client:
     """A client from another machine, as far as the node can tell."""
-    trusted = ClientTls(node.folder.parent / "tls" / CA_CERTIFICATE)
+    trusted = ClientTls(node.directory.parent / "tls" / CA_CERTIFICATE)
     return Client(f"https://{node.api}", token=token, tls=trusted)
 
 
@@ -182,7 +182,7 @@ def test_a_cluster_is_never_wiped_for_the_test_of_its_own_backup(
     with staging.client() as client:
         client.write("PUT", "/v1/jobs/kept", {"spec": {}})
     heroctl(staging, "snapshot", "save", str(tmp_path / "own"))
-    archive, key = (tmp_path / "own").read_bytes(), staging.folder.parent / "backup.key"
+    archive, key = (tmp_path / "own").read_bytes(), staging.directory.parent / "backup.key"
     with (
         over_tls(staging, "let-me-test") as client,
         pytest.raises(RecoveryError, match="would wipe the cluster that the archive"),

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from cluster_fixture import DEADLINE_S
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.client.http_client import Client
 from heroctl_core.config.model import Config, Node
 from heroctl_core.control_plane import ControlPlane
@@ -107,7 +107,7 @@ def test_a_loop_over_changes_says_why_the_node_stopped_itself(tmp_path: Path) ->
 def test_a_member_answers_where_its_configuration_says(tmp_path: Path) -> None:
     """API, metrics and health over the network, as a server does, until it is closed; what it says
     is not usual is logged. Without `api.listen` nobody else's port is taken."""
-    address, raft = (f"127.0.0.1:{port}" for port in free_ports(2))
+    address, raft = (f"127.0.0.1:{port}" for port in find_free_ports(2))
     path = tmp_path / "node.yaml"
     node = f"node: {{data_dir: {tmp_path}/node}}\nraft: {{listen: '{raft}'}}\n"
     path.write_text(f"{node}api: {{listen: '{address}'}}\n")

@@ -16,7 +16,7 @@ from typing import Any
 from urllib.error import HTTPError, URLError
 from urllib.request import Request, urlopen
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 from tests.harness.forked import run_command
@@ -89,7 +89,7 @@ def test_feature_flags_come_back_from_a_snapshot(tmp_path: Path) -> None:
     folder = tmp_path / "flags"
     shutil.copytree(EXAMPLES / "feature_flags", folder)
     generate_key_file(folder / "flags.key")
-    ports = free_ports(6)
+    ports = find_free_ports(6)
     config = (folder / "node.yaml").read_text().replace("127.0.0.1:72${N}1", "127.0.0.1:${RAFT}")
     for number, port in enumerate(ports[:3], 1):
         config = config.replace(f"127.0.0.1:72{number}1", f"127.0.0.1:{port}")
@@ -137,7 +137,7 @@ def test_feature_flags_come_back_from_a_snapshot(tmp_path: Path) -> None:
 def test_a_fastapi_service_has_a_node(tmp_path: Path) -> None:
     """Writes from coroutines, reads from threads, errors with their status; SIGTERM closes the
     node, whose folder is free again and complete."""
-    (port,) = free_ports(1)
+    (port,) = find_free_ports(1)
     app = ("-m", "uvicorn", "--app-dir", EXAMPLES / "fastapi_service", "app:app", "--port", port)
     url = f"http://127.0.0.1:{port}/jobs"
     with running(tmp_path, *app):
@@ -151,7 +151,7 @@ def test_a_fastapi_service_has_a_node(tmp_path: Path) -> None:
 def test_an_embedded_node_is_reached_over_http(tmp_path: Path) -> None:
     """The configuration, the service and the call of docs/how-to/embedding.md, on another port."""
     page = (ROOT / "docs/how-to/embedding.md").read_text()
-    port, raft = free_ports(2)
+    port, raft = find_free_ports(2)
     section = page.split("\n## Over HTTP\n")[1].split("\n## ")[0].replace("7100", str(port))
     config, service, call = re.findall(r"^```\w+\n(.*?)^```", section, re.DOTALL | re.MULTILINE)
     (tmp_path / "server.yaml").write_text(f'{config}raft: {{listen: "127.0.0.1:{raft}"}}\n')
@@ -176,7 +176,7 @@ def test_a_nightly_job_goes_on_in_another_process(tmp_path: Path) -> None:
     folder = tmp_path / "invoices"
     shutil.copytree(EXAMPLES / "nightly_job", folder)
     generate_key_file(folder / "invoices.key")
-    ports = free_ports(6)
+    ports = find_free_ports(6)
     config = (folder / "node.yaml").read_text().replace("127.0.0.1:73${N}1", "127.0.0.1:${RAFT}")
     for number, port in enumerate(ports[:3], 1):
         config = config.replace(f"127.0.0.1:73{number}1", f"127.0.0.1:{port}")

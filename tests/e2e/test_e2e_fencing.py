@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from cluster_fixture import ELECTION_MS, ThreeNodes, copy_folder, put
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.model import Api, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
@@ -75,7 +75,7 @@ class Fenced(ThreeNodes):
 
     def scratch(self) -> Config:
         """A fourth machine that knows the three."""
-        listen, api = (f"127.0.0.1:{port}" for port in free_ports(2))
+        listen, api = (f"127.0.0.1:{port}" for port in find_free_ports(2))
         raft = Raft(listen=listen, peers=self.addresses, election_timeout_ms=ELECTION_MS)
         node = Node("scratch", self.folder / "scratch")
         return replace(self.config("n0"), node=node, raft=raft, api=Api(listen=api))
@@ -311,7 +311,7 @@ def test_a_copied_folder_costs_only_its_own_node(three: Fenced) -> None:
     copy_folder(three.folder / origin, three.folder / "copy")
     (three.folder / "copy" / "heroctl.sock").unlink(missing_ok=True)
     config = three.config(origin)
-    listen, api = (f"127.0.0.1:{port}" for port in free_ports(2))
+    listen, api = (f"127.0.0.1:{port}" for port in find_free_ports(2))
     config = replace(
         config,
         node=Node(origin, three.folder / "copy"),

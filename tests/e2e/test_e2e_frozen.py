@@ -20,7 +20,7 @@ def test_a_frozen_node_is_not_connected_for_anybody(tmp_path: Path, role: str) -
     takes it back when the process goes on."""
     with ForkedCluster(tmp_path / "cluster") as cluster:
         cluster.start()
-        cluster.wait_whole()
+        cluster.wait_for_all_voters()
         leader = cluster.wait_leader()
         frozen = leader if role == "leader" else next(n for n in cluster.nodes if n != leader)
         others = [name for name in cluster.nodes if name != frozen]
@@ -47,7 +47,7 @@ def test_a_frozen_node_is_not_connected_for_anybody(tmp_path: Path, role: str) -
             {"n": 2},
         ]
         watch.close()
-        cluster.wait_whole()
+        cluster.wait_for_all_voters()
 
 
 def _misses(cluster: LocalCluster, name: str, frozen: str) -> bool:

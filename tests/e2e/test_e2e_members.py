@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from cluster_fixture import DEADLINE_S, ELECTION_MS, ThreeNodes, put
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.config.model import Cluster, Config, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import HeroctlError, NodeFault, NotApplied, RecoveryError
@@ -30,7 +30,7 @@ class Growing(ThreeNodes):
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
-        ports = free_ports(10)
+        ports = find_free_ports(10)
         self.addresses = {f"n{i}": f"127.0.0.1:{port}" for i, port in enumerate(ports[:5])}
         self._api = {f"n{i}": f"127.0.0.1:{port}" for i, port in enumerate(ports[5:])}
 
@@ -221,7 +221,7 @@ def test_a_member_that_moves_keeps_its_identity(three: ThreeNodes) -> None:
     name = three.followers()[0]
     old_id = three.nodes[name].status().raft.member_id
     three.stop(name)
-    three.addresses[name] = f"127.0.0.1:{free_ports(1)[0]}"
+    three.addresses[name] = f"127.0.0.1:{find_free_ports(1)[0]}"
     moved = three.config(name)
     three.nodes[name] = ControlPlane.open(moved, wait_s=0)
     for plane in three.nodes.values():
@@ -238,7 +238,7 @@ def test_a_member_that_moves_keeps_its_identity(three: ThreeNodes) -> None:
 def test_a_node_alone_moves(growing: Growing) -> None:
     """Nobody else can say that its new address leads to it."""
     growing.stop("n0")
-    growing.addresses["n0"] = f"127.0.0.1:{free_ports(1)[0]}"
+    growing.addresses["n0"] = f"127.0.0.1:{find_free_ports(1)[0]}"
     growing.begin()
     wait(lambda: [m.address for m in growing.members()] == [growing.addresses["n0"]])
     growing.join("n1")
@@ -311,7 +311,7 @@ def test_a_waiting_node_is_told_whom_to_join(growing: Growing, tmp_path: Path) -
     """Its configuration names nobody who answers; after an operator's word it learns and votes, and
     what was noted for that is forgotten. A node of a cluster joins no other."""
     config = growing.config("n1")
-    nobody = {"n0": f"127.0.0.1:{free_ports(1)[0]}"}
+    nobody = {"n0": f"127.0.0.1:{find_free_ports(1)[0]}"}
     plane = ControlPlane.open(replace(config, raft=replace(config.raft, peers=nobody)), wait_s=0)
     growing.nodes["n1"] = plane
     assert plane.status().mode is Mode.STARTING

@@ -32,7 +32,7 @@ CLUSTER_ID = "0" * 32
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     with ForkedCluster(tmp_path_factory.mktemp("cluster")) as nodes:
         nodes.start()
-        nodes.wait_whole()
+        nodes.wait_for_all_voters()
         yield nodes
 
 
@@ -44,8 +44,8 @@ def archive_of(cluster: LocalCluster, count: int) -> Path:
     rows = (("jobs", f"job-{number}", row) for number in range(count))
     machine.load(rows, revision=count, epoch=1, time_ms=1)
     head = ManifestHeader(*("old", CLUSTER_ID, ((1, "0" * 16),), 1, count, 1, 1, 1, 1, "node"))
-    path, key = cluster.folder / f"{count}.tar.gz", load_key_file(cluster.key_file)
-    write_view(path, machine.view(), head, [key], None, cluster.folder, b"")
+    path, key = cluster.directory / f"{count}.tar.gz", load_key_file(cluster.key_file)
+    write_view(path, machine.view(), head, [key], None, cluster.directory, b"")
     return path
 
 
@@ -131,7 +131,7 @@ def test_nodes_are_lost_meanwhile(cluster: LocalCluster, archive: Path, lost: st
             lose_leader(cluster, sender)
         said = process.communicate(timeout=WAIT_S)[0]
     cluster.start(*others)
-    cluster.wait_whole()
+    cluster.wait_for_all_voters()
     allowed = {0: {ROWS}, 4: {before}, 15: {ROWS, before}}[process.returncode]
     cluster.wait(lambda: found(cluster) in [{n} for n in allowed], f"{allowed} jobs after {said}")
     assert again(cluster, sender, archive)
@@ -141,7 +141,7 @@ def is_told(cluster: LocalCluster, archive: Path, small: Path) -> bool:
     """Whether a restore hears of the rows of a node that was killed. On a busy machine they may be
     in place, or given up, before it begins; it then has to succeed."""
     cluster.start()
-    cluster.wait_whole()
+    cluster.wait_for_all_voters()
     sender = follower(cluster)
     other = next(name for name in cluster.nodes if name != sender)
     with restore(cluster, sender, archive) as process:
@@ -172,7 +172,7 @@ def test_two_operators_at_once(cluster: LocalCluster, archive: Path) -> None:
     """Each with another archive, by way of another node. Who is refused hears of the other one, and
     the state is that of one who was done, in everything."""
     cluster.start()  # whoever an earlier test killed
-    cluster.wait_whole()
+    cluster.wait_for_all_voters()
     archives = {ROWS: archive, ROWS // 2: archive_of(cluster, ROWS // 2)}
     with (
         restore(cluster, "node-1", archives[ROWS]) as one,

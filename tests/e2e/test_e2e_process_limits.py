@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.client import local_socket
 from heroctl_core.client.http_client import Client, connect_to_first_reachable
 from heroctl_core.crypto.keys import generate_key_file
@@ -37,7 +37,7 @@ class Server:
 
 @contextmanager
 def run_server(directory: Path, stderr: int) -> Iterator[Server]:
-    api_port, raft_port = free_ports(2)
+    api_port, raft_port = find_free_ports(2)
     generate_key_file(directory / "key")
     config = directory / "server.yaml"
     config.write_text(

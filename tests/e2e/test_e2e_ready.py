@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.config.model import Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
@@ -24,7 +24,7 @@ def lone(tmp_path: Path) -> Config:
     key = tmp_path / "a.key"
     generate_key_file(key)
     config = Config(node=Node(data_dir=tmp_path / "node"),
-                    raft=Raft(listen=f"127.0.0.1:{free_ports(1)[0]}"))  # fmt: skip
+                    raft=Raft(listen=f"127.0.0.1:{find_free_ports(1)[0]}"))  # fmt: skip
     return replace(config, backup=replace(config.backup, encryption_key_file=(key,)))
 
 

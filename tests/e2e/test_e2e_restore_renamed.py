@@ -8,7 +8,7 @@ from pathlib import Path
 from cluster_fixture import put
 from test_e2e_fencing import Fenced
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.config.model import Node
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.raft.datadir.checks import read_header
@@ -35,7 +35,7 @@ def test_an_old_node_with_another_name_and_address(tmp_path: Path) -> None:
         three.start("n0")
         before = member_id(three.folder / "n1")
         old = three.config("n1")
-        listen = f"127.0.0.1:{free_ports(1)[0]}"
+        listen = f"127.0.0.1:{find_free_ports(1)[0]}"
         config = replace(
             old, node=Node("new", old.node.data_dir), raft=replace(old.raft, listen=listen)
         )

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from test_cli_server import heroctl
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode, free_ports
+from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode, find_free_ports
 from heroctl_core.config.model import Backup, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
@@ -61,7 +61,7 @@ def test_a_leader_that_is_killed_leaves_nothing_that_does_not_open(cluster: Loca
     leader = cluster.wait_leader()
     others = [node for name, node in cluster.nodes.items() if name != leader]
     fill(others[0])
-    archive = cluster.folder / "before.tar.gz"
+    archive = cluster.directory / "before.tar.gz"
     command_line = {"HEROCTL_CONFIG": str(others[0].config_file)}
     assert heroctl("snapshot", "save", archive, **command_line).returncode == 0
     ended = threading.Event()
@@ -110,7 +110,7 @@ def test_the_old_key_file_may_go_after_a_rotation(tmp_path: Path) -> None:
 
     def opened(*keys: Path) -> ControlPlane:
         node = Node(name="n1", data_dir=tmp_path / "node")
-        raft = Raft(listen=f"127.0.0.1:{free_ports(1)[0]}")
+        raft = Raft(listen=f"127.0.0.1:{find_free_ports(1)[0]}")
         config = Config(node=node, raft=raft, backup=Backup(encryption_key_file=keys))
         plane = ControlPlane.open(config, bootstrap=True)
         wait(lambda: plane.fault or plane.status().is_ready)

@@ -178,7 +178,7 @@ def test_a_revoked_machine_needs_a_new_certificate(cluster: LocalCluster, tmp_pa
     issue_certificate(cluster.tls_dir, "node-3", out=tmp_path, now=soon)
     for suffix in ("key", "crt"):
         (tmp_path / f"node-3.{suffix}").replace(cluster.tls_dir / f"node-3.{suffix}")
-    cluster.wait_whole()
+    cluster.wait_for_all_voters()
 
 
 WRONG: dict[str, tuple[str, str]] = {

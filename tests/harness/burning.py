@@ -98,7 +98,7 @@ def burn(folder: Path, bucket: S3Server, rng: random.Random, *, pause_s: float =
         opened = LocalCluster(folder / "nodes", name=NAME, blocks=backup)
     with opened as cluster:
         cluster.start()
-        cluster.wait_whole()
+        cluster.wait_for_all_voters()
         with next(iter(cluster.nodes.values())).client() as client:
             client.write("PUT", "/v1/secrets/first", {"value": "opens"})
         cluster.wait(lambda: _is_saved(cluster), "the first snapshot is at both destinations")

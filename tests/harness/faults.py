@@ -130,7 +130,7 @@ class FaultRun:
 
     def _notice_deaths(self) -> None:
         for name in self._cluster.ended():
-            self.history.broken(f"{name} ended by itself:\n{self._cluster.log_tail(name)}")
+            self.history.broken(f"{name} ended by itself:\n{self._cluster.read_log_tail(name)}")
 
     def _until_served(self, since_s: float) -> float:
         """Waits until every node has acknowledged a write that began after `since_s`."""

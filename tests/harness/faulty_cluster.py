@@ -69,7 +69,7 @@ class FaultyCluster(ForkedCluster):
             map_peer_addresses=self._through_network,
             tls=tls,
         )
-        self.clocks = SkewedClocks(self.folder / "clocks", list(self.nodes)) if clocks else None
+        self.clocks = SkewedClocks(self.directory / "clocks", list(self.nodes)) if clocks else None
         for name, node in self.nodes.items():
             if self.clocks is not None:
                 node.env |= self.clocks.env(name)

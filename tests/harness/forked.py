@@ -38,9 +38,9 @@ class ForkedCluster(LocalCluster):
     usual, since that may be for its interpreter."""
 
     def _spawn_process(self, node: LocalNode, arguments: list[str]) -> subprocess.Popen[bytes]:
-        if node.env or node.inside:
+        if node.env or node.command_prefix:
             return super()._spawn_process(node, arguments)
-        here = (dict(os.environ), node.folder, node.log_file, node.log_file)
+        here = (dict(os.environ), node.directory, node.log_file, node.log_file)
         process = _FORKED.Process(target=_command, args=(arguments, *here))
         process.start()
         return _ForkedNode(process)

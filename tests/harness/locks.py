@@ -21,7 +21,7 @@ from itertools import cycle, takewhile
 from pathlib import Path
 from typing import Final
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.client.http_client import Client
 from heroctl_core.crypto.keys import generate_key_file
 
@@ -41,7 +41,7 @@ class Workers:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         generate_key_file(folder / "key")
-        addresses = zip(NAMES, free_ports(len(NAMES)), strict=True)
+        addresses = zip(NAMES, find_free_ports(len(NAMES)), strict=True)
         self._members = [f"{name}=127.0.0.1:{port}" for name, port in addresses]
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
 

@@ -13,7 +13,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.alerts.acknowledgements import Acknowledgements
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.backup.catalog import Location
@@ -267,7 +267,7 @@ def serve(
     spool = folder / "spool"
     spool.mkdir()
     node, path = MemoryNode(spool, extensions=extensions), folder / "heroctl.sock"
-    address = f"127.0.0.1:{free_ports(1)[0]}"
+    address = f"127.0.0.1:{find_free_ports(1)[0]}"
     with ApiServer(
         node,
         listen=address,

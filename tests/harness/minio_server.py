@@ -24,7 +24,7 @@ from botocore.config import Config
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError, EndpointConnectionError
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.config import model
 from heroctl_core.crypto import pki
 
@@ -57,7 +57,7 @@ class Minio:
     """`server` is what a client must know of it, with the first bucket."""
 
     server: S3Server
-    _ports: Sequence[int] = field(default_factory=lambda: free_ports(2))
+    _ports: Sequence[int] = field(default_factory=lambda: find_free_ports(2))
     _process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
@@ -171,7 +171,7 @@ def minio(folder: Path) -> Iterator[Minio]:
     (folder / "objects").mkdir()
     shutil.copy(issued.cert_file, folder / "certs" / "public.crt")
     shutil.copy(issued.key_file, folder / "certs" / "private.key")
-    ports = free_ports(2)
+    ports = find_free_ports(2)
     address = f"https://127.0.0.1:{ports[0]}"
     running = Minio(S3Server(address, folder / "ca.crt", folder / "objects"), ports)
     try:

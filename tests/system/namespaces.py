@@ -101,5 +101,5 @@ def cluster_in_namespaces(
         folder, size=size, election_timeout_ms=election_timeout_ms, tls=True, network=between
     ) as cluster:
         for name, node in cluster.nodes.items():
-            node.inside = network.inside(name)
+            node.command_prefix = network.inside(name)
         yield cluster

@@ -55,13 +55,13 @@ def test_the_clock_of_another_year(tmp_path: Path, off_s: float) -> None:
         cluster.wait_ready(first)
         kept.add(put(cluster, first, "alone"))
         cluster.start(*others)
-        cluster.wait_whole()
+        cluster.wait_for_all_voters()
         kept |= {put(cluster, name, f"wrong-{name}") for name in cluster.nodes}
         clocks.set(first, 0.0)
         kept |= {put(cluster, name, f"right-{name}") for name in cluster.nodes}
         cluster.stop(first)
         cluster.start(first)
-        cluster.wait_whole()
+        cluster.wait_for_all_voters()
         kept |= {put(cluster, name, f"again-{name}") for name in cluster.nodes}
         for name, node in cluster.nodes.items():
             assert jobs(cluster, name) == kept

@@ -52,7 +52,7 @@ def cluster(tmp_path: Path, clocks: SkewedClocks) -> Iterator[LocalCluster]:
         for node in started.nodes.values():
             node.env.update(clocks.env("nodes"))
         started.start()
-        started.wait_whole()
+        started.wait_for_all_voters()
         started.make_token()
         yield started
 

@@ -29,7 +29,7 @@ def machine(network: Namespaces, folder: Path, name: str, blocks: Blocks) -> Ite
     (folder / name).mkdir()
     (folder / name / "cluster.json").write_text(json.dumps({"name": name, "nodes": [node]}))
     with LocalCluster(folder / name, size=1, name=name, tls=True, blocks=blocks) as cluster:
-        cluster.nodes[name].inside = network.inside(name)
+        cluster.nodes[name].command_prefix = network.inside(name)
         cluster.start(bootstrap=True)
         cluster.wait_ready()
         yield cluster

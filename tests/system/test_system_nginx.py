@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, free_ports
+from heroctl_cli.cluster.local_cluster import LocalCluster, find_free_ports
 from heroctl_core import AsyncClient, Client, CommandRejected, OutcomeUnknown, Unreachable
 from heroctl_core.crypto.pki import create_ca, issue_certificate
 from tests.harness.memory_node import ServedNode, serve
@@ -72,7 +72,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
 def plain(served: ServedNode, tmp_path_factory: pytest.TempPathFactory) -> Iterator[PlainProxy]:
     """Run the default proxy, with further paths that fail as proxies do."""
     directory = tmp_path_factory.mktemp("plain")
-    port, closed_port = free_ports(2)
+    port, closed_port = find_free_ports(2)
     block = f"""
         limit_req_zone $server_port zone=slow:1m rate=2r/s;
         server {{
@@ -177,7 +177,7 @@ def documented(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocumentedP
         cluster.start(bootstrap=True)
         cluster.wait_ready()
         cluster.make_token()
-        (port,) = free_ports(1)
+        (port,) = find_free_ports(1)
         block = EXAMPLE.read_text(encoding="utf-8")
         for shown, local in {
             "server 10.0.0.1:7100;": f"server {cluster.nodes['node-1'].api};",

@@ -64,7 +64,7 @@ class Backups:
         """Yield the leader of a new cluster with a stored snapshot, then destroy all its nodes."""
         with self.configure(directory, size) as cluster:
             cluster.start(bootstrap=True)
-            cluster.wait_whole()
+            cluster.wait_for_all_voters()
             # Wait for the scheduled snapshot. It would otherwise follow a manual one, and cover
             # writes that a test expects to find only in segments.
             wait(lambda: self.list_keys(".tar.gz"))
@@ -105,7 +105,7 @@ def start(cluster: LocalCluster) -> LocalNode:
 def build_environment(node: LocalNode) -> dict[str, str]:
     return {
         "PATH": os.environ["PATH"],
-        "HOME": str(node.folder),
+        "HOME": str(node.directory),
         "HEROCTL_CONFIG": str(node.config_file),
     }
 

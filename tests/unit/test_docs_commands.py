@@ -12,7 +12,7 @@ import click
 import pytest
 
 from heroctl_cli.main import heroctl
-from heroctl_cli.terminal.output import Settings
+from heroctl_cli.terminal.output import CliSettings
 
 ROOT = Path(__file__).parents[2]
 PAGES = [
@@ -63,7 +63,7 @@ def fault(words: list[str]) -> str | None:
     if not program.endswith("heroctl"):
         return None if (ROOT / program).exists() else f"there is no {program}"
     command: click.Command = heroctl
-    context = click.Context(heroctl, obj=Settings())
+    context = click.Context(heroctl, obj=CliSettings())
     try:
         while (
             isinstance(command, click.Group) and rest and rest[0] in command.list_commands(context)

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from heroctl_cli.terminal.tables import Layout
+from heroctl_cli.terminal.tables import TableLayout
 from heroctl_core.alerts.alert import Alert, Severity
 from heroctl_core.alerts.alerts import LogChannel
 from heroctl_core.alerts.notifier import Evaluation, Notifier
@@ -51,7 +51,9 @@ def test_each_json_document_of_a_file_does_not_scan_the_whole_file() -> None:
 
 def test_cutting_a_long_cell_measures_it_only_a_few_times() -> None:
     def render() -> list[str]:
-        return Layout(["NAME", "VALUE"], 12).lines([["a", "é" * 2000], ["b", "é" * 2000 + "/x"]])
+        return TableLayout(["NAME", "VALUE"], 12).format_rows(
+            [["a", "é" * 2000], ["b", "é" * 2000 + "/x"]]
+        )
 
     assert count_calls(render) < 100 * 2000
     assert render()[1:] == ["a     ééééé…", "b     …ééé/x"]
@@ -59,7 +61,7 @@ def test_cutting_a_long_cell_measures_it_only_a_few_times() -> None:
 
 def test_one_huge_cell_does_not_pad_the_other_rows() -> None:
     rows = [["a", "x" * 100_000, "1"], ["b", "y", "2"]]
-    _, huge, small = Layout(["NAME", "VALUE", "REVISION"], None).lines(rows)
+    _, huge, small = TableLayout(["NAME", "VALUE", "REVISION"], None).format_rows(rows)
     assert huge.split() == rows[0]
     assert len(small) < 2000
 

@@ -8,7 +8,7 @@ from typing import Any
 from heroctl_core import limits
 from heroctl_core.client.http_client import build_path
 
-from ...commands.audit import briefly
+from ...commands.audit import summarize_operations
 from ..cluster import ClusterApi
 from ..formatting import build_detail_url, build_query_string, format_number
 from ..listing import PER_PAGE, Cell, Column, ListPage, Pagination
@@ -69,7 +69,7 @@ def build_audit_list(
 
 def build_action_cell(record: Mapping[str, Any]) -> Cell:
     """Return the cell that describes a record's action, with a link to its job or secret."""
-    actions = briefly(record["what"])
+    actions = summarize_operations(record["what"])
     verb, kind, name = (*actions[0].split(" ", 2), "", "")[:3] if actions else ("", "", "")
     if len(actions) > 1 or verb != "put" or kind not in _KINDS_WITH_PAGE:
         return Cell(", ".join(actions))

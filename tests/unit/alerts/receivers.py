@@ -12,7 +12,7 @@ from aiosmtpd.controller import Controller
 from aiosmtpd.handlers import Message as MailHandler
 from aiosmtpd.smtp import SMTP, AuthResult, Envelope, LoginPassword, Session
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 
 
 class Mailbox(MailHandler):
@@ -48,7 +48,7 @@ def mailbox(tls: ssl.SSLContext | None = None) -> Iterator[Mailbox]:
     controller = Controller(
         box,
         hostname="127.0.0.1",
-        port=free_ports(1)[0],
+        port=find_free_ports(1)[0],
         tls_context=tls,
         authenticator=login,
         auth_require_tls=True,

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from receivers import Mailbox, mailbox, private
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.alerts import channels, message
 from heroctl_core.alerts.alert import Alert, Severity
 from heroctl_core.alerts.message import REMIND_MS, AlertMessage, Event, Notice, NotificationChannel
@@ -150,7 +150,7 @@ def test_no_error_and_no_log_has_the_address(
 ) -> None:
     """Whoever has the address of a webhook can write there."""
     caplog.set_level(logging.INFO)
-    channel = web(url.format(port=free_ports(1)[0]), kind)
+    channel = web(url.format(port=find_free_ports(1)[0]), kind)
     with pytest.raises(ChannelError) as caught:
         channel.send(MESSAGE)
     error: BaseException | None = caught.value

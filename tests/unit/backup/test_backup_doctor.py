@@ -9,7 +9,7 @@ from typing import BinaryIO
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core import ControlPlane
 from heroctl_core.backup.destination_doctor import (
     Finding,
@@ -235,7 +235,7 @@ def test_a_channel_that_took_nothing_tells_nobody(tmp_path: Path) -> None:
     hook = AlertChannel("webhook", "hook", url=Secret("http://127.0.0.1:1/"))
     config = Config(
         node=Node(data_dir=tmp_path),
-        raft=Raft(listen=f"127.0.0.1:{free_ports(1)[0]}"),
+        raft=Raft(listen=f"127.0.0.1:{find_free_ports(1)[0]}"),
         backup=Backup(enabled=True),
         alerts=(hook,),
     )

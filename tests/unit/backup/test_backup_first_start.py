@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core import ControlPlane
 from heroctl_core.backup.names import build_archive_name
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
@@ -33,7 +33,7 @@ def config(tmp_path: Path) -> Config:
     node = Node(data_dir=tmp_path / "node")
     generate_key_file(tmp_path / "key")
     backup = Backup(encryption_key_file=(tmp_path / "key",), storage=(far,))
-    raft = Raft(listen=f"127.0.0.1:{free_ports(1)[0]}")
+    raft = Raft(listen=f"127.0.0.1:{find_free_ports(1)[0]}")
     return Config(Cluster(name="prod"), node, raft, backup=backup)
 
 

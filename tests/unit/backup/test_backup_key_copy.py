@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Backup, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
@@ -20,7 +20,7 @@ def test_status_warns_until_somebody_shows_a_copy(tmp_path: Path) -> None:
     key = generate_key_file(tmp_path / "key")
     config = Config(
         node=Node(data_dir=tmp_path / "node"),
-        raft=Raft(listen=f"127.0.0.1:{free_ports(1)[0]}"),
+        raft=Raft(listen=f"127.0.0.1:{find_free_ports(1)[0]}"),
         backup=Backup(enabled=True, encryption_key_file=(tmp_path / "key",)),
     )
 

@@ -66,14 +66,14 @@ def served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServedNo
 @pytest.fixture
 def late(monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[], object]], None]:
     """Lets somebody else do something between the check of a command and its first write."""
-    check = checks.check
+    check = checks.validate_steps
 
     def use(their: Callable[[], object]) -> None:
         def check_and_be_late(*given: Any) -> None:
             check(*given)
             their()
 
-        monkeypatch.setattr(checks, "check", check_and_be_late)
+        monkeypatch.setattr(checks, "validate_steps", check_and_be_late)
 
     return use
 

@@ -111,13 +111,13 @@ def test_of_two_who_apply_a_set_at_once_one_writes_nothing(
     cli: Callable[..., Any], served: ServedNode, write: Callable[..., Path]
 ) -> None:
     """Its rows would be in no record, and nobody would prune them."""
-    found = reading.read([str(write("late.yaml", JOB.format("late")))]).documents
+    found = reading.load_documents([str(write("late.yaml", JOB.format("late")))]).documents
     with served.client() as client:
-        record = records.read(client, "shop")
+        record = records.read_set_record(client, "shop")
         steps = applying.plan_steps(client, found, record)
         cli("apply", "--prune", "shop", "-f", "-", stdin=JOB.format("first"))
         with pytest.raises(CommandRejected) as refused:
-            applying.execute(client, steps, applying.Done(), record)
+            applying.execute_plan(client, steps, applying.ApplyResult(), record)
     assert refused.value.message.startswith("set shop: secret shop.applied: ")
     assert [job.name for job in served.node.jobs.list()] == ["first"]
 

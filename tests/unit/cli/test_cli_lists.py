@@ -9,7 +9,7 @@ import click
 import pytest
 
 from heroctl_cli.terminal import output, streams
-from heroctl_cli.terminal.tables import Layout
+from heroctl_cli.terminal.tables import TableLayout
 from heroctl_core.server import resources
 from tests.harness.memory_node import ServedNode
 
@@ -39,9 +39,9 @@ def test_a_page_is_shown_before_the_next_one_is_asked_for(
             asked.append(capfd.readouterr().out)
             yield [{"name": name}]
 
-    monkeypatch.setattr(streams, "has_reader", lambda: len(asked) < 2)
-    with click.Context(click.Command("list"), obj=output.Settings(form)):
-        output.emit_pages(pages(), ["NAME"], lambda item: [item["name"]], empty_message="")
+    monkeypatch.setattr(streams, "stdout_has_reader", lambda: len(asked) < 2)
+    with click.Context(click.Command("list"), obj=output.CliSettings(form)):
+        output.print_pages(pages(), ["NAME"], lambda item: [item["name"]], empty_message="")
     assert len(asked) == 2
     assert "first" in asked[1] and "second" in capfd.readouterr().out
 
@@ -50,14 +50,17 @@ def test_later_pages_keep_the_columns_of_the_first() -> None:
     """No column moves to the left or is another one; what is longer has its room from there on."""
     headings = ["NAME", "LABELS", "REVISION"]
     for width in (None, 60):
-        layout = Layout(headings, width)
-        first = layout.lines([["shop-web-front", "team=shop", "1"], ["x", "-", "2"]])
-        second = layout.lines([["y", "a=b", "3"]])
+        layout = TableLayout(headings, width)
+        first = layout.format_rows([["shop-web-front", "team=shop", "1"], ["x", "-", "2"]])
+        second = layout.format_rows([["y", "a=b", "3"]])
         assert len(first) == 3 and len(second) == 1
         assert first[0].index("REVISION") == second[0].index("3")
-        wide = layout.lines([["a-name-that-is-longer", "-", "4"]])[0]
+        wide = layout.format_rows([["a-name-that-is-longer", "-", "4"]])[0]
         assert wide.split() == ["a-name-that-is-longer", "-", "4"]
-        assert layout.lines([["z", "-", "5"]])[0].index("5") == wide.index("4")
-    narrow = Layout(headings, 23)
-    assert narrow.lines([["shop-front-web", "-", "17"]])[0].split() == ["NAME", "REVISION"]
-    assert narrow.lines([["shop-front-api", "a=b", "18"]])[0].split() == ["shop-front-api", "18"]
+        assert layout.format_rows([["z", "-", "5"]])[0].index("5") == wide.index("4")
+    narrow = TableLayout(headings, 23)
+    assert narrow.format_rows([["shop-front-web", "-", "17"]])[0].split() == ["NAME", "REVISION"]
+    assert narrow.format_rows([["shop-front-api", "a=b", "18"]])[0].split() == [
+        "shop-front-api",
+        "18",
+    ]

@@ -8,16 +8,19 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, free_ports
+from heroctl_cli.cluster.local_cluster import LocalCluster, find_free_ports
 from heroctl_core.errors import Busy, HeroctlError, NodeFault, NoLeader
 
-SAY = "from heroctl_cli.cluster.local_cluster import free_ports; print(*free_ports(3), flush=True)"
+SAY = (
+    "from heroctl_cli.cluster.local_cluster import find_free_ports; print(*find_free_ports(3), "
+    "flush=True)"
+)
 
 
 def test_nobody_else_gets_the_ports_of_a_living_process() -> None:
     """A node that is down has its port back when it starts again: two test processes would
     otherwise fail now and then."""
-    mine = set(free_ports(4))
+    mine = set(find_free_ports(4))
     command = [sys.executable, "-c", f"{SAY}; input()"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
         assert other.stdout is not None
@@ -33,7 +36,7 @@ def test_nobody_else_gets_the_ports_of_a_living_process() -> None:
 
 def test_of_two_that_are_planned_at_once_one_gets_the_usual_ports(tmp_path: Path) -> None:
     """As two `heroctl dev` in different folders: nobody listens there yet when the second looks."""
-    usual = free_ports(3)[1:]  # the first may be the one by which this process holds them all
+    usual = find_free_ports(3)[1:]  # the first may be the one by which this process holds them all
     first = LocalCluster(tmp_path / "first", size=1, ports=usual)
     plan = f"LocalCluster(Path('second'), size=1, ports={usual}).nodes['node-1'].api"
     program = f"from heroctl_cli.cluster.local_cluster import *; print({plan})"
@@ -43,7 +46,7 @@ def test_of_two_that_are_planned_at_once_one_gets_the_usual_ports(tmp_path: Path
 
 def test_a_process_does_not_get_the_same_ports_twice_in_a_row() -> None:
     """A second cluster is planned while the nodes of the first one do not listen yet."""
-    assert not set(free_ports(6)) & set(free_ports(6))
+    assert not set(find_free_ports(6)) & set(find_free_ports(6))
 
 
 @pytest.mark.parametrize("error", [NoLeader("not one"), Busy("a backup is under way")])

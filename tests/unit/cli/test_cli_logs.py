@@ -30,7 +30,7 @@ def logging_as_before() -> Iterator[None]:
 
 def test_text_is_one_line_with_the_extra_fields(capfd: pytest.CaptureFixture[str]) -> None:
     """A line break in a message cannot pretend to be another record."""
-    logs.to_stderr()
+    logs.log_to_stderr()
     LOGGER.warning("no %s\nfoo", "way", extra={"status": 503, "path": "/v1/jobs"})
     line = capfd.readouterr().err
     assert re.fullmatch(
@@ -42,7 +42,7 @@ def test_text_is_one_line_with_the_extra_fields(capfd: pytest.CaptureFixture[str
 
 def test_words_of_callers_do_not_reach_a_terminal_raw(capfd: pytest.CaptureFixture[str]) -> None:
     """Whoever reads the log in one must not have it cleared, or see a line overwritten."""
-    logs.to_stderr()
+    logs.log_to_stderr()
     LOGGER.warning("no \x1b[2J%s", "way\r", extra={"path": "/\x9b1m\u202e"})
     line = capfd.readouterr().err
     assert line.endswith(r"no \u001b[2Jway\r path=/\u009b1m\u202e" + "\n"), line
@@ -50,8 +50,8 @@ def test_words_of_callers_do_not_reach_a_terminal_raw(capfd: pytest.CaptureFixtu
 
 def test_json_has_the_same_keys_in_every_line(capfd: pytest.CaptureFixture[str]) -> None:
     """Extra fields come beside them, and cannot take the place of one."""
-    logs.to_stderr()
-    logs.use(Log(format="json"), node="n1")
+    logs.log_to_stderr()
+    logs.apply_log_config(Log(format="json"), node="n1")
     try:
         raise ValueError("two\nlines")
     except ValueError:
@@ -70,10 +70,10 @@ def test_json_has_the_same_keys_in_every_line(capfd: pytest.CaptureFixture[str])
 
 def test_the_level_counts_for_our_own_loggers(capfd: pytest.CaptureFixture[str]) -> None:
     """A library at `debug` would write down tokens and signatures."""
-    logs.to_stderr()
+    logs.log_to_stderr()
     library = logging.getLogger("botocore.auth")
     for level, told in (("debug", "dw"), ("error", "")):
-        logs.use(Log(level=level), node="n1")
+        logs.apply_log_config(Log(level=level), node="n1")
         LOGGER.debug("d")
         LOGGER.warning("w")
         library.debug("Authorization: AWS4-HMAC-SHA256")
@@ -88,11 +88,11 @@ def test_the_journal_gets_priorities(
     """<4> is a warning (sd-daemon(3)); only when stderr is the journal and not a file."""
     status = os.fstat(2)
     monkeypatch.setenv("JOURNAL_STREAM", f"{status.st_dev}:{status.st_ino}")
-    logs.to_stderr()
-    logs.use(Log(format=form), node="n1")
+    logs.log_to_stderr()
+    logs.apply_log_config(Log(format=form), node="n1")
     LOGGER.warning("w")
     assert capfd.readouterr().err.startswith("<4>" + ("{" if form == "json" else "WARNING"))
     monkeypatch.setenv("JOURNAL_STREAM", "1:1")
-    logs.use(Log(format=form), node="n1")
+    logs.apply_log_config(Log(format=form), node="n1")
     LOGGER.warning("w")
     assert not capfd.readouterr().err.startswith("<")

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core import ControlPlane, RecoveryRequest, Rule, generate_key_file
 from tests.harness.polling import wait
 
@@ -47,7 +47,7 @@ class Production:
 def production(tmp_path: Path) -> Iterator[Production]:
     generate_key_file(tmp_path / "key")
     (far := tmp_path / "far").mkdir()
-    raft, api = (f"127.0.0.1:{port}" for port in free_ports(2))
+    raft, api = (f"127.0.0.1:{port}" for port in find_free_ports(2))
     (config := tmp_path / "server.yaml").write_text(
         f"cluster: {{name: prod}}\nnode: {{name: n1, data_dir: {tmp_path / 'data'}}}\n"
         f"raft: {{listen: '{raft}'}}\napi: {{listen: '{api}'}}\n"

@@ -66,6 +66,6 @@ def test_a_program_reads_lines(cli: Callable[..., Any], served: ServedNode, tmp_
 )
 def test_what_the_bar_says(done: int, total: int | None, line: str) -> None:
     """Also where the size is not known, or was wrong."""
-    bar = progress.Progress("get", total, None)
+    bar = progress.ProgressCounter("get", total, None)
     bar(done)
-    assert progress.line_of(bar).startswith(line)
+    assert progress.format_progress_line(bar).startswith(line)

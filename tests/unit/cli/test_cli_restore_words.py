@@ -12,7 +12,7 @@ import click
 import pytest
 
 from heroctl_cli.backups import online_restore, restores
-from heroctl_cli.terminal.output import Settings
+from heroctl_cli.terminal.output import CliSettings
 from heroctl_core.base.formatting import format_age
 from heroctl_core.errors import Interrupted, RecoveryError, UsageError
 from heroctl_core.recovery.facts import RestoreOptions
@@ -49,7 +49,7 @@ def test_an_age_is_told_in_the_largest_unit_that_fits_twice(seconds: int, text: 
 
 def test_the_plan_shows_what_comes_and_what_is_lost(capsys: pytest.CaptureFixture[str]) -> None:
     """Counts, losses, tokens that live again, and what an archive never has."""
-    restores.tell_plan(PLAN)
+    restores.print_plan(PLAN)
     shown = capsys.readouterr().out
     for words in (
         "key          k1",
@@ -68,7 +68,7 @@ def test_the_plan_shows_what_comes_and_what_is_lost(capsys: pytest.CaptureFixtur
 def verbose() -> Iterator[None]:
     """Run the test inside a command that was given --verbose."""
     command = restores.verbose_option(click.Command("restore"))
-    with command.make_context("restore", ["--verbose"], obj=Settings()):
+    with command.make_context("restore", ["--verbose"], obj=CliSettings()):
         yield
 
 
@@ -82,9 +82,11 @@ def test_restore_of_five_nodes_fits_on_half_a_screen(capsys: pytest.CaptureFixtu
         "report": "/d/report",
         "evidence": {},
     }
-    with click.Context(click.Command("restore"), obj=Settings()):
-        restores.confirm(PLAN, yes=True, confirm_cluster="prod")
-        restores.emit({**report, "next_steps": steps}, None, dry_run=False, yes=True)
+    with click.Context(click.Command("restore"), obj=CliSettings()):
+        restores.confirm_restore(PLAN, yes=True, confirm_cluster="prod")
+        restores.print_restore_result(
+            {**report, "next_steps": steps}, None, dry_run=False, yes=True
+        )
     printed = capsys.readouterr()
     lines = (printed.out + printed.err).splitlines()
     assert len(set(lines)) == len(lines) <= 12
@@ -96,16 +98,16 @@ def test_restore_of_five_nodes_fits_on_half_a_screen(capsys: pytest.CaptureFixtu
 def test_missing_safety_copy_is_reported_unless_the_directory_was_empty(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    restores.tell_report(PLAN)
+    restores.print_report(PLAN)
     assert "safety copy" not in capsys.readouterr().out
-    restores.tell_report({**PLAN, "no_safety_copy": "the disk is full"})
+    restores.print_report({**PLAN, "no_safety_copy": "the disk is full"})
     assert "no safety copy of the previous state: the disk is full" in capsys.readouterr().out
 
 
 @pytest.mark.usefixtures("verbose")
 def test_the_report_ends_with_what_to_type_next(capsys: pytest.CaptureFixture[str]) -> None:
     """And says why there is no safety copy; a finished restore is called so."""
-    restores.tell_report({**PLAN, "finished": True, "restored_at": "2026-05-28T20:26:40Z"})
+    restores.print_report({**PLAN, "finished": True, "restored_at": "2026-05-28T20:26:40Z"})
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == "already restored at 2026-05-28T20:26:40Z: cluster prod, generation 3"
     assert "no safety copy of the previous state: the folder was empty" in lines
@@ -116,7 +118,7 @@ def test_the_report_ends_with_what_to_type_next(capsys: pytest.CaptureFixture[st
 def test_the_report_says_how_one_thing_comes_back(capsys: pytest.CaptureFixture[str]) -> None:
     """What was written right before a restore is in the safety copy only, on that node."""
     copy = {"safety_copy": "/d/a copy", "no_safety_copy": None, "evidence": {"where": "node n1"}}
-    restores.tell_report({**PLAN, **copy})
+    restores.print_report({**PLAN, **copy})
     lines = capsys.readouterr().out.splitlines()
     at = lines.index("safety copy of the previous state: /d/a copy")
     command = "heroctl snapshot restore-object '/d/a copy' job/NAME"
@@ -125,10 +127,10 @@ def test_the_report_says_how_one_thing_comes_back(capsys: pytest.CaptureFixture[
 
 def test_a_refusal_is_exit_code_9_with_its_way_out(capsys: pytest.CaptureFixture[str]) -> None:
     """The first is the error, the others are told too."""
-    restores.refuse(PLAN)
+    restores.raise_if_refused(PLAN)
     refusals = [{"message": "a", "hint": "do x"}, {"message": "b", "hint": "do y"}]
     with pytest.raises(RecoveryError, match="a") as caught:
-        restores.refuse({**PLAN, "refusals": refusals})
+        restores.raise_if_refused({**PLAN, "refusals": refusals})
     assert (caught.value.exit_code, caught.value.hint) == (9, "do x")
     assert "also refused: b" in capsys.readouterr().err
 
@@ -142,14 +144,14 @@ def test_without_a_terminal_both_words_must_be_said_and_fit(
     """Otherwise nothing is done, exit code 2."""
     monkeypatch.setattr("sys.stdin", io.StringIO())
     with pytest.raises(UsageError, match=r"prod|terminal"):
-        restores.confirm(PLAN, yes=yes, confirm_cluster=name)
-    restores.confirm(PLAN, yes=True, confirm_cluster="prod")
+        restores.confirm_restore(PLAN, yes=yes, confirm_cluster=name)
+    restores.confirm_restore(PLAN, yes=True, confirm_cluster="prod")
 
 
 @pytest.mark.usefixtures("verbose")
 def test_verbose_prints_the_plan_before_the_restore(capsys: pytest.CaptureFixture[str]) -> None:
     """A script's log has what was about to be lost, also when the restore never ends."""
-    restores.confirm(PLAN, yes=True, confirm_cluster="prod")
+    restores.confirm_restore(PLAN, yes=True, confirm_cluster="prod")
     told = capsys.readouterr()
     assert told.out == ""
     assert "jobs: 2 lost because not in the archive (a, b)" in told.err
@@ -160,11 +162,11 @@ def test_a_foreign_archive_is_confirmed_by_its_clusters_id(monkeypatch: pytest.M
     monkeypatch.setattr("sys.stdin", io.StringIO())
     foreign = {**PLAN, "foreign": True}
     with pytest.raises(UsageError, match="'prod' does not match cdcdcdcd: nothing was changed"):
-        restores.confirm(foreign, yes=True, confirm_cluster="prod")
+        restores.confirm_restore(foreign, yes=True, confirm_cluster="prod")
     with pytest.raises(UsageError) as caught:
-        restores.confirm(foreign, yes=True, confirm_cluster=None)
+        restores.confirm_restore(foreign, yes=True, confirm_cluster=None)
     assert caught.value.hint == "pass --yes --confirm-cluster cdcdcdcd"
-    restores.confirm(foreign, yes=True, confirm_cluster="cdcdcdcd")
+    restores.confirm_restore(foreign, yes=True, confirm_cluster="cdcdcdcd")
 
 
 @pytest.mark.parametrize(
@@ -183,10 +185,10 @@ def test_ctrl_c_does_not_say_that_a_running_node_has_stopped(
     (archive := tmp_path / "snap.tar.gz").write_bytes(b"")
     client: Any = SimpleNamespace(target="unix:n1", upload=upload)
     options = RestoreOptions(online=online, confirm_cluster="prod")
-    called = click.Context(click.Command("restore"), obj=Settings())
+    called = click.Context(click.Command("restore"), obj=CliSettings())
     with called, pytest.raises(Interrupted) as caught:
-        ask = online_restore.uploading(client, archive, {}, online=online)
-        online_restore.restore(client, ask, options, dry_run=False, yes=True)
+        ask = online_restore.build_upload_requester(client, archive, {}, online=online)
+        online_restore.restore_through_node(client, ask, options, dry_run=False, yes=True)
     assert "may continue" in str(caught.value.hint) and where in str(caught.value.hint)
 
 
@@ -211,9 +213,9 @@ def test_the_question_says_what_to_type(
     plan = {**PLAN, "foreign": foreign}
     monkeypatch.setattr("sys.stdin", Terminal(f"{wrong}\n"))
     with pytest.raises(UsageError, match=f"'{wrong}' does not match {right}: nothing was changed"):
-        restores.confirm(plan, yes=False, confirm_cluster=None)
+        restores.confirm_restore(plan, yes=False, confirm_cluster=None)
     monkeypatch.setattr("sys.stdin", Terminal(f"{right}\n"))
-    restores.confirm(plan, yes=False, confirm_cluster=None)
+    restores.confirm_restore(plan, yes=False, confirm_cluster=None)
     asked = capsys.readouterr()
     assert f"({right}) to restore" in asked.out + asked.err
     assert "jobs: 2 lost because not in the archive" in asked.err and "sha256" not in asked.err

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.backups.saves import measure
+from heroctl_cli.backups.saves import update_upload_progress
 from heroctl_cli.terminal import progress
 from heroctl_core.catalogue.backup_records import Archive, Copy, CopyState, Run, RunState
 from heroctl_core.errors import NoKey
@@ -89,8 +89,10 @@ def test_a_run_that_nobody_begins_ends_the_wait(
 def test_only_known_bytes_are_a_bar(sent: int | None, known: tuple[int, int | None]) -> None:
     """When another node sends the second copy, half of all bytes is not where the backup stands."""
     near, far = ({"state": state, "sent_bytes": sent, "error": None} for state in ("ok", "pending"))
-    bar = progress.Progress("backup", None, None)
-    measure({"size_bytes": 1000, "copies": {"near": near, "far": far, "local@n1": near}}, bar)
+    bar = progress.ProgressCounter("backup", None, None)
+    update_upload_progress(
+        {"size_bytes": 1000, "copies": {"near": near, "far": far, "local@n1": near}}, bar
+    )
     assert (bar.done, bar.total) == known
 
 

@@ -202,7 +202,7 @@ def test_python_tracebacks(served: ServedNode, tmp_path: Path) -> None:
 @pytest.mark.parametrize("log", [Log(format="text"), Log(format="json")])
 def test_server_log(log: Log, caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.INFO), caplog.at_level(logging.INFO, "heroctl"):
-        logs.use(log, node="n1")
+        logs.apply_log_config(log, node="n1")
         logging.getLogger("heroctl").info("GET /v1/jobs?t=%s", TOKEN, extra={"key": PRIVATE_KEY})
     assert "/v1/jobs?t=(hidden)" in caplog.text and not reveals_secret(caplog.text)
 

@@ -9,11 +9,11 @@ PROGRAM = """
 import os, signal, subprocess, sys
 from heroctl_cli.terminal import signals
 
-came = signals.queue_of(signal.SIGTERM)
+came = signals.create_signal_queue(signal.SIGTERM)
 sends = f"import os\\nfor _ in range(100000): os.kill({os.getpid()}, {signal.SIGTERM:d})"
 sender, seen = subprocess.Popen([sys.executable, "-c", sends]), 0
 while sender.poll() is None:
-    seen += signals.next_of(came, 1e-6) is not None
+    seen += signals.wait_for_signal(came, 1e-6) is not None
 print(seen > 0)
 """
 

@@ -183,9 +183,9 @@ def test_another_file_than_the_node_sent_is_refused(
     path = tmp_path / "s"
     told = json.loads(cli("snapshot", "save", path, "-o", "json").out)
     with path.open("rb") as file:
-        saves.check(Download(told["size_bytes"], told["sha256"], {}), file.fileno())
+        saves.verify_download(Download(told["size_bytes"], told["sha256"], {}), file.fileno())
         with pytest.raises(Damaged, match="the node sent 0000"):
-            saves.check(Download(told["size_bytes"], "00" * 32, {}), file.fileno())
+            saves.verify_download(Download(told["size_bytes"], "00" * 32, {}), file.fileno())
 
 
 def test_inspect_needs_no_key(cli: Callable[..., Any], filled: ServedNode, tmp_path: Path) -> None:

@@ -20,7 +20,7 @@ from click.shell_completion import ShellComplete
 from heroctl_cli.backups import running, stored_commands
 from heroctl_cli.main import heroctl
 from heroctl_cli.terminal import output
-from heroctl_cli.terminal.output import Settings
+from heroctl_cli.terminal.output import CliSettings
 from heroctl_core.backup.continuous.lag import LagSummary
 from heroctl_core.backup.names import build_archive_name, build_segment_name, parse_archive_name
 from heroctl_core.backup.object_metadata import build_archive_record, build_metadata
@@ -361,7 +361,7 @@ def test_everybody_tells_the_same_next_run(cli: Cli, served: ServedNode) -> None
 def tab(*words: str) -> list[str]:
     """What a shell offers for the last of some words."""
     *before, begin = words
-    shell = ShellComplete(heroctl, {"obj": Settings()}, "heroctl", "")
+    shell = ShellComplete(heroctl, {"obj": CliSettings()}, "heroctl", "")
     return [item.value for item in shell.get_completions(before, begin)]
 
 
@@ -447,7 +447,7 @@ def test_a_request_of_a_prune_has_the_node_open_one_backup_at_most() -> None:
     plan = [
         {"name": n, "delete": True, "reason": "", "instead": i} for n, i in newest_first.items()
     ]
-    with click.Context(click.Command("prune"), obj=output.Settings()):
+    with click.Context(click.Command("prune"), obj=output.CliSettings()):
         done = stored_commands._prune_snapshots(
             SimpleNamespace(write=write), "far", {"archives": plan}
         )

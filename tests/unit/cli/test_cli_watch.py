@@ -20,7 +20,7 @@ from tests.harness.memory_node import ServedNode
 def ends(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """Every watch ends, with a word, when it has given what is there already, and is not opened
     again."""
-    monkeypatch.setattr(resource, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(resource, "RECONNECT_TIMEOUT_S", 0.0)
     end_with(served, monkeypatch)
     served.node.jobs.put("web", {"image": "web:1"})
     served.node.jobs.put("worker", {})

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.backups import TEST_HOST_RECORD
 from heroctl_core.control_plane import ControlPlane
@@ -24,7 +24,7 @@ def config(tmp_path: Path) -> Path:
     secret = tmp_path / "secret"
     secret.write_bytes(KEY_LINE)
     secret.chmod(0o600)
-    config, (raft, api) = tmp_path / "server.yaml", free_ports(2)
+    config, (raft, api) = tmp_path / "server.yaml", find_free_ports(2)
     config.write_text(
         f"node: {{data_dir: {tmp_path}/data}}\nbackup: {{encryption_key_file: {secret}}}\n"
         f"drill: {{may_be_wiped: true, token_file: {secret}}}\nlimits: {{node_silence_s: 1}}\n"

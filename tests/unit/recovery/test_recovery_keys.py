@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from stopped_nodes import KEY, OTHER_KEY, StoppedNode, job, opened_secret
 
-from heroctl_cli.cluster.local import Here
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local import LocalMachine
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.config.model import Backup, Config, Node, Raft, Secrets
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
@@ -104,7 +104,7 @@ def test_a_key_left_over_does_not_wrap_what_the_server_opens(tmp_path: Path, arc
     generate_key_file(path / "cluster.key")
     own = key_file(tmp_path / "backup.key", KEY)
     config = Config(node=Node(data_dir=path), backup=Backup(encryption_key_file=(own,)))
-    restored(archive, Here(path, (own,), config).stopped())
+    restored(archive, LocalMachine(path, (own,), config).describe_stopped_node())
     assert opened_secret(StoppedNode(path).view(), KEY) == b"hunter2"
 
 
@@ -117,7 +117,7 @@ def test_an_archive_of_an_earlier_key_is_restored_for_the_key_of_today(
     old, new = key_file(tmp_path / "old.key", KEY), key_file(tmp_path / "new.key", OTHER_KEY)
     config = Config(node=Node(data_dir=path), backup=Backup(encryption_key_file=(new,)))
     for _ in range(2):
-        restored(archive, Here(path, (old,), config).stopped())
+        restored(archive, LocalMachine(path, (old,), config).describe_stopped_node())
         assert opened_secret(StoppedNode(path).view(), OTHER_KEY) == b"hunter2"
     assert len([*(path / "backups").glob("before-restore-*")]) == 1
 
@@ -128,7 +128,7 @@ def test_a_server_with_recipients_only_cannot_read_its_backups(tmp_path: Path) -
     sealing = key_file(tmp_path / "secrets.key", OTHER_KEY)
     config = Config(
         node=Node(data_dir=tmp_path / "node"),
-        raft=Raft(listen=f"127.0.0.1:{free_ports(1)[0]}"),
+        raft=Raft(listen=f"127.0.0.1:{find_free_ports(1)[0]}"),
         secrets=Secrets(key_file=sealing),
         backup=Backup(encryption_recipients=(str(KEY.recipient),)),
     )

@@ -12,7 +12,7 @@ from threading import Event
 import pytest
 from stopped_nodes import CLUSTER, StoppedNode
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import Busy, CommandRejected, LogFull, OutcomeUnknown, RecoveryError
@@ -166,7 +166,7 @@ def _lonely(tmp_path: Path) -> tuple[Path, Config]:
     key_file = tmp_path / "backup.key"
     key_file.write_bytes(b64encode(b"k" * 32) + b"\n")
     key_file.chmod(0o600)
-    mine, second, third = (f"127.0.0.1:{port}" for port in free_ports(3))
+    mine, second, third = (f"127.0.0.1:{port}" for port in find_free_ports(3))
     return archive, Config(
         cluster=Cluster(name=CLUSTER),
         node=Node(name="node-1", data_dir=node.path),

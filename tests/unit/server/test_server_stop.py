@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import free_ports
+from heroctl_cli.cluster.local_cluster import find_free_ports
 from heroctl_core.crypto import pki
 from heroctl_core.server.http import api_server
 from heroctl_core.server.http.api_server import ApiServer
@@ -32,7 +32,7 @@ class Stopping:
         self.node.api_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.node.api_tls.load_cert_chain(made.cert_file, made.key_file)
         self.trust = ssl.create_default_context(cafile=str(folder / "ca.crt"))
-        self.port = free_ports(1)[0]
+        self.port = find_free_ports(1)[0]
         self.server = ApiServer(self.node, listen=f"127.0.0.1:{self.port}")
         self.server.start()
         self.thread = threading.Thread(target=self.server.close, daemon=True)

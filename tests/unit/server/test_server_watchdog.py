@@ -21,7 +21,7 @@ def test_a_node_whose_engine_hangs_is_silent(monkeypatch: pytest.MonkeyPatch) ->
 
         def signs(watchdog: Watchdog, *, tick_age_s: float) -> int:
             for _ in range(60):  # a minute
-                watchdog.report(tick_age_s)
+                watchdog.send_keepalive_if_due(tick_age_s)
                 clock.advance(1.0)
             count = 0
             while True:
