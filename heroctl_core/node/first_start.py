@@ -61,7 +61,7 @@ def describe_old_backups(config: Config, *, is_running: bool) -> str:
     return (
         f"this is a new, empty cluster, but {_describe_existing_backups(newest)}. "
         f"If that cluster was lost, restore it{instruction} "
-        f"--confirm-cluster{shell_quote(old_cluster_id)}"
+        f"--confirm-cluster {shell_quote(old_cluster_id)}"
     )
 
 

@@ -90,9 +90,9 @@ class ScratchReplayer:
         self._process = ScratchProcess()
         self.close = self._process.close
 
-    def replay_segments(self, snapshot: Path, pieces: Path, file: Path) -> MadeOf | None:
-        """Replay the segments in `pieces` onto `snapshot` and write the archive `file`."""
+    def replay_segments(self, snapshot: Path, segments_dir: Path, file: Path) -> MadeOf | None:
+        """Replay the segments in `segments_dir` onto `snapshot` and write the archive `file`."""
         result = self._process.run(
-            archive=snapshot, pieces=pieces, file=file, key_files=self._key_files
+            archive=snapshot, pieces=segments_dir, file=file, key_files=self._key_files
         )
         return MadeOf(**result) if result else None

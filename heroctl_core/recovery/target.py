@@ -137,8 +137,8 @@ class RestoreTestTarget(Protocol):
 class SegmentReplayer(Protocol):
     """A builder of an archive from a snapshot and change segments, outside the live node."""
 
-    def replay_segments(self, snapshot: Path, pieces: Path, file: Path) -> MadeOf | None:
-        """Replay the segments in `pieces` onto `snapshot` and write the archive `file`.
+    def replay_segments(self, snapshot: Path, segments_dir: Path, file: Path) -> MadeOf | None:
+        """Replay the segments in `segments_dir` onto `snapshot` and write the archive `file`.
 
         Return what the archive was built from. See recovery/replay.py for the errors and for when
         the result is None.

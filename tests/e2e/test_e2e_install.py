@@ -128,7 +128,10 @@ def test_a_wheel_without_machine_code_is_for_every_machine(
     build = [UV, "build", "--quiet", "--wheel", "--out-dir", tmp_path, built["checkout"]]
     subprocess.run(build, env=env, check=True)
     (wheel,) = tmp_path.glob("*-py3-none-any.whl")
-    shown = "from heroctl_core.node.release_info import about; print(about()['state_machine'])"
+    shown = (
+        "from heroctl_core.node.release_info import get_release_info; "
+        "print(get_release_info()['state_machine'])"
+    )
     for where in (wheel, built["wheel"]):
         expected = "python" if "-none-any" in where.name else "compiled"
         folder = tmp_path / where.stem

@@ -59,7 +59,7 @@ def test_the_plan_says_of_when_the_state_is(
     assert lines["state"] == (
         f"revision {machine.revision} at {rfc3339(machine.time_ms)}, generation 1"
     )
-    assert "and 10 pieces, no hole" in done.out
+    assert "+ 10 change segments, no gaps" in done.out
     assert lines["metrics"].startswith("until ")
 
 

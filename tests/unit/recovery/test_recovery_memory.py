@@ -28,10 +28,10 @@ PROGRAM = """
 import sys
 from pathlib import Path
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.node.offline import Local, open_restore
+from heroctl_core.node.offline import LocalSettings, open_restore
 from heroctl_core.recovery.facts import RestoreOptions
 
-local = Local(Path(sys.argv[2]), [BackupKey(b"k" * 32)])
+local = LocalSettings(Path(sys.argv[2]), [BackupKey(b"k" * 32)])
 with open_restore(Path(sys.argv[1]), local, RestoreOptions(), probe=lambda _: []) as opened:
     opened.execute()
 lines = dict(line.split(":") for line in Path("/proc/self/status").read_text().splitlines())

@@ -156,7 +156,7 @@ def at_the_end(monkeypatch: pytest.MonkeyPatch) -> Acts:
     return before_each(monkeypatch, "switch")
 
 
-@pytest.mark.parametrize("step", ["latest", "switch"])
+@pytest.mark.parametrize("step", ["refresh_state", "switch"])
 def test_every_write_before_it_is_counted_and_kept(
     plane: ControlPlane, archive: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
