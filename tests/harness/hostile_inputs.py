@@ -21,7 +21,7 @@ from heroctl_core.raft.inbound import FRAME_SCHEMAS
 from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
 from heroctl_core.raft.network.authentication import NONCE_BYTES, PeerHandshake
-from heroctl_core.raft.network.channel import FRAME_HEAD, NO_TAG, PeerChannel, SocketStream
+from heroctl_core.raft.network.channel import FRAME_HEAD, NO_TAG, PeerChannel, PeerStream
 from heroctl_core.raft.network.handshake import Hello, classify_peer
 
 from .crash_disk import PowerCut
@@ -55,7 +55,7 @@ def hello_of(member_id: str) -> Hello:
     )
 
 
-class _Bytes(SocketStream):
+class _Bytes(PeerStream):
     """A stream that gives what it was made of."""
 
     def __init__(self, data: bytes) -> None:

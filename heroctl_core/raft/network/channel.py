@@ -47,7 +47,7 @@ _ALERTS: Final = {  # TLS alerts with which the peer rejects this node's certifi
 }
 
 
-class SocketStream:
+class PeerStream:
     """A non-blocking byte stream over a socket.
 
     A ValueError from `continue_tls_handshake` or `receive` is a reason to disconnect the peer.
@@ -126,7 +126,7 @@ class PeerChannel:
     `address` is set only if this node dialed. `remote_label` describes the other end in messages.
     """
 
-    stream: SocketStream
+    stream: PeerStream
     address: str | None
     opened_s: float
     remote_label: str
@@ -244,10 +244,10 @@ class PeerChannel:
         self._outbox += body
 
 
-class TlsStream(SocketStream):
+class TlsStream(PeerStream):
     """A TLS stream that takes ownership of a connected socket."""
 
-    def __init__(self, stream: SocketStream, context: ssl.SSLContext, *, server_side: bool) -> None:
+    def __init__(self, stream: PeerStream, context: ssl.SSLContext, *, server_side: bool) -> None:
         """Wrap the socket of `stream`, or raise OSError if it is already disconnected."""
         self._tls = context.wrap_socket(
             stream.detach_socket(), server_side=server_side, do_handshake_on_connect=False

@@ -24,7 +24,7 @@ from ..calls import Wakeup
 from ..datadir.header import validate_hello_header
 from .addresses import DialScheduler, DialState, ListeningSocket, Resolver
 from .authentication import NONCE_BYTES, PeerHandshake
-from .channel import PeerChannel, SocketStream, TlsStream
+from .channel import PeerChannel, PeerStream, TlsStream
 from .credentials import PeerCredentials
 from .handshake import Hello, Relation, classify_peer
 
@@ -184,7 +184,7 @@ class Transport:
                 )
                 return
             family, target = targets[dial.record_attempt(now) % len(targets)]
-            stream = SocketStream(socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC))
+            stream = PeerStream(socket.socket(family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC))
         except OSError as error:
             dial.resolving = False
             dial.record_attempt(now)
@@ -207,7 +207,7 @@ class Transport:
                 return
             sock, host = accepted
             self._evict_oldest_unauthenticated()
-            channel = PeerChannel(SocketStream(sock), None, now, f"a peer at {host}")
+            channel = PeerChannel(PeerStream(sock), None, now, f"a peer at {host}")
             self._channels[sock.fileno()] = channel
             self._epoll.register(sock.fileno(), select.EPOLLIN)
             self._next_maintenance_s = min(self._next_maintenance_s, now + _HANDSHAKE_TIMEOUT_S)

@@ -67,7 +67,7 @@ def test_a_python_without_the_name_of_an_option(monkeypatch: pytest.MonkeyPatch)
     channel = module_from_spec(spec)
     spec.loader.exec_module(channel)
     with socket.socket() as sock:
-        channel.SocketStream(sock)
+        channel.PeerStream(sock)
         assert sock.getsockopt(socket.IPPROTO_TCP, 25) == 128 * 1024
 
 
