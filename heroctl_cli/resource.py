@@ -301,9 +301,8 @@ def _build_edit_command(kind: str) -> click.Command:
     @add_name_argument(kind)
     @connection.add_connection_options
     def run_edit(addr: str | None, name: str) -> None:
-        from .documents.editor import (
-            EditorDraft,  # Imported here so that other commands start faster.
-        )
+        # Imported here so that other commands start faster.
+        from .documents.editor import EditorDraft
 
         with connection.connect(addr) as client:
             current = client.get(reading.get_resource_path(kind, name)).body

@@ -218,9 +218,8 @@ def check_all_copies_stored(backup_run: Mapping[str, Any]) -> None:
 
 def _poll_backup_run(client: Client, name: str, bar: progress.ProgressCounter) -> dict[str, Any]:
     """Poll a backup run until no more progress is expected soon, and return it."""
-    last_active_s = (
-        time.monotonic()
-    )  # The last time at which the node reported that the run was active.
+    # The last time at which the node reported that the run was active.
+    last_active_s = time.monotonic()
     while True:
         backup_run: dict[str, Any] = client.get(build_path("backup", "runs", name)).body
         state = backup_run["state"]

@@ -56,9 +56,8 @@ def read_rows(
                 continue
             if error.reason != "not_found":
                 raise
-            processed = _read_individually(
-                client, batch, rows
-            )  # Older nodes have no route for batched reads.
+            # Older nodes have no route for batched reads.
+            processed = _read_individually(client, batch, rows)
         offset += processed
         on_progress(processed)
     return rows

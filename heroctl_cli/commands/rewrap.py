@@ -90,7 +90,10 @@ def _rewrap_destinations(machine: local.LocalMachine, dest: str) -> dict[str, di
             hint="set HEROCTL_CONFIG to the path of server.yaml",
         )
     locations = filter_locations(open_locations(machine.config), dest)
-    renamed = {each.name: _rewrap_storage(each.snapshots, machine, errors) for each in locations}
+    renamed = {
+        location.name: _rewrap_storage(location.snapshots, machine, errors)
+        for location in locations
+    }
     if any(renamed.values()):
         _request_archive_rescan()
     for location in locations:

@@ -112,9 +112,8 @@ def _may_contain_documents(path: Path) -> bool:
             head = file.read(limits.MIB)
     except OSError:
         return True
-    return bool(
-        _KIND_KEY_PATTERN.search(head.replace(b"\0", b""))
-    )  # Removing NUL bytes also matches UTF-16.
+    # Removing NUL bytes also matches UTF-16.
+    return bool(_KIND_KEY_PATTERN.search(head.replace(b"\0", b"")))
 
 
 def _get_file_identity(status: os.stat_result) -> Identity:

@@ -39,10 +39,10 @@ class TableLayout:
         is_first = not self._columns
         if is_first:
             self._columns = range(len(self._headings))
-            if self._measure_overflow(_widths(rows)) > 0:
+            if self._measure_overflow(_measure_column_widths(rows)) > 0:
                 self._columns = _find_nonempty_columns(rows)
         rows = [[row[column] for column in self._columns] for row in rows]
-        widths = _widths(rows)
+        widths = _measure_column_widths(rows)
         self._widths = [max(pair) for pair in zip(widths, self._widths or widths, strict=True)]
         if self._measure_overflow(self._widths) > 0:
             self._shrink_columns(
@@ -77,8 +77,11 @@ class TableLayout:
         self._widths = widths
 
 
-def _widths(rows: Sequence[Row]) -> list[int]:
-    return [min(max(map(_width, column)), _ALIGNED_WIDTH_MAX) for column in zip(*rows, strict=True)]
+def _measure_column_widths(rows: Sequence[Row]) -> list[int]:
+    return [
+        min(max(map(_measure_display_width, column)), _ALIGNED_WIDTH_MAX)
+        for column in zip(*rows, strict=True)
+    ]
 
 
 def _find_nonempty_columns(rows: Sequence[Row]) -> Sequence[int]:
@@ -98,7 +101,7 @@ def _is_text_column(column: Row) -> bool:
 
 
 def _pad_cell(cell: str, cell_width: int) -> str:
-    return cell + " " * (cell_width - _width(cell))
+    return cell + " " * (cell_width - _measure_display_width(cell))
 
 
 def _fit_cell(cell: str, cell_width: int) -> str:
@@ -106,17 +109,17 @@ def _fit_cell(cell: str, cell_width: int) -> str:
 
     Paths and image names keep their end, which is the more informative part.
     """
-    if _width(cell) <= cell_width:
+    if _measure_display_width(cell) <= cell_width:
         return _pad_cell(cell, cell_width)
     keeps_end = "/" in cell
-    widths = accumulate(map(_width, reversed(cell) if keeps_end else cell))
+    widths = accumulate(map(_measure_display_width, reversed(cell) if keeps_end else cell))
     count = sum(1 for _ in takewhile(lambda width: width < cell_width, widths))
     return _pad_cell(
         _ELLIPSIS + cell[len(cell) - count :] if keeps_end else cell[:count] + _ELLIPSIS, cell_width
     )
 
 
-def _width(text: str) -> int:
+def _measure_display_width(text: str) -> int:
     """Return the display width of `text`, counting wide characters as 2 and combining as 0."""
     if text.isascii():
         return len(text)
