@@ -176,7 +176,7 @@ class RunningClusterTarget:
         except OutcomeUnknown as error:
             error.hint = (
                 "the restore is complete if heroctl status --verbose shows epoch "
-                f"{plan.present.epoch + 1}; "
+                f"{plan.present.epoch + 1:d}; "
                 "otherwise run it again"
             )
             raise

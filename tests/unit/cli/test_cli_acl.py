@@ -43,7 +43,7 @@ def test_a_rule_that_would_deny_nothing_is_refused(served: ServedNode, cli: Any)
     rule = "{resource: secret, name: pay-*\xa0, actions: [read], effect: deny}"
     done = cli("acl", "policy", "put", "-f", "-", stdin=f"name: a\nrules:\n  - {rule}")
     assert done.code == 2
-    assert done.err.startswith("error: stdin:3:30: rules[0].name: has U+00A0 (no-break space)")
+    assert done.err.startswith("error: stdin:3:30: rules[0].name: contains U+00A0 (no-break space)")
     body = {"resource": "secret", "name": "pay-*\xa0", "actions": ["read"], "effect": "deny"}
     done = cli("acl", "policy", "put", "-f", "-", stdin=json.dumps({"name": "a", "rules": [body]}))
     assert (done.code, "has U+00A0 (no-break space) in it" in done.err) == (2, True), done.err

@@ -401,7 +401,7 @@ def test_the_node_fetches_what_it_restores(served: ServedNode, tmp_path: Path) -
     assert told == {"sha256": sha256(path.read_bytes()).hexdigest(), "dry_run": True}
     assert [*node.spool_dir.iterdir()] == []
     node.far.delete(name)
-    with pytest.raises(ObjectMissing, match="is at none of far"):
+    with pytest.raises(ObjectMissing, match="was not found at far"):
         served.client().write("POST", where, {})
 
 
