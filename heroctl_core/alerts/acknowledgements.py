@@ -25,7 +25,9 @@ class Acknowledgements:
             self._record_key(a): a for a in self._records.acknowledgements() if not a.is_over
         }
         return tuple(
-            replace(alert, acknowledged=active_by_key.get((*alert.key, self._owning_node(alert))))
+            replace(
+                alert, acknowledged=active_by_key.get((*alert.key, self._get_owning_node(alert)))
+            )
             for alert in alerts
         )
 
@@ -34,7 +36,9 @@ class Acknowledgements:
 
         Raises NotApplied or OutcomeUnknown.
         """
-        acknowledgement = Acknowledgement(*alert.key, actor.name, now_ms, self._owning_node(alert))
+        acknowledgement = Acknowledgement(
+            *alert.key, actor.name, now_ms, self._get_owning_node(alert)
+        )
         self._write_record(acknowledgement)
         return acknowledgement
 
@@ -61,7 +65,7 @@ class Acknowledgements:
         )
         self._records.change(name, lambda _: acknowledgement)
 
-    def _owning_node(self, alert: Alert) -> str:
+    def _get_owning_node(self, alert: Alert) -> str:
         """Return this node's name for a local alert, or "" for a cluster-wide alert."""
         return self._node if alert.is_local else ""
 

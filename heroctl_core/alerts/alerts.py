@@ -186,7 +186,7 @@ class Alerts:
         )
 
     def look(self) -> None:
-        """Call `evaluate`. This name is deprecated."""
+        """Evaluate the alert rules now. Deprecated: use `evaluate`."""
         warn_renamed("alerts.look()", "alerts.evaluate()")
         self.evaluate()
 
@@ -291,7 +291,7 @@ class Alerts:
         """
         now_ms = self._replicator.clock_ms()
 
-        def has_persisted(
+        def has_failed_long_enough(
             since_ms: float,
         ) -> bool:  # A future time means that the clock was set back.
             return not now_ms - FAILING_MS < since_ms <= now_ms
@@ -299,10 +299,10 @@ class Alerts:
         stalled = {
             notifier.channel.name: "its response never completes"
             for notifier in self._notifiers
-            if notifier.sending_ms < math.inf and has_persisted(notifier.sending_ms)
+            if notifier.sending_ms < math.inf and has_failed_long_enough(notifier.sending_ms)
         }
         return stalled | {
             name: delivery.problem
             for name, delivery in self.deliveries.items()
-            if delivery.problem is not None and has_persisted(delivery.at_ms)
+            if delivery.problem is not None and has_failed_long_enough(delivery.at_ms)
         }

@@ -97,9 +97,9 @@ def mark_delivered(
 def _mark_inactive(episode: Episode, now_ms: int) -> Episode:
     """Return the episode marked as inactive, with any future times clamped to `now_ms`."""
     gone_ms = now_ms if episode.gone_ms is None else min(episode.gone_ms, now_ms)
-    told_ms = None if episode.notified_ms is None else min(episode.notified_ms, now_ms)
+    notified_ms = None if episode.notified_ms is None else min(episode.notified_ms, now_ms)
     return replace(
-        episode, since_ms=min(episode.since_ms, now_ms), gone_ms=gone_ms, notified_ms=told_ms
+        episode, since_ms=min(episode.since_ms, now_ms), gone_ms=gone_ms, notified_ms=notified_ms
     )
 
 

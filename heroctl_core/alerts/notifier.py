@@ -257,5 +257,5 @@ def _parse_episode(value: dict[str, Any]) -> Episode:
     """Parse a saved episode. The next evaluation determines whether it is still active."""
     fields = value["alert"]
     alert = Alert(**{**fields, "severity": Severity(fields["severity"])})
-    since_ms, told_ms = int(value["since_ms"]), int(value["told_ms"])
-    return Episode(alert, since_ms, notified_ms=told_ms, notified_by=str(value["teller"]))
+    since_ms, notified_ms = int(value["since_ms"]), int(value["told_ms"])
+    return Episode(alert, since_ms, notified_ms=notified_ms, notified_by=str(value["teller"]))

@@ -66,8 +66,8 @@ class Observer:
             since_ms = now_ms - int(self.uptime_s() * 1000)
         isolation = Isolation()
 
-        def gather(name: str, read: Callable[[], T], default: T) -> T:
-            """Keep the last value of a fact that fails, so that its alerts do not seem to end."""
+        def read_fact_or_last_value(name: str, read: Callable[[], T], default: T) -> T:
+            """Read a fact, or keep its last value on failure so that its alerts stay active."""
             value: T = isolation.run(f"fact {name}", read, self._last_values.get(name, default))
             self._last_values[name] = value
             return value
@@ -83,15 +83,15 @@ class Observer:
             state_ahead_s=status.state_ahead_s,
             clocks={m.name: m.clock_ahead_s for m in status.members if m.clock_ahead_s is not None},
             silent=status.silent_s(now_ms),
-            certificates=gather("certificates", self.certificates, {}),
-            disk=gather("disk", self._measure_disk, (1, 1)),
+            certificates=read_fact_or_last_value("certificates", self.certificates, {}),
+            disk=read_fact_or_last_value("disk", self._measure_disk, (1, 1)),
             data_dir=str(self.data_dir),
             has_unit=runs_in_systemd_unit(),
             failing=failing,
-            backups=gather("backups", self._gather_backup_facts, None),
-            tests=gather("restore tests", self._gather_restore_test_facts, None),
-            tasks=gather("tasks", self.scheduled.list_local, ()),
-            unheld=gather("task holders", self._measure_unheld_tasks, {}),
+            backups=read_fact_or_last_value("backups", self._gather_backup_facts, None),
+            tests=read_fact_or_last_value("restore tests", self._gather_restore_test_facts, None),
+            tasks=read_fact_or_last_value("tasks", self.scheduled.list_local, ()),
+            unheld=read_fact_or_last_value("task holders", self._measure_unheld_tasks, {}),
             unreadable_records=self.records.unreadable(),
             failures=isolation.failures,
         )
@@ -152,7 +152,7 @@ class Observer:
         )
 
     def _unconfirmed_since_ms(self) -> int | None:
-        """Return since when the generation is unconfirmed, at the earliest this node's start."""
+        """Return when the generation became unconfirmed, but no earlier than this node's start."""
         if self.replicator.status().fencing != "unconfirmed":
             return None
         now_ms = self.replicator.clock_ms()

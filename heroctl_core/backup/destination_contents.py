@@ -103,7 +103,7 @@ def merge_listings(
         for name, states in copies.items()
         if (parsed := parse_archive_name(name)) is not None
     ]
-    return sorted(snapshots, key=lambda each: each.says.created_ms, reverse=True)
+    return sorted(snapshots, key=lambda snapshot: snapshot.says.created_ms, reverse=True)
 
 
 @dataclass(frozen=True, slots=True)

@@ -175,7 +175,7 @@ def _check_probe_listed(storage: Storage, name: str) -> list[Finding]:
     text = (
         "stored objects do not appear in listings, so restore and retention would find no backups"
     )
-    return [Finding(Level.FAIL, storage.name, text, "correct the prefix of this storage")]
+    return [Finding(Level.FAIL, storage.name, text, "correct this destination's prefix")]
 
 
 def _check_probe_download(
@@ -216,8 +216,8 @@ def _check_probe_download(
         findings.append(
             ok_finding(destination, f"objects are locked; the probe object is locked until {until}")
         )
-    elif head.version and (sees_locks := storage.can_read_locks(name)) is not True:
-        findings.append(_unreadable_locks_finding(destination, is_known=sees_locks is not None))
+    elif head.version and (can_read := storage.can_read_locks(name)) is not True:
+        findings.append(_unreadable_locks_finding(destination, is_known=can_read is not None))
     return findings
 
 
@@ -417,7 +417,7 @@ def check_segment_storage(storage: Storage, backup: Backup) -> Finding:
         return finding_from_error(destination, error)
     if not is_listed:
         text = "stored change segments do not appear in listings, so a restore would not find them"
-        return Finding(Level.FAIL, destination, text, "correct the prefix of this storage")
+        return Finding(Level.FAIL, destination, text, "correct this destination's prefix")
     if not missing and deleted.level is Level.OK:
         return ok_finding(destination, "changes can be stored, listed and deleted")
     days = format_count(required_segment_retention_days(backup), "day")

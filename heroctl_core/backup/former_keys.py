@@ -33,7 +33,7 @@ class FormerKeyUse:
     replaced_ms: int | None
 
     def describe(self, keep_days: int) -> str:
-        """Say how long the key is needed if point-in-time recovery reaches back `keep_days`."""
+        """Describe how long the key is needed for a recovery window of `keep_days`."""
         key = f"the former key {' or '.join(self.key_ids)}"
         if self.replaced_ms is None:
             return (

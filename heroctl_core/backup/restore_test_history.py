@@ -67,7 +67,7 @@ def choose_destination(
     """
     with_copies = [name for name in destinations if _find_newest_stored(name, archives) is not None]
     candidates = filter_readable(with_copies, archives) or with_copies
-    if failed := _find_repeatable(destinations, archives, tests):
+    if failed := _find_destinations_to_retest(destinations, archives, tests):
         return failed[0]
     tested_order = [
         t.destination for t in tests if not (is_scheduled and t.verdict is Verdict.ERROR)
@@ -89,10 +89,10 @@ def is_repeat_due(
     # The distance counts in both directions, because the clock may have been set back.
     if not tests or abs(now_ms - tests[0].ended_ms) < REPEAT_INTERVAL_MS:
         return False
-    return bool(_find_repeatable(destinations, archives, tests))
+    return bool(_find_destinations_to_retest(destinations, archives, tests))
 
 
-def _find_repeatable(
+def _find_destinations_to_retest(
     destinations: Sequence[str], archives: Sequence[Archive], tests: Sequence[RestoreTest]
 ) -> list[str]:
     """Return the failed destinations that have received a snapshot since their last verdict."""

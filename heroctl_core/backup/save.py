@@ -101,7 +101,7 @@ class SnapshotSaver:
 
     @property
     def key_ids(self) -> str:
-        """The ids of the keys that open a new snapshot, in the form of `Run.key_ids`."""
+        """The ids of the keys that decrypt a new snapshot, in the form of `Run.key_ids`."""
         return ",".join(sorted({wrapper.key_id for wrapper in self._wrappers}))
 
     def save(

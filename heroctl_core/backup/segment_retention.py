@@ -62,7 +62,7 @@ def plan_segment_deletion(
     )
     names = tuple(
         entry.name
-        for entry in takewhile(lambda each: each.name < last, listed)
+        for entry in takewhile(lambda entry: entry.name < last, listed)
         if entry.name > first
         and entry.modified_ms <= since_ms
         and (parsed := parse_segment_name(strip_version(entry.name))) is not None

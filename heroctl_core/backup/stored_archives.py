@@ -208,7 +208,7 @@ class StoredBackups:
         return split_results_and_errors(call_in_parallel(calls))[1]
 
     def look_again(self, *, actor: Actor = OPERATOR) -> Sequence[str]:
-        """Call `reconcile`. This name is deprecated."""
+        """Correct the backup records from the destinations. Deprecated: use `reconcile`."""
         warn_renamed("stored.look_again()", "stored.reconcile()")
         return self.reconcile(actor=actor)
 
@@ -231,7 +231,7 @@ class StoredBackups:
         """
         chosen = self._select_destinations(place, "list", actor)
         results = call_in_parallel(
-            {e.name: partial(_plan_for_operator, e, versions) for e in chosen}
+            {e.name: partial(_build_manual_prune_plan, e, versions) for e in chosen}
         )
         return {
             name: Plan((), error=_strip_destination_prefix(result, name))
@@ -368,7 +368,7 @@ class StoredBackups:
         }
 
     def fetch(self, name: str, folder: Path) -> Path:
-        """Do what `BackupRepository.fetch` does. This name is deprecated."""
+        """Download a stored snapshot into `folder`. Deprecated: use `repository.fetch`."""
         warn_renamed("stored.fetch()", "repository.fetch()")
         check_type("name", name, str)
         storages = [retention.storage for retention in self._retentions.values()]
@@ -429,7 +429,7 @@ class StoredBackups:
         return [self._retentions[name] for name in names]
 
 
-def _plan_for_operator(retention: Retention, of_versions: bool) -> Plan:
+def _build_manual_prune_plan(retention: Retention, of_versions: bool) -> Plan:
     return retention.plan_versions() if of_versions else retention.plan_all(manual=True)
 
 
@@ -452,7 +452,7 @@ def _prune_snapshots(retention: Retention, names: Sequence[str], actor: Actor) -
 
 def _prune_segments(retention: Retention, base: str, *, versions: bool) -> Deleted:
     """Delete the segments that the snapshot `base` covers, if it is still the plan's base."""
-    plan = _plan_for_operator(retention, versions)
+    plan = _build_manual_prune_plan(retention, versions)
     if plan.base != base:
         raise CommandRejected(
             "conflict",

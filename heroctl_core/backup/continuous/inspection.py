@@ -177,7 +177,7 @@ def find_chain_start(segments: Iterable[ListedSegment], after: int, revision: in
     `after` if all of them are still present.
     """
     for parsed in sorted(
-        (segment.parsed_name for segment in segments), key=lambda says: -says.revision
+        (segment.parsed_name for segment in segments), key=lambda parsed: -parsed.revision
     ):
         if parsed.revision < revision:
             break
@@ -200,7 +200,7 @@ def find_foreign_segment(
         and segment.parsed_name.epoch >= epoch
         and not is_loss_accepted(segment.stored_ms, accepted_ms)
     )
-    return max(foreign, key=lambda each: each.parsed_name.revision, default=None)
+    return max(foreign, key=lambda segment: segment.parsed_name.revision, default=None)
 
 
 def is_loss_accepted(stored_ms: int, accepted_ms: int) -> bool:

@@ -198,7 +198,7 @@ class SegmentWriter:
         )
         self._state_fingerprint = ""
         # Later changes are written again, because the segments of one node must not overlap.
-        self._spool.drop(lambda piece: piece.revision > self._flushed_revision)
+        self._spool.drop(lambda segment: segment.revision > self._flushed_revision)
 
     def _flush_changes(self) -> bool:
         if self._examined_revision == self._replicator.machine.revision:

@@ -36,7 +36,7 @@ class Spool:
                 if segment is None:  # The process was killed while writing this file.
                     path.unlink()
         complete = filter(None, files.values())
-        in_order = sorted(complete, key=lambda piece: (piece.time_ms, piece.revision))
+        in_order = sorted(complete, key=lambda segment: (segment.time_ms, segment.revision))
         self.segments = tuple(in_order)  # The newest segment is last.
 
     def add(self, segment: SpooledSegment, data: bytes) -> None:
@@ -84,7 +84,7 @@ class Spool:
             if parsed is not None and sha256(data).hexdigest().startswith(parsed.sha256):
                 return data
             log.error("%s is damaged", self._segment_path(segment))
-        self.drop(lambda each: each is segment)
+        self.drop(lambda spooled: spooled is segment)
         return None
 
     def _segment_path(self, segment: SpooledSegment) -> Path:

@@ -85,7 +85,7 @@ def fetch(
 
 
 def fetch_first_intact(storages: Sequence[Storage], name: str, directory: Path) -> Path:
-    """Download the first intact copy of an object into `folder`, and return the file's path.
+    """Download the first intact copy of an object into `directory`, and return its path.
 
     Raises ObjectMissing, or the error of a destination that may have it.
     """

@@ -252,12 +252,12 @@ def test_a_former_leader_keeps_no_pieces_that_everybody_has(node: Sending) -> No
     started(node)
     put(node, "c")
     node.go()
-    assert node.spool.pieces
+    assert node.spool.segments
     for place in node.stores:
         node.backups.change(f"changes/{place}", lambda _: UploadedChanges(0, 10**6, 0))
     node.node.replicator.go_read_only()
     node.go()
-    assert not node.spool.pieces and not [*(node.folder / "unsent").iterdir()]
+    assert not node.spool.segments and not [*(node.folder / "unsent").iterdir()]
 
 
 def test_pieces_of_one_moment_are_sent_in_their_order(node: Sending) -> None:
@@ -267,4 +267,4 @@ def test_pieces_of_one_moment_are_sent_in_their_order(node: Sending) -> None:
         head = SegmentHeader("a" * 32, ((1, "r"),), 1, revision - 1, revision)
         (folder / f"5-9-{build_segment_name(head, f'{revision:064x}')}").touch()
     node.begin()
-    assert [piece.revision for piece in node.spool.pieces] == [*range(1, 10)]
+    assert [piece.revision for piece in node.spool.segments] == [*range(1, 10)]

@@ -54,7 +54,7 @@ def test_a_destination_that_was_away_for_too_long_gets_a_snapshot_when_it_answer
     for number in range(10):
         put(node, f"x{number}")
         node.go()
-    assert sum(piece.size_bytes for piece in node.spool.pieces) <= 4000
+    assert sum(piece.size_bytes for piece in node.spool.segments) <= 4000
     assert not asked(node)
     node.changes["far"].failures.clear()
     node.go(60)
@@ -130,7 +130,7 @@ def test_it_stops_where_a_clone_of_the_cluster_sends(node: Sending) -> None:
     node.go()
     assert len(node.ranges("near")) == count < len(node.ranges("far")) + 1
     told = node.exposure("near").problem
-    assert told is not None and "up to revision 1000000 are there" in told
+    assert told is not None and "has changes up to revision 1000000," in told
     node.node.planned.request_run(accept_older=True)
     node.save()
     node.go(60)
@@ -152,8 +152,8 @@ def test_pieces_that_wait_leave_the_disk_to_the_node(
         for number in range(10):
             put(node, f"x{number}")
             node.go()
-        kept = sum(piece.size_bytes for piece in node.spool.pieces[:-1])
-        assert kept <= free_bytes and len(node.spool.pieces) >= 1
+        kept = sum(piece.size_bytes for piece in node.spool.segments[:-1])
+        assert kept <= free_bytes and len(node.spool.segments) >= 1
 
 
 def test_who_deletes_what_waits_does_not_end_it(node: Sending) -> None:

@@ -102,7 +102,10 @@ def test_a_cluster_that_went_back_sends_nothing_until_somebody_decides(
     more; a copy that goes on is noticed again."""
     storage.put_bytes(piece(shop, 20, 50), b"")
     for _ in range(3):
-        with pytest.raises(RecoveryError, match=r"far: changes up to revision 50 .* 2026-12-16T03"):
+        with pytest.raises(
+            RecoveryError,
+            match=r"far: the destination has changes up to revision 50, .* 2026-12-16T03",
+        ):
             inspection.check_if_due(0, 20)
     assert storage.listings == 1
     assert inspection.problem is not None and "a clone of it runs elsewhere" in inspection.problem

@@ -198,8 +198,8 @@ def test_the_disk_has_to_take_every_run(tmp_path: Path) -> None:
         (["a"], [], {}, "warn", "a encrypts backups and may exist on the nodes only"),
         (["a"], [], {"b": "then"}, "warn", "a encrypts"),
         (["a"], [], {"a": "then"}, "ok", "a copy was confirmed at then"),
-        (["a"], ["v"], {}, "ok", "v is elsewhere"),
-        ([], ["v"], {}, "ok", "v is elsewhere"),
+        (["a"], ["v"], {}, "ok", "v is kept elsewhere"),
+        ([], ["v"], {}, "ok", "v is kept elsewhere"),
         (["a"], [], None, "ok", "a encrypts"),
     ],
 )

@@ -25,7 +25,7 @@ class Threads:
 
     @property
     def lags(self) -> Sequence[DestinationLag]:
-        return self.node.cutter.exposures
+        return self.node.cutter.lags
 
     def wake(self) -> None:
         self.node.clock.advance(1)

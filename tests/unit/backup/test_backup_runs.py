@@ -120,7 +120,7 @@ def test_a_failed_run_is_loud_and_tried_again(
     node.folder.chmod(0o500)
     node.folder.rename(node.folder.with_name("gone"))
     run = node.planner.run_due()
-    assert run is not None and run.state is RunState.FAILED and "no folder" in str(run.error)
+    assert run is not None and run.state is RunState.FAILED and "does not exist" in str(run.error)
     assert [r.levelno for r in caplog.records] == [logging.ERROR]
     assert node.backups.archives() == [] and node.planner.run_due() is None
     node.folder.with_name("gone").rename(node.folder)
