@@ -169,7 +169,7 @@ def test_snapshot_with_a_bad_seal_neither_conflicts_nor_replaces(site: Site) -> 
     data = site.near.snapshots.read_start(name, 10**6)
     site.near.snapshots.damage(name, data[:-2000] + bytes(2000))
     assert site.recover() == {"restored"}
-    assert f"{name} at near has other bytes" in site.warnings
+    assert f"{name} at near differs from the snapshot" in site.warnings
 
 
 def test_outage_during_the_download_does_not_resolve_a_conflict(site: Site) -> None:
@@ -198,7 +198,7 @@ def test_named_snapshot_is_fetched_from_the_destination_with_an_intact_copy(site
     site.near.snapshots.put_bytes(site.snapshot, b"no archive")
     repository = BackupRepository([site.near.location, site.far.location], "shop", [KEY])
     assert repository.fetch(site.snapshot, site.directory).read_bytes() == intact
-    with pytest.raises(ObjectMissing, match="is at none of near, far"):
+    with pytest.raises(ObjectMissing, match="was not found at near, far"):
         repository.fetch("unknown", site.directory)
 
 
